@@ -6,6 +6,7 @@
 //! | [`supervision`] | Polls the processes' status, and restarts those that die. |
 //! | [`fault`] | Kills and pauses processes, wipes disks, and degrades disks and links. |
 //! | [`network`] | TCP proxies between the processes, for partitions, delays and resets. |
+//! | `up`, `control` | A cluster that stays, and the faults that its user causes by hand. |
 //! | [`scenario`] | The demo and the soak test: random kills under a workload, and a verdict. |
 //! | [`torture`] | Every kind of fault in turn, with a linearizability check of every call. |
 //! | [`resource_usage`] | Measures the memory, disk space and descriptors of processes. |
@@ -16,6 +17,7 @@
 //! Nothing here takes part in the protocol, and no daemon depends on a supervisor.
 
 mod compat;
+mod control;
 pub mod fault;
 pub mod local_cluster;
 pub mod network;
@@ -24,5 +26,10 @@ pub mod scenario;
 pub mod supervision;
 pub mod timeline;
 pub mod torture;
+mod up;
 
 pub use compat::*;
+#[doc(hidden)]
+pub use control::ControlCommand;
+#[doc(hidden)]
+pub use up::Up;

@@ -24,13 +24,13 @@ mod servers;
 mod user_cluster;
 
 pub use cluster_file::EXAMPLE;
-pub(crate) use cluster_file::{copy_on_free_ports, write_cluster_file};
+pub(crate) use cluster_file::{copy_on_free_ports, read_for_copy, write_cluster_file};
 pub use layout::LocalCluster;
 pub use ports::Ports;
 pub use preflight::{LayoutError, unavailable_addresses};
 pub use process::{Exit, OwnedProcess, WatchedProcess, spawn_watched};
-pub(crate) use program::GATEWAY_PROGRAM;
 pub use program::Program;
+pub(crate) use program::{GATEWAY_PROGRAM, gateway_dir};
 pub use role::RoleKind;
 pub(crate) use servers::Servers;
 pub use user_cluster::UserCluster;

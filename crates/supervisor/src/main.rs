@@ -1,5 +1,5 @@
-//! `synod-supervisor`: the commands `up`, `chaos`, `demo`, `soak` and `torture`. Parses the flags,
-//! runs the command, and sets the exit code.
+//! `synod-supervisor`: the commands `up`, `chaos`, `demo`, `soak` and `torture`, and those for
+//! faults by hand. Parses the flags, runs the command, and sets the exit code.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,16 +9,15 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use rustix::fs::Mode;
 use rustix::process::umask;
-use synod_console::{Shutdown, cluster, duration, eprintln, println};
-use synod_supervisor::fault::{Chaos, ChaosConfig, kill};
-use synod_supervisor::local_cluster::{EXAMPLE, LocalCluster, Ports, RoleKind, UserCluster};
+use synod_console::{cluster, duration, eprintln};
+use synod_supervisor::fault::{Chaos, ChaosConfig};
+use synod_supervisor::local_cluster::{EXAMPLE, RoleKind, UserCluster};
 use synod_supervisor::resource_usage::{Size, SizeLimits};
 use synod_supervisor::scenario::demo::{self, Demo};
 use synod_supervisor::scenario::soak::{self, Soak};
 use synod_supervisor::scenario::{self, Scenario};
-use synod_supervisor::supervision::{Supervisor, announce, form_cluster, predates_rosters, start_gateways};
-use synod_supervisor::timeline::Verbosity;
 use synod_supervisor::torture::{self, Torture};
+use synod_supervisor::{ControlCommand, Up};
 
 /// Starts a cluster's daemons on this host, watches them, and restarts those that die
 #[derive(Debug, Parser)]
@@ -44,7 +43,7 @@ enum Command {
         #[command(flatten)]
         flags: ClusterFlags,
         /// Only the acceptor, the proposer and the learner with this id: the others run elsewhere
-        #[arg(long, value_name = "ID")]
+        #[arg(long, value_name = "ID", conflicts_with = "relays")]
         only: Option<u16>,
         /// For tests of your programs: one acceptor, one proposer and one learner, on free ports.
         /// With a new --data-dir DIR it is empty, and its cluster file is DIR/cluster.toml
@@ -61,6 +60,8 @@ enum Command {
         #[arg(long = "for", value_name = "SECONDS", value_parser = duration::seconds(0..))]
         seconds: Option<u64>,
     },
+    #[command(flatten)]
+    Control(ControlCommand),
     /// Start a new cluster, kill acceptors under a workload, check every answer, and give a verdict
     Demo {
         #[command(flatten)]
@@ -117,7 +118,8 @@ struct ScenarioFlags {
     /// The cluster file; if its ports are in use, other free ones are taken
     #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE", default_value = EXAMPLE)]
     cluster: PathBuf,
-    /// Directory for this run; must not exist yet [default: target/synod/<command>-<time>]
+    /// Directory for this run; must not exist yet [default: <command>-<time> in target/synod, or in
+    /// ./synod-data if this program is installed]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Directory of the daemons' executables [default: that of this executable]
@@ -199,11 +201,14 @@ struct ClusterFlags {
     /// Stop when standard input ends, so that the cluster doesn't outlive the parent process
     #[arg(long)]
     lifeline: bool,
+    /// Pass all connections through relays in the supervisor, which `cut` needs. They cost speed
+    #[arg(long)]
+    relays: bool,
     /// The cluster file [default: deploy/local.toml if it is there; otherwise one is made]
     #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE")]
     cluster: Option<PathBuf>,
-    /// Directory for data, logs and timeline [default: target/synod/<name of the cluster>; without
-    /// a cluster file ~/.local/share/synod]
+    /// Directory for data, logs and timeline [default: <name of the cluster> in target/synod, or in
+    /// ./synod-data if this program is installed; without a cluster file ~/.local/share/synod]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Directory of the daemons' executables [default: that of this executable]
@@ -285,6 +290,7 @@ async fn run(command: Command) -> Result<ExitCode> {
         Command::Demo { trial, seconds, clients, interval_ms } => {
             demo::run(Demo { trial: trial.scenario("demo")?, seconds, clients, interval_ms }).await
         }
+        Command::Control(command) => command.run().await.map(|()| ExitCode::SUCCESS),
         Command::Soak(flags) => soak::run(flags.soak()?).await,
         Command::Torture {
             trial,
@@ -322,68 +328,14 @@ async fn up(
         };
     let bin_dir = flags.bin_dir.clone().map_or_else(default_bin_dir, Ok)?;
     let chaos = kills.map(|kills| chaos(kills, &cluster)).transpose()?;
-    let local = LocalCluster::check(&file, bin_dir, &data_dir, only)?;
-    // The claim keeps a scenario that starts at the same moment off these ports. It may fail:
-    // whoever wrote the cluster file may hold the claim for this cluster.
-    let mut ports = Ports::default();
-    ports.try_claim_cluster(&local.cluster);
-    let forming = local.needs_formation().context("cannot mark the cluster as new")?;
-    println!("cluster \"{}\" of {}", synod_protocol::printable(&cluster.name), file.display());
-    let mut stop = Shutdown::listen()?;
-    if flags.lifeline {
-        stop.watch_stdin();
-    }
-    let supervisor =
-        Supervisor::start(&local, local.programs(), Verbosity::Everything).context("nothing was started")?;
-    let is_found = user_cluster.is_some() && flags.data_dir.is_none() && flags.cluster.is_none();
-    let flag = if is_found { String::new() } else { format!(" --cluster {}", local.cluster_file.display()) };
-    let synod = format!("synod{flag}");
-    let supervised =
-        stop.run_until_requested(supervise(&supervisor, &local, synod, forming, chaos, seconds)).await;
-    let counts = supervisor.counts();
-    let killed = supervisor.stop().await;
-    supervised.transpose()?;
-    println!(
-        "stopped; chaos killed {} and restarted {}, {} died by themselves; data and logs are in {}",
-        counts.kills,
-        counts.restarts,
-        counts.deaths,
-        local.data_dir.display()
-    );
-    Ok(if killed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
 
-async fn supervise(
-    supervisor: &Supervisor,
-    local: &LocalCluster,
-    synod: String,
-    forming: bool,
-    chaos: Option<(u64, Chaos)>,
-    seconds: Option<u64>,
-) -> Result<()> {
-    if forming || predates_rosters(supervisor).await {
-        form_cluster(supervisor, local).await?;
-    }
-    tokio::spawn(announce(supervisor.clone(), local.clone(), synod));
-    let _gateways = start_gateways(supervisor, local).await?;
-    let end = async {
-        match seconds {
-            Some(seconds) => tokio::time::sleep(Duration::from_secs(seconds)).await,
-            None => std::future::pending().await,
-        }
-    };
-    let Some((seed, chaos)) = chaos else {
-        supervisor.idle_while_healthy();
-        end.await;
-        return Ok(());
-    };
-    println!("chaos: at most {} down at once; --seed {seed}", chaos.at_once());
-    tokio::select! {
-        () = end => {}
-        never = kill::run_chaos(supervisor, chaos) => match never {},
-    }
-    supervisor.restore_all();
-    Ok(())
+    let mut up = Up::check(&file, bin_dir, &data_dir, only).await?;
+    up.chaos = chaos;
+    up.lasts = seconds.map(Duration::from_secs);
+    up.has_lifeline = flags.lifeline;
+    up.has_relays = flags.relays;
+    up.is_found_by_synod = user_cluster.is_some() && flags.data_dir.is_none() && flags.cluster.is_none();
+    up.run().await
 }
 
 fn chaos(kills: ChaosFlags, cluster: &synod_protocol::Cluster) -> Result<(u64, Chaos)> {

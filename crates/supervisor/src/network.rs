@@ -4,8 +4,13 @@
 //! The two directions of a link are controlled separately, so partitions can be asymmetric. The
 //! proxies forward bytes without parsing them, and need no root. They run on a thread of their own,
 //! which ends when the last clone of [`Network`] is dropped.
+//!
+//! A cluster that stays has `relays` instead, which leave its addresses as they are.
 
+mod callers;
+mod partition;
 mod pipe;
+mod relays;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,6 +26,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 pub use crate::compat::in_network::*;
+pub(crate) use partition::Partition;
+pub(crate) use relays::Relays;
 
 /// Pause after a failed accept, for instance when this process has no more file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);

@@ -7,16 +7,21 @@
 mod fleet;
 mod formation;
 mod gateways;
+mod members;
 mod readiness;
 mod restart_backoff;
 mod status_poller;
 mod supervisor;
+mod tolerance;
 
+pub(crate) use fleet::Hold;
 pub use fleet::{Fleet, ProcessCounts};
 pub use formation::{form_cluster, predates_rosters};
 pub use gateways::start_gateways;
+pub(crate) use members::MemberTracker;
 #[doc(hidden)]
 pub use readiness::announce;
 pub use restart_backoff::{Backoff, Restart};
 pub use status_poller::{LeaderTracker, Observation, serves, start_polling};
 pub use supervisor::{ClusterState, Supervisor};
+pub(crate) use tolerance::Tolerance;

@@ -2,8 +2,8 @@
 //! lines, and written to a file as JSON lines.
 
 use std::fs::File;
-use std::io::{IsTerminal, Write};
-use std::path::Path;
+use std::io::{IsTerminal, Seek, Write};
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use serde::Serialize;
@@ -11,6 +11,12 @@ use synod_console::println;
 use synod_protocol::Ballot;
 
 pub use crate::compat::in_timeline::*;
+
+const PLAIN: &str = "0";
+const RED: &str = "31";
+const GREEN: &str = "32";
+const YELLOW: &str = "33";
+const CYAN: &str = "36";
 
 /// Something that happened to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -124,11 +130,37 @@ pub enum Event {
     },
 }
 
+/// Further events, which are always printed. [`Event`] is released, and so can't grow.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub(crate) enum Notice {
+    /// The user has begun or ended a fault.
+    ByHand { what: String },
+    /// A process has exited, and isn't restarted.
+    StaysDown { node: String, why: String },
+    /// The cluster has other members.
+    Members { members: Vec<String> },
+    /// A file was deleted, and is made again.
+    Restored { what: String },
+}
+
+impl Notice {
+    fn line(&self, at_s: f64, colour: bool) -> String {
+        let columns = match self {
+            Notice::ByHand { what } => ("by hand", YELLOW, "", what.clone()),
+            Notice::StaysDown { node, why } => ("stays down", RED, node.as_str(), why.clone()),
+            Notice::Members { members } => ("members", CYAN, "", members.join(" ")),
+            Notice::Restored { what } => ("restored", YELLOW, "", what.clone()),
+        };
+        aligned(columns, at_s, colour)
+    }
+}
+
 #[derive(Serialize)]
-struct Line<'a> {
+struct Line<'a, E> {
     at_s: f64,
     #[serde(flatten)]
-    event: &'a Event,
+    event: &'a E,
 }
 
 impl Event {
@@ -158,11 +190,6 @@ impl Event {
 
     /// The columns of the printed line: verb, ANSI colour, node, and details.
     fn columns(&self) -> (&'static str, &'static str, &str, String) {
-        const PLAIN: &str = "0";
-        const RED: &str = "31";
-        const GREEN: &str = "32";
-        const YELLOW: &str = "33";
-        const CYAN: &str = "36";
         match self {
             Event::Started { processes } => ("started", GREEN, "all", format!("{processes} processes")),
             Event::Formed { cluster } => ("formed", GREEN, "", format!("cluster {cluster}")),
@@ -217,11 +244,14 @@ impl Event {
 
     /// One printed line.
     fn line(&self, at_s: f64, colour: bool) -> String {
-        let (verb, code, node, rest) = self.columns();
-        let verb = format!("{verb:<11}");
-        let verb = if colour { format!("\x1b[{code}m{verb}\x1b[0m") } else { verb };
-        format!("{at_s:>9.3} s  {verb}  {node:<3}  {rest}").trim_end().to_string()
+        aligned(self.columns(), at_s, colour)
     }
+}
+
+fn aligned((verb, code, node, rest): (&str, &str, &str, String), at_s: f64, colour: bool) -> String {
+    let verb = format!("{verb:<11}");
+    let verb = if colour { format!("\x1b[{code}m{verb}\x1b[0m") } else { verb };
+    format!("{at_s:>9.3} s  {verb}  {node:<3}  {rest}").trim_end().to_string()
 }
 
 /// Which events are printed. The file has all of them.
@@ -237,6 +267,7 @@ pub enum Verbosity {
 #[derive(Debug)]
 pub struct Timeline {
     started_at: Instant,
+    path: PathBuf,
     file: File,
     verbosity: Verbosity,
     colour: bool,
@@ -250,7 +281,8 @@ impl Timeline {
     pub fn begin(path: &Path, verbosity: Verbosity) -> std::io::Result<Timeline> {
         Ok(Timeline {
             started_at: Instant::now(),
-            file: File::create(path)?,
+            path: path.into(),
+            file: create(path)?,
             verbosity,
             colour: std::io::stdout().is_terminal(),
         })
@@ -258,15 +290,45 @@ impl Timeline {
 
     /// Records an event in the file, and prints it if the verbosity asks for that.
     pub fn record(&mut self, event: &Event) {
-        let at_s = (self.started_at.elapsed().as_secs_f64() * 1e3).round() / 1e3;
+        let at_s = self.now_s();
         if self.verbosity == Verbosity::Everything || event.is_printed_always() {
             println!("{}", event.line(at_s, self.colour));
         }
+        self.write(at_s, event);
+    }
+
+    pub(crate) fn notice(&mut self, notice: &Notice) {
+        let at_s = self.now_s();
+        println!("{}", notice.line(at_s, self.colour));
+        self.write(at_s, notice);
+    }
+
+    /// Makes the file again after it was deleted. The open file still has all lines.
+    pub(crate) fn restore(&mut self) -> std::io::Result<()> {
+        let mut file = create(&self.path)?;
+        self.file.rewind()?;
+        std::io::copy(&mut self.file, &mut file)?;
+        self.file = file;
+        Ok(())
+    }
+
+    fn now_s(&self) -> f64 {
+        (self.started_at.elapsed().as_secs_f64() * 1e3).round() / 1e3
+    }
+
+    fn write(&mut self, at_s: f64, event: &impl Serialize) {
         let json = serde_json::to_string(&Line { at_s, event }).expect("plain data with string keys");
         if let Err(error) = writeln!(self.file, "{json}") {
             tracing::debug!(%error, "part of the timeline was not written");
         }
     }
+}
+
+fn create(path: &Path) -> std::io::Result<File> {
+    let file = File::options().read(true).write(true).create(true).truncate(true).open(path);
+    file.map_err(|error| {
+        std::io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
+    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! The supervisor as a user runs it: what it starts, restarts and leaves behind, and what it says
 //! when it can't start.
 
+mod by_hand;
+mod changes;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{TcpListener, TcpStream};
@@ -28,6 +31,47 @@ impl Supervisor {
         let child =
             command.stdin(Stdio::null()).stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap();
         Supervisor { child, printed, data_dir }
+    }
+
+    async fn ready(daemons: &Daemons, arguments: &[&str]) -> Supervisor {
+        let supervisor = Supervisor::start(daemons, arguments);
+        supervisor.prints(daemons, "ready: ").await;
+        supervisor
+    }
+
+    async fn prints(&self, daemons: &Daemons, words: &str) {
+        daemons.wait_for(words, async |_| self.printed().find(words)).await;
+    }
+
+    /// Runs a command beside it, which must exit with `code` and print `words`.
+    async fn control(&self, line: &str, code: i32, words: &str) -> String {
+        let mut control = command("synod-supervisor");
+        control.args(line.split(' ')).arg("--data-dir").arg(&self.data_dir);
+        let output = tokio::task::spawn_blocking(move || control.output()).await.unwrap().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            output.status.code() == Some(code) && text.contains(words),
+            "{line}: {}: {text}",
+            output.status
+        );
+        text
+    }
+
+    /// The columns that `ps` prints for a process.
+    async fn row(&self, id: &str) -> Vec<String> {
+        let table = self.control("ps", 0, id).await;
+        let row = table.lines().find(|row| row.starts_with(id)).unwrap();
+        row.split("  ").map(str::trim).filter(|column| !column.is_empty()).map(String::from).collect()
+    }
+
+    async fn exit_code(&mut self, daemons: &Daemons) -> Option<i32> {
+        daemons.wait_for("the supervisor's end", async |_| has_ended(self.child.id()).then_some(())).await;
+        self.child.wait().unwrap().code()
+    }
+
+    async fn stop(mut self, daemons: &Daemons) {
+        self.signal(Signal::TERM);
+        assert_eq!(self.exit_code(daemons).await, Some(0));
     }
 
     pub(crate) fn printed(&self) -> String {

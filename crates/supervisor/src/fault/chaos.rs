@@ -62,6 +62,8 @@ pub struct Chaos {
     max_down: BTreeMap<RoleKind, usize>,
     at_once: usize,
     nodes: BTreeSet<NodeId>,
+    /// Those of the nodes that have left the cluster, or run elsewhere.
+    spared: BTreeSet<NodeId>,
 }
 
 impl Chaos {
@@ -72,13 +74,9 @@ impl Chaos {
     /// ever be killed.
     pub fn new(seed: u64, config: ChaosConfig, cluster: &Cluster) -> Result<Chaos, ChaosError> {
         let nodes: BTreeSet<_> = cluster.nodes().map(|(node, _)| node).collect();
-        let count = |kind| nodes.iter().filter(|node| RoleKind::of(**node) == Some(kind)).count();
-        let max_down_of =
-            |kind: RoleKind| if config.beyond_quorum { count(kind) } else { kind.survivable(cluster) };
-        let max_down: BTreeMap<_, _> = config.kinds.iter().map(|kind| (*kind, max_down_of(*kind))).collect();
+        let max_down = max_down(&config, cluster);
         let max_at_once = max_down.values().sum();
-        let default = cluster.quorums.failures_survived().max(1).min(max_at_once);
-        let at_once = config.at_once.unwrap_or(default);
+        let at_once = at_once(&config, cluster);
         if max_at_once == 0 || at_once == 0 {
             let kinds = config.kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", ");
             return Err(ChaosError::Nothing { kinds });
@@ -86,7 +84,21 @@ impl Chaos {
         if at_once > max_at_once {
             return Err(ChaosError::TooMany { at_once, most: max_at_once });
         }
-        Ok(Chaos { random: StdRng::seed_from_u64(seed), config, max_down, at_once, nodes })
+        Ok(Chaos {
+            random: StdRng::seed_from_u64(seed),
+            config,
+            max_down,
+            at_once,
+            nodes,
+            spared: BTreeSet::new(),
+        })
+    }
+
+    /// Fits the limits to the present `members`, of which it kills only those that are supervised.
+    pub(super) fn follow(&mut self, members: &Cluster, is_supervised: impl Fn(NodeId) -> bool) {
+        self.max_down = max_down(&self.config, members);
+        self.at_once = at_once(&self.config, members);
+        self.spared = self.nodes.iter().copied().filter(|node| !is_supervised(*node)).collect();
     }
 
     /// Maximum number of processes that are down at once.
@@ -112,7 +124,7 @@ impl Chaos {
             let kind = RoleKind::of(*node).and_then(|kind| Some((kind, *self.max_down.get(&kind)?)));
             kind.is_some_and(|(kind, max)| down_of(kind) < max) && !down.contains(node)
         };
-        let candidates: Vec<_> = self.nodes.iter().copied().filter(is_candidate).collect();
+        let candidates: Vec<_> = self.nodes.difference(&self.spared).copied().filter(is_candidate).collect();
         if candidates.is_empty() {
             return None;
         }
@@ -120,6 +132,18 @@ impl Chaos {
         let (min, max) = self.config.downtime_ms;
         Some((node, self.random.random_range(min..=max.max(min))))
     }
+}
+
+fn max_down(config: &ChaosConfig, cluster: &Cluster) -> BTreeMap<RoleKind, usize> {
+    let count = |kind| cluster.nodes().filter(|(node, _)| RoleKind::of(*node) == Some(kind)).count();
+    let max_down_of =
+        |kind: RoleKind| if config.beyond_quorum { count(kind) } else { kind.survivable(cluster) };
+    config.kinds.iter().map(|kind| (*kind, max_down_of(*kind))).collect()
+}
+
+fn at_once(config: &ChaosConfig, cluster: &Cluster) -> usize {
+    let most = max_down(config, cluster).values().sum();
+    config.at_once.unwrap_or(cluster.quorums.failures_survived().max(1).min(most))
 }
 
 #[cfg(test)]

@@ -8,13 +8,14 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{FutureExt, LocalBoxFuture, join_all};
 use futures::stream::FuturesUnordered;
+use synod_console::println;
 use synod_protocol::NodeId;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::chaos::Chaos;
 use super::{Fault, inject, names, names_with_verb};
 pub use crate::compat::in_fault_kill::*;
-use crate::supervision::Supervisor;
+use crate::supervision::{ClusterState, Supervisor, Tolerance, serves};
 
 /// Timeout for the election of the next leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -170,8 +171,7 @@ pub async fn run_chaos(supervisor: &Supervisor, mut chaos: Chaos) -> Infallible 
             Some(()) = in_progress.next() => {}
             () = sleep_until(next) => {
                 next = Instant::now() + Duration::from_millis(chaos.next_ms());
-                let down = supervisor.state().down();
-                let Some((node, downtime_ms)) = chaos.pick(&down) else { continue };
+                let Some((node, downtime_ms)) = pick(&mut chaos, &supervisor.state()) else { continue };
                 let mut kill = Kill::new(supervisor, vec![node]);
                 let downtime = Duration::from_millis(downtime_ms);
                 in_progress.push(async move {
@@ -181,4 +181,19 @@ pub async fn run_chaos(supervisor: &Supervisor, mut chaos: Chaos) -> Infallible 
             }
         }
     }
+}
+
+/// The next victim among the present members. Whatever the user has stopped or cut off counts as
+/// down, and so does a member that runs elsewhere and doesn't serve.
+fn pick(chaos: &mut Chaos, state: &ClusterState) -> Option<(NodeId, u64)> {
+    let members = state.members();
+    let at_once = chaos.at_once();
+    chaos.follow(&members, |node| state.is_supervised(node));
+    if chaos.at_once() != at_once {
+        println!("chaos: with these members, at most {} down at once", chaos.at_once());
+    }
+
+    let tolerance = Tolerance::of(state);
+    let is_up = |node: &NodeId| tolerance.counts_on(*node) && state.statuses.get(node).is_some_and(serves);
+    chaos.pick(&members.nodes().map(|(node, _)| node).filter(|node| !is_up(node)).collect())
 }

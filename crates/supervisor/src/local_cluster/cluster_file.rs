@@ -11,16 +11,15 @@ use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 
 use super::ports::{Ports, loopback_address};
-use super::preflight::unavailable_addresses;
+use super::preflight::{unavailable_addresses, without_unbuilt_gateways};
 
 /// The path of the example cluster file in a checkout. If it is missing, a built-in copy is used.
-pub const EXAMPLE: &str = "deploy/local.toml";
+pub const EXAMPLE: &str = local_cluster::EXAMPLE;
 const EXAMPLE_TEXT: &str = include_str!("../../local.toml");
 
-/// The text for a copy of the cluster file `original`, whose ports are claimed in `ports`, which
-/// must be empty. If one of the original ports is in use or claimed, the copy gets other ports.
-/// Paths of certificates become absolute.
-pub(crate) fn copy_on_free_ports(original: &Path, ports: &mut Ports) -> Result<String> {
+/// Reads a cluster file. In its text, paths of certificates become absolute, so that a copy works
+/// in any directory.
+pub(crate) fn read_for_copy(original: &Path) -> Result<(Cluster, String)> {
     let (cluster, mut text) = if original == Path::new(EXAMPLE) && !original.exists() {
         (Cluster::parse(EXAMPLE_TEXT, &[])?, EXAMPLE_TEXT.to_string())
     } else {
@@ -34,6 +33,22 @@ pub(crate) fn copy_on_free_ports(original: &Path, ports: &mut Ports) -> Result<S
         let (Some(written), Some(found)) = directories else { continue };
         text = text.replace(&format!("{written:?}"), &format!("{:?}", std::path::absolute(found)?));
     }
+    Ok((cluster, text))
+}
+
+/// The text for a copy of the cluster file `original`, whose ports are claimed in `ports`, which
+/// must be empty. If one of the original ports is in use or claimed, the copy gets other ports.
+/// With a `bin_dir`, the copy only has to suit the programs there.
+pub(crate) fn copy_on_free_ports(
+    original: &Path,
+    bin_dir: Option<&Path>,
+    ports: &mut Ports,
+) -> Result<String> {
+    let (mut cluster, mut text) = read_for_copy(original)?;
+    if let Some(bin_dir) = bin_dir {
+        cluster = without_unbuilt_gateways(&cluster, bin_dir);
+    }
+
     let addresses = cluster.nodes().map(|(_, address)| address);
     let addresses: Vec<&str> = addresses.chain(cluster.gateways.iter().map(String::as_str)).collect();
     let is_claimed = ports.try_claim_cluster(&cluster);

@@ -5,6 +5,7 @@
 //! | `a1/`, `l1/` | an acceptor's journal; a learner's state |
 //! | `logs/a1.log` | a process's output |
 //! | `timeline.jsonl` | the supervisor's events |
+//! | `supervisor.sock` | the socket for faults by hand |
 //! | `forming` | present until formation has finished |
 
 use std::fmt::Write as _;

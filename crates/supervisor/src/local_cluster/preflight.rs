@@ -14,6 +14,7 @@ use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, is_loopback};
 
 use super::layout::{LocalCluster, absolute, gateways, runs_here};
+use super::program::gateway_dir;
 use super::role::RoleKind;
 
 /// Why the supervisor started nothing.
@@ -91,9 +92,11 @@ impl LocalCluster {
         let (cluster_file, data_dir) = (absolute(cluster_file), absolute(data_dir));
         let local = LocalCluster { cluster, cluster_file, bin_dir, data_dir, only };
         local.check_binaries()?;
+
+        let listening = without_unbuilt_gateways(&local.cluster, &local.bin_dir);
         let started_at = Instant::now();
         let taken = loop {
-            let taken = unavailable_addresses(&local.cluster, only);
+            let taken = unavailable_addresses(&listening, only);
             if taken.is_empty() || started_at.elapsed() >= PORT_RELEASE_TIMEOUT {
                 break taken;
             }
@@ -126,6 +129,15 @@ impl LocalCluster {
     fn binary(&self, kind: RoleKind) -> PathBuf {
         self.bin_dir.join(format!("synod-{}{}", kind.name(), std::env::consts::EXE_SUFFIX))
     }
+}
+
+/// The cluster as it will listen: a gateway that isn't built needs no port.
+pub(super) fn without_unbuilt_gateways(cluster: &Cluster, bin_dir: &Path) -> Cluster {
+    let mut cluster = cluster.clone();
+    if gateway_dir(bin_dir).is_none() {
+        cluster.gateways.clear();
+    }
+    cluster
 }
 
 /// The name and address of each daemon and gateway that runs on this host.

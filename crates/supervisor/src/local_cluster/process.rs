@@ -151,7 +151,9 @@ impl WatchedProcess {
 /// # Errors
 /// If its log can't be opened, or the executable can't be run.
 pub fn spawn_watched(program: &Program, exits: &mpsc::UnboundedSender<Exit>) -> io::Result<WatchedProcess> {
-    let child = Command::from(program.command()?).spawn()?;
+    let child = Command::from(program.command()?).spawn().map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot run {}: {error}", program.binary.display()))
+    })?;
     let pid = child.id().expect("it was not waited for yet");
     let (signals, signals_rx) = mpsc::unbounded_channel();
     tokio::spawn(watch(program.node, pid, child, signals_rx, exits.clone()));

@@ -72,9 +72,23 @@ impl Program {
     }
 }
 
+/// The directory of the gateway's executable: that of this program, or `bin_dir`. None if it isn't
+/// built.
+pub(crate) fn gateway_dir(bin_dir: &Path) -> Option<PathBuf> {
+    let own = std::env::current_exe().map(|own| own.with_file_name(""));
+    own.into_iter().chain([bin_dir.into()]).find(|dir| dir.join(GATEWAY_PROGRAM).is_file())
+}
+
 /// Gives `command` a lifeline and a process group of its own, and appends its output to `log`.
 pub(super) fn attach(mut command: Command, log: &Path) -> io::Result<Command> {
-    let log = File::options().create(true).append(true).open(log)?;
+    if let Some(directory) = log.parent() {
+        // It is there unless the user has deleted it. Any other error shows when the log is opened.
+        let _ = std::fs::create_dir(directory);
+    }
+    let log = File::options().create(true).append(true).open(log).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot open the log {}: {error}", log.display()))
+    })?;
+
     command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0);
     Ok(command)
 }

@@ -13,7 +13,7 @@ use super::setup::{RECOVERY_TIMEOUT, Scenario};
 use super::verdict::Findings;
 use crate::fault::{Chaos, ChaosConfig};
 use crate::local_cluster::{LocalCluster, RoleKind};
-use crate::supervision::{Supervisor, form_cluster, start_gateways};
+use crate::supervision::{Supervisor, form_cluster};
 
 /// Minimum and maximum time that a killed acceptor stays down, in milliseconds.
 const DOWNTIME_MS: (u64, u64) = (300, 1_500);
@@ -56,11 +56,10 @@ pub async fn run(demo: Demo) -> Result<ExitCode> {
     run_scenario(&local, async |supervisor| body(supervisor, &local, &demo, chaos).await).await
 }
 
-/// Forms the cluster, starts its gateways, and runs the workload under chaos.
+/// Forms the cluster, and runs the workload under chaos.
 async fn body(supervisor: &Supervisor, local: &LocalCluster, demo: &Demo, chaos: Chaos) -> Result<Findings> {
     form_cluster(supervisor, local).await?;
     supervisor.wait_until_serving(RECOVERY_TIMEOUT).await;
-    let _gateways = start_gateways(supervisor, local).await?;
     let config = Config {
         clients: usize::try_from(demo.clients).context("too many clients")?,
         duration: Duration::from_secs(demo.seconds),

@@ -42,7 +42,7 @@ pub(super) async fn run_scenario(
     if findings.failures().is_empty() {
         local.remove_data().context("cannot remove what the processes wrote")?;
         println!(
-            "watch such a cluster, and kill its processes yourself: synod-view demo (scripts/install.sh installs it)"
+            "to kill processes yourself: `scripts/supervisor.sh up --quick`, and beside it `scripts/supervisor.sh kill a1`"
         );
         return Ok(ExitCode::SUCCESS);
     }

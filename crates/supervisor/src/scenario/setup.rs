@@ -38,7 +38,8 @@ impl Scenario {
             );
         }
         let mut ports = Ports::default();
-        let file = write_cluster_file(&copy_on_free_ports(&self.cluster, &mut ports)?, &self.data_dir)?;
+        let text = copy_on_free_ports(&self.cluster, Some(&self.bin_dir), &mut ports)?;
+        let file = write_cluster_file(&text, &self.data_dir)?;
         let local = LocalCluster::check(&file, self.bin_dir.clone(), &self.data_dir, None)?;
         local.needs_formation().context("cannot mark the cluster as new")?;
         ports.keep_until_exit();

@@ -1,9 +1,10 @@
 //! The process table of a supervised cluster: starts the processes, restarts those that die, keeps
 //! them down or paused for faults, and stops them at the end.
 //!
-//! A process that died by itself is restarted after its [`Backoff`]. One that a fault has killed
-//! stays down until [`Fleet::restart`]. Only processes that were started here are signalled.
-//! Each role of a server stands for the whole process.
+//! A process that died by itself is restarted after its [`Backoff`], unless it says that its data
+//! is unusable or no longer counts. That one, and one that a fault has killed, stays down until
+//! [`Fleet::restart`]. The user's [`Hold`] outlasts other faults. Only processes that were started
+//! here are signalled. Each role of a server stands for the whole process.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
@@ -18,12 +19,31 @@ use tokio::time::Instant;
 
 use super::restart_backoff::Backoff;
 use crate::local_cluster::{Exit, Program, Servers, WatchedProcess, spawn_watched};
-use crate::timeline::{Event, Timeline};
+use crate::timeline::{Event, Notice, Timeline};
 
 /// Last lines of a log that are shown when its process is in a crash loop.
 const TAIL_LINES: usize = 3;
 /// Bytes at the end of a log that are searched for these lines.
 const TAIL_BYTES: u64 = 4 << 10;
+
+/// A daemon's exit code for a wrong configuration.
+const EXIT_CONFIGURATION: i32 = 2;
+/// A daemon's exit code if it was removed from the cluster, or its data is unusable.
+const EXIT_DATA: i32 = 3;
+
+/// What the user has done to a process. Only the user undoes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hold {
+    Killed,
+    Paused,
+}
+
+/// Who has killed a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Killer {
+    Fault,
+    User,
+}
 
 /// Kills, restarts and other deaths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,10 +61,14 @@ struct Member {
     program: Program,
     backoff: Backoff,
     state: State,
-    /// Whether a fault killed it, and it hasn't been started since.
-    killed: bool,
-    /// Whether a fault keeps it down.
+    /// Who killed it, if it hasn't been started since.
+    killer: Option<Killer>,
+    /// Whether it waits for [`Fleet::restart`].
     kept_down: bool,
+    hold: Option<Hold>,
+    starts: u64,
+    /// Why it fails, once another start is unlikely to help.
+    failure: Option<String>,
 }
 
 #[derive(Debug)]
@@ -89,7 +113,16 @@ impl Fleet {
         for program in programs {
             let state = State::Down { back_at: now };
             let backoff = Backoff::default();
-            let member = Member { program, backoff, state, killed: false, kept_down: false };
+            let member = Member {
+                program,
+                backoff,
+                state,
+                killer: None,
+                kept_down: false,
+                hold: None,
+                starts: 0,
+                failure: None,
+            };
             fleet.members.insert(member.program.node, member);
         }
         let nodes: Vec<_> = fleet.nodes().collect();
@@ -114,6 +147,40 @@ impl Fleet {
         self.timeline.record(event);
     }
 
+    pub(crate) fn timeline(&mut self) -> &mut Timeline {
+        &mut self.timeline
+    }
+
+    fn member(&self, node: NodeId) -> Option<&Member> {
+        self.members.get(&self.servers.process_of(node))
+    }
+
+    pub(crate) fn hold(&self, node: NodeId) -> Option<Hold> {
+        self.member(node)?.hold
+    }
+
+    /// Records what the user wants of a process, and forgets its failures, which the user may have
+    /// mended. The caller sends the signal.
+    pub(crate) fn set_hold(&mut self, node: NodeId, hold: Option<Hold>) {
+        let Some(member) = self.members.get_mut(&self.servers.process_of(node)) else { return };
+        member.hold = hold;
+        member.failure = None;
+        member.backoff = Backoff::default();
+        if let State::Down { back_at } = &mut member.state {
+            *back_at = Instant::now();
+        }
+    }
+
+    /// How often a process was started after its first start.
+    pub(crate) fn restarts(&self, node: NodeId) -> u64 {
+        self.member(node).map_or(0, |member| member.starts.saturating_sub(1))
+    }
+
+    /// Why a process is down, if another start is unlikely to help.
+    pub(crate) fn failure(&self, node: NodeId) -> Option<&str> {
+        self.member(node)?.failure.as_deref()
+    }
+
     /// Kills and restarts so far.
     pub fn counts(&self) -> ProcessCounts {
         self.counts
@@ -126,9 +193,8 @@ impl Fleet {
 
     /// Whether a process runs and wasn't killed.
     pub fn is_up(&self, node: NodeId) -> bool {
-        self.members
-            .get(&self.servers.process_of(node))
-            .is_some_and(|member| !member.killed && matches!(member.state, State::Up { .. }))
+        self.member(node)
+            .is_some_and(|member| member.killer.is_none() && matches!(member.state, State::Up { .. }))
     }
 
     /// The nodes of all processes.
@@ -138,7 +204,7 @@ impl Fleet {
 
     /// How a process is started next.
     pub(crate) fn program(&self, node: NodeId) -> Option<&Program> {
-        self.members.get(&self.servers.process_of(node)).map(|member| &member.program)
+        self.member(node).map(|member| &member.program)
     }
 
     /// Sets the program of a process's next start. A running process isn't affected.
@@ -150,14 +216,14 @@ impl Fleet {
 
     /// The executable of a process that runs.
     pub(crate) fn running_binary(&self, node: NodeId) -> Option<&Path> {
-        match &self.members.get(&self.servers.process_of(node))?.state {
+        match &self.member(node)?.state {
             State::Up { binary, .. } => Some(binary),
             State::Down { .. } => None,
         }
     }
 
     fn running(&self, node: NodeId) -> Option<&WatchedProcess> {
-        match &self.members.get(&self.servers.process_of(node))?.state {
+        match &self.member(node)?.state {
             State::Up { running, .. } => Some(running),
             State::Down { .. } => None,
         }
@@ -166,7 +232,9 @@ impl Fleet {
     /// Starts the processes whose restart delay has passed.
     pub fn start_due(&mut self, now: Instant) {
         let due = |member: &Member| match member.state {
-            State::Down { back_at } => back_at <= now && !member.kept_down && !self.is_stopping,
+            State::Down { back_at } => {
+                back_at <= now && !member.kept_down && member.hold.is_none() && !self.is_stopping
+            }
             State::Up { .. } => false,
         };
         let due: Vec<_> =
@@ -185,12 +253,16 @@ impl Fleet {
                 let pid = running.pid;
                 let binary = member.program.binary.clone();
                 member.state = State::Up { running, since: Instant::now(), binary };
-                self.counts.restarts += u64::from(std::mem::take(&mut member.killed));
+                self.counts.restarts += u64::from(member.killer == Some(Killer::Fault));
+                member.killer = None;
+                member.failure = None;
+                member.starts += 1;
                 Some(pid)
             }
             Err(error) => {
                 let restart = member.backoff.on_death(0);
-                let why = format!("{}: {error}", member.program.binary.display());
+                let why = error.to_string();
+                member.failure = Some(why.clone());
                 member.state = State::Down { back_at: Instant::now() + Duration::from_millis(restart.in_ms) };
                 self.record(&Event::NotStarted { node: node.to_string(), why, back_in_ms: restart.in_ms });
                 None
@@ -207,10 +279,11 @@ impl Fleet {
     pub(crate) fn stop_with(&mut self, node: NodeId, signal: fn(&WatchedProcess)) {
         let Some(member) = self.members.get_mut(&self.servers.process_of(node)) else { return };
         member.kept_down = true;
-        if let (State::Up { running, .. }, false) = (&member.state, member.killed) {
+        if let (State::Up { running, .. }, None) = (&member.state, member.killer) {
             signal(running);
-            member.killed = true;
-            self.counts.kills += 1;
+            let killer = if member.hold == Some(Hold::Killed) { Killer::User } else { Killer::Fault };
+            member.killer = Some(killer);
+            self.counts.kills += u64::from(killer == Killer::Fault);
         }
     }
 
@@ -235,10 +308,13 @@ impl Fleet {
     pub fn on_exit(&mut self, exit: &Exit) {
         let Some(member) = self.members.get_mut(&exit.node) else { return };
         let State::Up { since, .. } = member.state else { return };
-        if member.killed || self.is_stopping {
+        // A pause ends with its process.
+        member.hold.take_if(|hold| *hold == Hold::Paused);
+        if member.killer.is_some() || self.is_stopping {
             member.state = State::Down { back_at: Instant::now() };
             return;
         }
+
         let uptime_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let restart = member.backoff.on_death(uptime_ms);
         member.state = State::Down { back_at: Instant::now() + Duration::from_millis(restart.in_ms) };
@@ -246,6 +322,17 @@ impl Fleet {
         let how = exit.status.as_ref().map_or_else(ToString::to_string, |status| how(*status));
         let log = member.program.log.clone();
         self.counts.deaths += 1;
+
+        let code = exit.status.as_ref().ok().and_then(ExitStatus::code);
+        let why = format!("{how}; {}", last_words(&log));
+        if restart.crash_loop || matches!(code, Some(EXIT_CONFIGURATION | EXIT_DATA)) {
+            member.failure = Some(why.clone());
+        }
+        if code == Some(EXIT_DATA) {
+            member.kept_down = true;
+            return self.timeline.notice(&Notice::StaysDown { node, why });
+        }
+
         self.record(&Event::Died { node: node.clone(), pid: exit.pid, how, back_in_ms: restart.in_ms });
         if restart.crash_loop {
             let (log, tail) = (log.display().to_string(), tail(&log));
@@ -283,6 +370,15 @@ fn how(status: ExitStatus) -> String {
         (None, Some(signal)) => format!("ended by signal {signal}"),
         (None, None) => "ended in an unknown way".into(),
     }
+}
+
+/// The end of a log, for a message about why its process has exited.
+pub(super) fn last_words(log: &Path) -> String {
+    let lines = tail(log);
+    if lines.is_empty() {
+        return format!("{} is empty or gone", log.display());
+    }
+    format!("{} ends with:\n    {}", log.display(), lines.join("\n    "))
 }
 
 /// The last lines of a log; empty if it can't be read.

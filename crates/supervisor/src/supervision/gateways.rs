@@ -12,9 +12,10 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
+use super::fleet::last_words;
 use super::readiness::is_serving;
 use super::supervisor::Supervisor;
-use crate::local_cluster::{GATEWAY_PROGRAM, LocalCluster};
+use crate::local_cluster::{GATEWAY_PROGRAM, LocalCluster, gateway_dir};
 
 /// Delay before a gateway that has exited is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -33,8 +34,7 @@ pub async fn start_gateways(
     if addresses.is_empty() {
         return Ok(running);
     }
-    let bin_dirs = [std::env::current_exe()?.with_file_name(""), local.bin_dir.clone()];
-    let Some(bin_dir) = bin_dirs.into_iter().find(|dir| dir.join(GATEWAY_PROGRAM).is_file()) else {
+    let Some(bin_dir) = gateway_dir(&local.bin_dir) else {
         println!(
             "etcd's clients can't connect: {GATEWAY_PROGRAM} isn't in {}; `scripts/supervisor.sh up` builds it",
             local.bin_dir.display()
@@ -43,7 +43,7 @@ pub async fn start_gateways(
     };
     for address in &addresses {
         let local = LocalCluster { bin_dir: bin_dir.clone(), ..local.clone() };
-        let gateway = Gateway { local, address: address.clone() };
+        let gateway = Gateway { supervisor: supervisor.clone(), local, address: address.clone() };
         let child = gateway.start().await;
         let child = child.with_context(|| format!("cannot let etcd's clients in at {address}"))?;
         running.spawn(gateway.keep_running(child));
@@ -56,6 +56,7 @@ pub async fn start_gateways(
 
 /// How one gateway is started.
 struct Gateway {
+    supervisor: Supervisor,
     local: LocalCluster,
     address: String,
 }
@@ -63,11 +64,15 @@ struct Gateway {
 impl Gateway {
     /// Starts the gateway, and waits for its first line of output, which means that it listens.
     async fn start(&self) -> Result<Child> {
-        let mut command = Command::from(self.local.gateway_command(&self.address)?);
+        let cluster_file = self.supervisor.state().cluster_file().to_path_buf();
+        let local = LocalCluster { cluster_file, ..self.local.clone() };
+        let mut command = Command::from(local.gateway_command(&self.address)?);
         let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let output = child.stdout.as_mut().expect("its output is a pipe");
         let line = BufReader::new(output).lines().next_line().await?;
-        ensure!(line.is_some(), "{GATEWAY_PROGRAM} has exited; see {}", self.local.gateway_log().display());
+        ensure!(line.is_some(), "{GATEWAY_PROGRAM} has exited; {}", last_words(&local.gateway_log()));
+
+        self.supervisor.state().on_gateway(&self.address, child.id());
         Ok(child)
     }
 
@@ -76,6 +81,7 @@ impl Gateway {
             // Waiting for a child closes its standard input, so the lifeline is taken out first.
             let _lifeline = child.stdin.take();
             let status = child.wait().await?;
+            self.supervisor.state().on_gateway(&self.address, None);
             println!(
                 "the gateway at {} has ended ({status}); see {}",
                 self.address,

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use synod_console::println;
-use synod_operator::membership::current_cluster;
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::{Cluster, NodeId, Slot};
 use tokio::time::{sleep, timeout};
@@ -19,9 +18,18 @@ const GRACE: Duration = Duration::from_secs(3);
 
 /// Whether calls are answered.
 pub(super) fn is_serving(state: &ClusterState) -> bool {
-    let is_learner = |node: &&NodeId| matches!(node, NodeId::Learner(_));
-    state.leader().is_some()
-        && state.statuses.keys().filter(is_learner).any(|node| super::serves(&state.statuses[node]))
+    let Some(leader) = state.leader() else { return false };
+    let Some(Status::Proposer(leader)) = state.statuses.get(&leader.proposer.into()) else { return false };
+
+    // An empty learner looks healthy until it finds that the acceptors have dropped what it lacks.
+    let floors = state.statuses.values().filter_map(|status| match status {
+        Status::Acceptor(acceptor) => Some(acceptor.floor),
+        Status::Proposer(_) | Status::Learner(_) => None,
+    });
+    let floor = floors.fold(leader.floor, Slot::max);
+    state
+        .learners()
+        .any(|(id, learner)| super::serves(&state.statuses[&id.into()]) && learner.applied.next() >= floor)
 }
 
 /// Runs for ever, from the formation on. `synod` is that command with what it needs to find this
@@ -47,13 +55,12 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
             let found =
                 supervisor.wait_for(|state| Some(without_data(state)).filter(|found| *found != told)).await;
             sleep(GRACE).await;
-            let members = current_cluster(&local.cluster).await;
             let state = supervisor.state();
             if found != without_data(&state) {
                 continue;
             }
             if !found.is_subset(&told)
-                && let Some(text) = advice(&found, &state, &members, &local.data_dir, &synod)
+                && let Some(text) = advice(&found, &state, &state.members(), &local.data_dir, &synod)
             {
                 println!("{text}");
             }
@@ -91,7 +98,8 @@ fn advice(
         && state.learners().all(|(_, it)| it.applied == Slot::ZERO)
     {
         return Some(format!(
-            "all acceptors are empty: are their disks mounted? If the cluster is new, run `{synod} admin form`"
+            "all acceptors are empty: are their disks mounted? If the cluster is new, run `{synod} admin form`. If its data was \
+             deleted: stop this, remove {dir}, and start it again for a new, empty cluster"
         ));
     } else if !has_quorum && !is_serving(state) {
         format!("the directories of {names} are empty, so no quorum is left")

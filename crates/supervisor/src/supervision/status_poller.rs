@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::stream::{self, StreamExt};
 use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{Formation, PhaseName, Status};
@@ -36,20 +37,27 @@ pub struct Observation {
 /// Starts a task that polls each process of `cluster`, until the receiver of `observations` is
 /// dropped.
 pub fn start_polling(cluster: &Cluster, observations: &mpsc::UnboundedSender<Observation>) {
-    start_polling_with_pauses(cluster, observations, watch::channel(false).1);
+    start_polling_with_pauses(watch::channel(cluster.clone()).1, observations, watch::channel(false).1);
 }
 
-/// As [`start_polling`], but polls seldom while `is_idle` is true.
+/// As [`start_polling`], but follows the `members`, and polls seldom while `is_idle` is true.
 pub(super) fn start_polling_with_pauses(
-    cluster: &Cluster,
+    mut members: watch::Receiver<Cluster>,
     observations: &mpsc::UnboundedSender<Observation>,
     is_idle: watch::Receiver<bool>,
 ) {
-    let (cluster, reporter) = (cluster.clone(), Reporter { observations: observations.clone(), is_idle });
+    let reporter = Reporter { observations: observations.clone(), is_idle };
+    let first = members.borrow_and_update().clone();
+    let later = stream::unfold(members, |mut members| async move {
+        members.changed().await.ok()?;
+        let cluster = members.borrow_and_update().clone();
+        Some((cluster, members))
+    });
+    let clusters = stream::iter([first]).chain(later).fuse();
+
     tokio::spawn(async move {
-        let poller = StatusPoller::members(&cluster, STATUS_TIMEOUT);
         tokio::select! {
-            () = poller.continuously(&reporter) => {}
+            () = StatusPoller::follow(clusters, |_| true, STATUS_TIMEOUT, &reporter) => {}
             () = reporter.observations.closed() => {}
         }
     });

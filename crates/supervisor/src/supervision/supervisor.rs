@@ -6,20 +6,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use synod_console::println;
 use synod_protocol::message::{LearnerStatus, Status};
-use synod_protocol::{Ballot, LearnerId, NodeId};
-use tokio::sync::{mpsc, watch};
+use synod_protocol::{Ballot, Cluster, LearnerId, NodeId};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::fleet::{Fleet, ProcessCounts};
+use super::fleet::{Fleet, Hold, ProcessCounts};
 use super::status_poller::{self, LeaderTracker, Observation};
 use crate::local_cluster::LocalCluster;
 use crate::local_cluster::{Exit, Program, Servers, WatchedProcess};
-use crate::timeline::{Event, Timeline, Verbosity};
+use crate::network::Partition;
+use crate::timeline::{Event, Notice, Timeline, Verbosity};
 
 /// A shorter time without a leader isn't reported: statuses are polled only every 100 ms, so a
 /// handover can look like a gap.
@@ -35,6 +37,15 @@ pub struct Supervisor {
     state: Arc<Mutex<ClusterState>>,
     /// Wakes the tasks that wait for a change of the state.
     changes: watch::Sender<()>,
+    /// Wakes the event loop while it is idle.
+    wake: Arc<Notify>,
+}
+
+/// A gateway's process.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct GatewayProcess {
+    pub(crate) pid: Option<u32>,
+    pub(crate) starts: u64,
 }
 
 /// The supervisor's view of the cluster.
@@ -52,9 +63,62 @@ pub struct ClusterState {
     pub elections: u64,
     /// Whether nobody needs fresh statuses while the cluster is healthy.
     may_idle: bool,
+    /// The members: those of the cluster file, until the cluster reports others.
+    members: watch::Sender<Cluster>,
+    /// The nodes whose first poll has ended, with or without an answer.
+    polled: BTreeSet<NodeId>,
+    /// The user's cuts, which the relays obey.
+    partition: watch::Sender<Partition>,
+    /// The gateways, by address.
+    gateways: BTreeMap<String, GatewayProcess>,
+    cluster_file: PathBuf,
 }
 
 impl ClusterState {
+    pub(crate) fn members(&self) -> Cluster {
+        self.members.borrow().clone()
+    }
+
+    /// Whether `node` is a member whose process is this supervisor's.
+    pub(crate) fn is_supervised(&self, node: NodeId) -> bool {
+        let program = self.fleet.program(node);
+        program.is_some_and(|program| self.members.borrow().address(program.node) == Some(&program.address))
+    }
+
+    /// Whether it is known of each member whether it answers.
+    pub(crate) fn has_polled_all(&self) -> bool {
+        self.members.borrow().nodes().all(|(node, _)| self.polled.contains(&node))
+    }
+
+    pub(crate) fn partition(&self) -> &watch::Sender<Partition> {
+        &self.partition
+    }
+
+    pub(crate) fn gateways(&self) -> &BTreeMap<String, GatewayProcess> {
+        &self.gateways
+    }
+
+    /// A gateway has started with this `pid`, or has exited.
+    pub(super) fn on_gateway(&mut self, address: &str, pid: Option<u32>) {
+        let gateway = self.gateways.entry(address.into()).or_default();
+        gateway.pid = pid;
+        gateway.starts += u64::from(pid.is_some());
+    }
+
+    /// The cluster file with which processes are started.
+    pub(crate) fn cluster_file(&self) -> &Path {
+        &self.cluster_file
+    }
+
+    pub(crate) fn set_cluster_file(&mut self, file: &Path) {
+        self.cluster_file = file.into();
+        let programs =
+            Vec::from_iter(self.fleet.nodes().filter_map(|node| self.fleet.program(node).cloned()));
+        for program in programs {
+            self.fleet.replace_program(Program { cluster_file: file.into(), ..program });
+        }
+    }
+
     /// The ballot of the current leader, if there is one.
     pub fn leader(&self) -> Option<Ballot> {
         self.leader_tracker.leader()
@@ -73,14 +137,18 @@ impl ClusterState {
         self.fleet.is_up(node) && self.statuses.get(&node).is_some_and(status_poller::serves)
     }
 
-    /// Every process that doesn't run or doesn't serve.
+    /// Every process that doesn't run or doesn't serve, unless the cluster has removed it.
     pub fn down(&self) -> BTreeSet<NodeId> {
-        self.fleet.nodes().filter(|node| !self.serves(*node)).collect()
+        let is_member = |node| self.members.borrow().address(node).is_some();
+        self.fleet.nodes().filter(|node| is_member(*node) && !self.serves(*node)).collect()
     }
 
     /// Whether there is nothing to do until a process exits or a poll shows a change.
-    fn is_idle(&self) -> bool {
-        self.may_idle && self.leader().is_some() && self.down().is_empty()
+    pub(super) fn is_idle(&self) -> bool {
+        self.may_idle
+            && self.leader().is_some()
+            && self.down().is_empty()
+            && self.partition.borrow().is_whole()
     }
 
     fn on_exit(&mut self, exit: &Exit) {
@@ -88,7 +156,14 @@ impl ClusterState {
         self.fleet.on_exit(exit);
     }
 
-    fn on_observation(&mut self, observation: Observation) {
+    fn on_observation(&mut self, mut observation: Observation) {
+        let node = observation.node;
+        self.polled.insert(node);
+        // An answer may have been on its way when its process was stopped.
+        if self.is_supervised(node) && (self.fleet.hold(node).is_some() || !self.fleet.is_up(node)) {
+            observation.status = None;
+        }
+
         let change = self.leader_tracker.observe(&observation);
         match observation.status {
             Some(status) => self.statuses.insert(observation.node, status),
@@ -143,7 +218,8 @@ impl Supervisor {
         let processes = BTreeSet::from_iter(fleet.nodes().filter_map(|node| fleet.pid(node))).len();
         fleet.record(&Event::Started { processes });
         let is_idle = watch::Sender::new(false);
-        status_poller::start_polling_with_pauses(&local.cluster, &observations_tx, is_idle.subscribe());
+        let members = watch::Sender::new(local.cluster.clone());
+        status_poller::start_polling_with_pauses(members.subscribe(), &observations_tx, is_idle.subscribe());
         let state = ClusterState {
             fleet,
             leader_tracker: LeaderTracker::default(),
@@ -152,8 +228,17 @@ impl Supervisor {
             highest_ballot: None,
             elections: 0,
             may_idle: false,
+            members,
+            polled: BTreeSet::new(),
+            partition: watch::Sender::default(),
+            gateways: BTreeMap::new(),
+            cluster_file: local.cluster_file.clone(),
         };
-        let supervisor = Supervisor { state: Arc::new(Mutex::new(state)), changes: watch::Sender::new(()) };
+        let supervisor = Supervisor {
+            state: Arc::new(Mutex::new(state)),
+            changes: watch::Sender::new(()),
+            wake: Arc::default(),
+        };
         tokio::spawn(supervisor.clone().supervise(exits, observations, is_idle));
         Ok(supervisor)
     }
@@ -173,6 +258,7 @@ impl Supervisor {
                 Some(exit) = exits.recv() => self.state().on_exit(&exit),
                 Some(observation) = observations.recv() => self.state().on_observation(observation),
                 _ = tick.tick(), if !is_idle_now => {}
+                () = self.wake.notified() => {}
             }
             self.state().on_time(Instant::now());
             self.changes.send_replace(());
@@ -189,6 +275,31 @@ impl Supervisor {
     /// serves. A process that exits is still noticed at once.
     pub fn idle_while_healthy(&self) {
         self.state().may_idle = true;
+    }
+
+    /// See [`Fleet::set_hold`]. A process that is held counts as down at once.
+    pub(crate) fn set_hold(&self, node: NodeId, hold: Option<Hold>) {
+        let mut state = self.state();
+        state.fleet.set_hold(node, hold);
+        if hold.is_some() && state.is_supervised(node) {
+            state.on_observation(Observation { node, status: None });
+        }
+        self.wake.notify_one();
+    }
+
+    /// From here on, polls and counts these members.
+    pub(super) fn set_members(&self, members: Cluster) {
+        let names = |cluster: &Cluster| Vec::from_iter(cluster.nodes().map(|(node, _)| node.to_string()));
+        let present = names(&members);
+        let before = self.state().members.send_replace(members);
+        if names(&before) != present {
+            self.notice(&Notice::Members { members: present });
+            self.wake.notify_one();
+        }
+    }
+
+    pub(crate) fn notice(&self, notice: &Notice) {
+        self.state().fleet.timeline().notice(notice);
     }
 
     /// Waits until `condition` returns a value.

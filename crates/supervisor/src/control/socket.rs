@@ -1,0 +1,157 @@
+//! The control socket: a Unix socket in the data directory, which only its owner can use.
+
+use std::convert::Infallible;
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::executor::Executor;
+use super::request::{Reply, Request};
+
+/// Bytes of a request that are read, at most.
+const MAX_REQUEST_BYTES: u64 = 64 << 10;
+/// Time for a reply. It covers a formation and a slow start.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
+/// Pause after a failed accept, for instance when this process has no more file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Where a control socket is.
+#[derive(Clone, Debug)]
+pub(crate) struct SocketPath {
+    data_dir: PathBuf,
+    name: String,
+}
+
+impl SocketPath {
+    /// Supervisors with different `--only` may share a data directory.
+    pub(crate) fn new(data_dir: &Path, only: Option<u16>) -> SocketPath {
+        let name = only.map_or_else(|| "supervisor.sock".into(), |id| format!("supervisor-{id}.sock"));
+        SocketPath { data_dir: data_dir.into(), name }
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.data_dir.join(&self.name)
+    }
+
+    /// A socket's address has room for only 107 bytes, so it goes through the open `directory`.
+    fn address(&self, directory: &File) -> String {
+        format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), self.name)
+    }
+
+    /// None if no supervisor listens there.
+    pub(crate) async fn connect(&self) -> io::Result<Option<UnixStream>> {
+        let connect = async {
+            let directory = File::open(&self.data_dir)?;
+            UnixStream::connect(self.address(&directory)).await
+        };
+        match connect.await {
+            Ok(stream) => Ok(Some(stream)),
+            Err(error) => match error.kind() {
+                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => Ok(None),
+                _ => Err(error),
+            },
+        }
+    }
+
+    async fn listen(&self) -> io::Result<Arc<UnixListener>> {
+        // A supervisor that was killed leaves its socket behind.
+        let is_socket = self.path().symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
+        if is_socket && self.connect().await?.is_none() {
+            fs::remove_file(self.path())?;
+        }
+
+        // The program's umask keeps others out from the first moment.
+        let directory = File::open(&self.data_dir)?;
+        let listener = UnixListener::bind(self.address(&directory))?;
+        fs::set_permissions(self.path(), Permissions::from_mode(0o600))?;
+        Ok(Arc::new(listener))
+    }
+}
+
+/// The listening end. Dropping it removes the file.
+pub(crate) struct ControlSocket {
+    path: SocketPath,
+    listener: watch::Sender<Arc<UnixListener>>,
+}
+
+impl ControlSocket {
+    pub(crate) async fn open(path: SocketPath) -> io::Result<ControlSocket> {
+        Ok(ControlSocket { listener: watch::Sender::new(path.listen().await?), path })
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.path.path()
+    }
+
+    /// Makes the socket again after it was deleted.
+    pub(crate) async fn restore(&self) -> io::Result<()> {
+        self.listener.send_replace(self.path.listen().await?);
+        Ok(())
+    }
+
+    /// Answers requests. One that has arrived is carried out even if its sender leaves.
+    pub(crate) async fn serve(&self, executor: &Executor<'_>) -> Infallible {
+        let mut listeners = self.listener.subscribe();
+        let mut answers = FuturesUnordered::new();
+        loop {
+            let listener = Arc::clone(&listeners.borrow_and_update());
+            tokio::select! {
+                accepted = listener.accept() => match accepted {
+                    Ok((stream, _)) => answers.push(answer(stream, executor)),
+                    Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
+                },
+                // An error only means that the sender has left.
+                Some(_) = answers.next() => {}
+                _ = listeners.changed() => {}
+            }
+        }
+    }
+}
+
+impl Drop for ControlSocket {
+    fn drop(&mut self) {
+        // The next supervisor replaces a socket that stays.
+        let _ = fs::remove_file(self.path());
+    }
+}
+
+async fn answer(mut stream: UnixStream, executor: &Executor<'_>) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    (&mut stream).take(MAX_REQUEST_BYTES).read_to_end(&mut bytes).await?;
+
+    let reply: Reply = match serde_json::from_slice(&bytes) {
+        Ok(request) => executor.execute(request).await.map_err(|error| format!("{error:#}")),
+        Err(error) => {
+            Err(format!("the running supervisor doesn't know this request ({error}); nothing was done"))
+        }
+    };
+    stream.write_all(&serde_json::to_vec(&reply)?).await
+}
+
+/// Sends a request, and waits until the supervisor has carried it out.
+pub(super) async fn ask(mut stream: UnixStream, request: &Request) -> Result<String> {
+    let exchange = async {
+        stream.write_all(&serde_json::to_vec(request)?).await?;
+        stream.shutdown().await?;
+        let mut bytes = Vec::new();
+        stream.read_to_end(&mut bytes).await?;
+        anyhow::Ok(serde_json::from_slice::<Reply>(&bytes)?)
+    };
+    let reply = timeout(REPLY_TIMEOUT, exchange).await;
+    let reply = reply.context("the supervisor doesn't answer, and may still do it; is it suspended?")?;
+    reply
+        .context("the supervisor has stopped before it answered; see its output")?
+        .map_err(|why| anyhow!(why))
+}

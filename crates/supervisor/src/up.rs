@@ -1,0 +1,221 @@
+//! `up` and `chaos`: a supervised cluster that keeps its data, and takes its user's commands.
+
+mod upkeep;
+
+use std::future::pending;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use synod_console::{Shutdown, eprintln, local_cluster, println};
+
+use crate::control::{ControlSocket, Executor, SocketPath};
+use crate::fault::{Chaos, kill};
+use crate::local_cluster::{EXAMPLE, LocalCluster, Ports};
+use crate::network::Relays;
+use crate::supervision::{
+    MemberTracker, Supervisor, announce, form_cluster, predates_rosters, start_gateways,
+};
+use crate::timeline::Verbosity;
+use upkeep::Upkeep;
+
+/// A cluster that is ready to be started.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Up {
+    local: LocalCluster,
+    /// Random kills, and their seed.
+    pub chaos: Option<(u64, Chaos)>,
+    /// Time after which it stops by itself.
+    pub lasts: Option<Duration>,
+    /// Whether it stops when standard input ends.
+    pub has_lifeline: bool,
+    /// Whether connections pass through relays, so that they can be cut.
+    pub has_relays: bool,
+    /// Whether `synod` finds the cluster from any directory, without flags.
+    pub is_found_by_synod: bool,
+}
+
+impl Up {
+    /// Runs the checks of [`LocalCluster::check`].
+    ///
+    /// # Errors
+    /// If one of them fails, or another supervisor uses the data directory.
+    pub async fn check(file: &Path, bin_dir: PathBuf, data_dir: &Path, only: Option<u16>) -> Result<Up> {
+        if let Ok(Some(_)) = SocketPath::new(data_dir, only).connect().await {
+            bail!(
+                "a supervisor runs in {} already; nothing was started; stop it (Ctrl-C there), or give a second cluster its own \
+                 --cluster and --data-dir",
+                data_dir.display()
+            );
+        }
+        let local = LocalCluster::check(file, bin_dir, data_dir, only)?;
+        Ok(Up {
+            local,
+            chaos: None,
+            lasts: None,
+            has_lifeline: false,
+            has_relays: false,
+            is_found_by_synod: false,
+        })
+    }
+
+    /// Runs the cluster until it is asked to stop.
+    ///
+    /// # Errors
+    /// If the cluster can't be started or formed, or its data directory is removed.
+    pub async fn run(mut self) -> Result<ExitCode> {
+        let chaos = self.chaos.take();
+        let local = &self.local;
+        let socket = self.open_socket().await?;
+        // The claim keeps a scenario that starts at the same moment off these ports. It may fail:
+        // whoever wrote the cluster file may hold the claim for this cluster.
+        let mut ports = Ports::default();
+        ports.try_claim_cluster(&local.cluster);
+        // By this lock, `synod` finds the example of a clone. Without it, the user names the file.
+        let _lock = match local.cluster_file.parent() {
+            Some(directory) if local.cluster_file.ends_with(EXAMPLE) => local_cluster::claim(directory).ok(),
+            _ => None,
+        };
+        let upkeep = Upkeep::new(local, socket.as_ref()).context("nothing was started")?;
+        let is_new = local.needs_formation().context("cannot mark the cluster as new")?;
+
+        println!(
+            "cluster \"{}\" of {}",
+            synod_protocol::printable(&local.cluster.name),
+            local.cluster_file.display()
+        );
+        let mut stop = Shutdown::listen()?;
+        if self.has_lifeline {
+            stop.watch_stdin();
+        }
+        let supervisor = self.start(&mut ports).await.context("nothing was started")?;
+        let supervised = async {
+            if is_new || predates_rosters(&supervisor).await {
+                form_cluster(&supervisor, local).await?;
+            }
+            self.supervise(&supervisor, socket.as_ref(), chaos).await
+        };
+        let ended = tokio::select! {
+            () = stop.requested() => Ok(()),
+            ended = supervised => ended,
+            loss = upkeep.run(&supervisor) => Err(loss),
+        };
+
+        let counts = supervisor.counts();
+        let killed = supervisor.stop().await;
+        ended?;
+        println!(
+            "stopped; chaos killed {} and restarted {}, {} died by themselves; data and logs are in {}",
+            counts.kills,
+            counts.restarts,
+            counts.deaths,
+            local.data_dir.display()
+        );
+        Ok(if killed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    /// Some file systems have no sockets. The cluster runs there all the same.
+    async fn open_socket(&self) -> Result<Option<ControlSocket>> {
+        let socket = SocketPath::new(&self.local.data_dir, self.local.only);
+        let path = socket.path();
+        match ControlSocket::open(socket).await {
+            Ok(socket) => Ok(Some(socket)),
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                bail!(
+                    "{} is taken; nothing was started; stop the other supervisor, or move that file",
+                    path.display()
+                )
+            }
+            Err(error) => {
+                eprintln!(
+                    "`ps`, `kill` and the like won't work: cannot listen at {}: {error}",
+                    path.display()
+                );
+                Ok(None)
+            }
+        }
+    }
+
+    /// Starts the processes, behind relays if the user wants them.
+    async fn start(&self, ports: &mut Ports) -> Result<Supervisor> {
+        let mut programs = self.local.programs();
+        let mut relays = Relays::default();
+        if self.has_relays {
+            for program in &mut programs {
+                let target = ports.claim_address()?;
+                program.arguments.extend(["--listen".into(), target.clone().into()]);
+                let added = relays.add(program.node, &program.address, target).await;
+                added.with_context(|| format!("cannot listen at {}", program.address))?;
+            }
+        }
+
+        let supervisor = Supervisor::start(&self.local, programs, Verbosity::Everything)?;
+        let partition = supervisor.state().partition().subscribe();
+        let owner = supervisor.clone();
+        relays.start(&partition, move || {
+            let fleet = &owner.state().fleet;
+            fleet.nodes().filter_map(|node| Some((node, fleet.pid(node)?))).collect()
+        });
+        Ok(supervisor)
+    }
+
+    /// Everything that goes on beside a formed cluster.
+    async fn supervise(
+        &self,
+        supervisor: &Supervisor,
+        socket: Option<&ControlSocket>,
+        chaos: Option<(u64, Chaos)>,
+    ) -> Result<()> {
+        let local = &self.local;
+        let flag = if self.is_found_by_synod {
+            String::new()
+        } else {
+            format!(" --cluster {}", local.cluster_file.display())
+        };
+        tokio::spawn(announce(supervisor.clone(), local.clone(), format!("synod{flag}")));
+
+        let members = MemberTracker::new(supervisor, &local.cluster);
+        let commands = async {
+            let Some(socket) = socket else { return pending().await };
+            println!(
+                "faults by hand, from another terminal: ps, kill, start, restart, pause, resume, cut, heal"
+            );
+            socket.serve(&Executor::new(supervisor, local, &members, self.has_relays)).await
+        };
+        tokio::select! {
+            never = members.run() => match never {},
+            never = commands => match never {},
+            ended = self.run_gateways_and_chaos(supervisor, chaos) => ended,
+        }
+    }
+
+    async fn run_gateways_and_chaos(
+        &self,
+        supervisor: &Supervisor,
+        chaos: Option<(u64, Chaos)>,
+    ) -> Result<()> {
+        let _gateways = start_gateways(supervisor, &self.local).await?;
+        let end = async {
+            match self.lasts {
+                Some(lasts) => tokio::time::sleep(lasts).await,
+                None => pending().await,
+            }
+        };
+        let Some((seed, chaos)) = chaos else {
+            supervisor.idle_while_healthy();
+            end.await;
+            return Ok(());
+        };
+
+        println!("chaos: at most {} down at once; --seed {seed}", chaos.at_once());
+        tokio::select! {
+            () = end => {}
+            never = kill::run_chaos(supervisor, chaos) => match never {},
+        }
+        supervisor.restore_all();
+        Ok(())
+    }
+}

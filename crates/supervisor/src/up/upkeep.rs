@@ -1,0 +1,103 @@
+//! Copes with what a user deletes while the supervisor runs.
+//!
+//! | deleted | what happens |
+//! |---|---|
+//! | the socket, the timeline | It is made again. |
+//! | the cluster file | Processes start with a copy in the data directory, until the file is back. |
+//! | the whole data directory | The supervisor stops, so that the next one begins a new cluster. |
+//!
+//! A log returns at its process's next start, and `readiness` tells of a lost member's directory.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Error, Result, anyhow};
+use tokio::time::timeout;
+
+use crate::control::ControlSocket;
+use crate::local_cluster::{LocalCluster, read_for_copy};
+use crate::supervision::Supervisor;
+use crate::timeline::Notice;
+
+/// Time between two checks of the files.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The name of the cluster file's copy in the data directory.
+const COPY: &str = "cluster-copy.toml";
+
+/// Watches the files of a running supervisor.
+pub(super) struct Upkeep<'a> {
+    local: &'a LocalCluster,
+    socket: Option<&'a ControlSocket>,
+    /// While the data directory is open, no other gets its inode.
+    directory: File,
+    cluster_text: String,
+}
+
+impl<'a> Upkeep<'a> {
+    pub(super) fn new(local: &'a LocalCluster, socket: Option<&'a ControlSocket>) -> Result<Upkeep<'a>> {
+        let directory = File::open(&local.data_dir)
+            .with_context(|| format!("cannot open {}", local.data_dir.display()))?;
+        Ok(Upkeep { local, socket, directory, cluster_text: read_for_copy(&local.cluster_file)?.1 })
+    }
+
+    /// Returns only if the data directory is lost.
+    pub(super) async fn run(&self, supervisor: &Supervisor) -> Error {
+        let mut missed_before = BTreeSet::new();
+        // The daemons' exits end this wait, so none of them is restarted in a new directory.
+        let loss = || supervisor.wait_for(|_| self.is_directory_lost().then_some(()));
+        while timeout(INTERVAL, loss()).await.is_err() {
+            let cluster_file = supervisor.state().cluster_file().to_path_buf();
+            if cluster_file != self.local.cluster_file && self.local.cluster_file.exists() {
+                supervisor.state().set_cluster_file(&self.local.cluster_file);
+            }
+
+            // Wait for a second miss: somebody may be in the middle of removing everything.
+            let files =
+                [cluster_file, self.local.timeline()].into_iter().chain(self.socket.map(ControlSocket::path));
+            let missing: BTreeSet<PathBuf> = files.filter(|file| !file.exists()).collect();
+            for file in missing.intersection(&missed_before) {
+                match self.restore(file, supervisor).await {
+                    Ok(how) => supervisor.notice(&Notice::Restored {
+                        what: format!("{} was deleted, and {how}", file.display()),
+                    }),
+                    Err(error) => tracing::debug!(%error, "a file wasn't restored; tries again"),
+                }
+            }
+            missed_before = missing;
+        }
+        anyhow!(
+            "the data directory {} was removed or replaced, so the cluster is stopped; put it back and start again, or start \
+             again for a new, empty cluster",
+            self.local.data_dir.display()
+        )
+    }
+
+    fn is_directory_lost(&self) -> bool {
+        match (self.local.data_dir.metadata(), self.directory.metadata()) {
+            (Ok(named), Ok(open)) => (named.dev(), named.ino()) != (open.dev(), open.ino()),
+            (Err(error), _) | (_, Err(error)) => error.kind() == ErrorKind::NotFound,
+        }
+    }
+
+    /// Returns what it has done, in words.
+    async fn restore(&self, file: &Path, supervisor: &Supervisor) -> io::Result<String> {
+        if file == self.local.timeline() {
+            supervisor.state().fleet.timeline().restore()?;
+        } else if let Some(socket) = self.socket.filter(|socket| file == socket.path()) {
+            socket.restore().await?;
+        } else if file.starts_with(&self.local.data_dir) {
+            std::fs::write(file, &self.cluster_text)?;
+        } else {
+            // Outside the data directory, files are the user's.
+            let copy = self.local.data_dir.join(COPY);
+            std::fs::write(&copy, &self.cluster_text)?;
+            supervisor.state().set_cluster_file(&copy);
+            return Ok(format!("{} stands in for it", copy.display()));
+        }
+        Ok("is made again".into())
+    }
+}
