@@ -5,24 +5,73 @@
 #   scripts/supervisor.sh demo      30 s of chaos under a workload, every answer checked, and a verdict (not optimized)
 #   scripts/supervisor.sh torture   every kind of fault, again and again, every call checked, and a report (--minutes N, --seed S)
 #   scripts/supervisor.sh --help    everything else
+# up, chaos and soak build a release; with --quick they use the demo's build. Beside up or chaos, these build nothing:
+#   scripts/supervisor.sh ps | kill a1 a2 | start a1 | restart a3 | pause p1 | resume p1 | cut a1,a2,p1 | heal
 # Works from any directory; CARGO_TARGET_DIR is respected.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+target=${CARGO_TARGET_DIR:-$root/target}
 
-programs=(synod-acceptor synod-proposer synod-learner synod synod-supervisor)
-profile=release
-case ${1:-} in
+quick=false arguments=()
+for argument; do
+    if [[ $argument == --quick ]]; then quick=true; else arguments+=("$argument"); fi
+done
+set -- "${arguments[@]}"
+
+# Runs the supervisor that was built last, or else an installed one. Returns if there is none.
+run_without_build() {
+    local built newest=
+    for built in "$target"/*/synod-supervisor; do
+        if [[ -x $built && $built -nt $newest ]]; then newest=$built; fi
+    done
+    [[ -n $newest ]] || newest=$(command -v synod-supervisor) || return 0
+    exec "$newest" "$@"
+}
+
+action=${1:-}
+[[ " $* " != *" --help "* && " $* " != *" -h "* ]] || action=help
+programs=(synod-{acceptor,proposer,learner,supervisor})
+case $action in
 # The demo is the first thing that people wait for, so it builds only what it runs, without optimization.
-demo) profile=quick programs=(synod-{acceptor,proposer,learner,supervisor}) ;;
-# The torture wants programs with their debug assertions, whose disks forget what isn't synced.
-torture) profile=dev ;;
-# A cluster that stays lets etcd's clients in.
-up | chaos) programs+=(synod-gateway) ;;
+demo) profile=quick ;;
+up | chaos | soak)
+    if $quick; then
+        profile=quick
+    else
+        profile=release programs+=(synod)
+        # A cluster that stays lets etcd's clients in.
+        [[ $action == soak ]] || programs+=(synod-gateway)
+        echo "this needs an optimized build, which takes many minutes the first time; with --quick, it uses the demo's build instead" >&2
+    fi
+    ;;
+torture)
+    if $quick; then
+        echo "the torture needs the dev build, whose disks forget what isn't synced; nothing was started; leave out --quick" >&2
+        exit 2
+    fi
+    profile=dev programs+=(synod)
+    [[ " $*" != *" --servers"* ]] || programs+=(synod-server)
+    ;;
+ps | kill | start | restart | pause | resume | cut | heal)
+    run_without_build "$@"
+    echo "no supervisor is built in $target; nothing was done; start one with: $0 up --quick" >&2
+    exit 1
+    ;;
+# Help, or a mistake.
+*)
+    echo "this script also takes --quick: up, chaos and soak then use the demo's build, and not an optimized one" >&2
+    run_without_build "$@"
+    profile=quick
+    ;;
 esac
-[[ " $*" != *" --servers"* ]] || programs+=(synod-server)
+
 bin=$("$root/scripts/build.sh" "$profile" "${programs[@]}")
 [[ $profile != quick ]] || echo "these programs aren't optimized, and several times slower than a release; scripts/bench.sh measures speed" >&2
+if [[ $action == up || $action == chaos ]] && ! command -v synod >/dev/null; then
+    [[ -x $bin/synod ]] || echo "to build the synod command too: scripts/build.sh $profile synod" >&2
+    echo "to use the synod command: export PATH=\"$bin:\$PATH\"" >&2
+fi
 
 # The default cluster file, wherever this is called from; --cluster and SYNOD_CLUSTER go before it.
 [[ " $* " == *" --dev "* ]] || export SYNOD_CLUSTER=${SYNOD_CLUSTER:-$root/deploy/local.toml}

@@ -86,12 +86,24 @@ fn top(name: &str, addresses: &[String]) -> PathBuf {
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let file = std::fs::read_to_string(project.join("deploy/local.toml")).unwrap();
     std::fs::write(folder.join("deploy/local.toml"), on_ports(&file, addresses)).unwrap();
-    for file in ["deploy/five-servers.toml", "scripts/build.sh", "scripts/hosts.sh", "scripts/install.sh"] {
+    for file in [
+        "deploy/five-servers.toml",
+        "scripts/build.sh",
+        "scripts/hosts.sh",
+        "scripts/install.sh",
+        "scripts/supervisor.sh",
+    ] {
         std::fs::copy(project.join(file), folder.join(file)).unwrap();
     }
-    for profile in ["target/quick", "target/release"] {
-        symlink(bin_dir(), folder.join(profile)).unwrap();
+    symlink(bin_dir(), folder.join("target/release")).unwrap();
+
+    // The README's build. With hard links, the supervisor takes this `target` for its own.
+    std::fs::create_dir(folder.join("target/quick")).unwrap();
+    std::fs::write(folder.join("target/CACHEDIR.TAG"), "").unwrap();
+    for program in ["synod", "synod-acceptor", "synod-proposer", "synod-learner", "synod-supervisor"] {
+        std::fs::hard_link(bin_dir().join(program), folder.join("target/quick").join(program)).unwrap();
     }
+
     for (path, script) in STAND_INS {
         let path = folder.join(path);
         std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
@@ -184,6 +196,22 @@ fn four_commands_lead_from_nothing_to_a_stored_key() {
 fn cargo_install_leads_to_a_stored_key_too() {
     let line = INSTALL.lines().find(|line| line.starts_with("cargo install")).expect("the page has it");
     from_nothing("readme-cargo-install", line);
+}
+
+#[test]
+fn in_a_clone_commands_find_the_supervisor_only_while_it_runs() {
+    let page = r#"```sh
+        PATH=$PWD/target/quick:$PATH
+        scripts/supervisor.sh up --quick >up.log &
+        until grep -q ^ready: up.log; do kill -0 $!; sleep 0.1; done
+        synod put greeting hello --deadline-ms 30s
+        printf '#!/bin/sh\nexit 1' >bin/cargo
+        (cd deploy; ../scripts/supervisor.sh kill a1) | grep '4 of 5 acceptors'
+        kill $!; wait $!
+        synod get greeting 2>&1 | grep 'which cluster'
+        scripts/supervisor.sh chaos 2>&1 | grep 'many minutes.*--quick'
+    ```"#;
+    run("readme-clone", page);
 }
 
 #[test]
