@@ -89,6 +89,15 @@ async fn the_manuals_program_needs_one_dependency_and_finds_certificates_beside_
     assert!(printed(&daemons, &source, &["synod_client", "synod_test_cluster"]).contains("hello"));
 }
 
+#[tokio::test]
+async fn the_readmes_program_puts_gets_and_deletes() {
+    let daemons = Daemons::formed("readme-program", (1, 1, 1)).await;
+    let (_, rest) = crate::readmes::README.split_once("```rust\n").unwrap();
+    let (source, _) = rest.split_once("```").unwrap();
+    assert_eq!(printed(&daemons, source, &["synod_client"]), "Some(b\"hello\")\n");
+    assert_eq!(daemons.client().get("greeting").await.unwrap().value, None);
+}
+
 /// Each learner answers alone, so that it can't take the other one's state.
 #[tokio::test]
 async fn data_of_earlier_releases_opens_whole_with_each_engine() {
