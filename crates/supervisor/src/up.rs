@@ -21,6 +21,9 @@ use crate::supervision::{
 use crate::timeline::Verbosity;
 use upkeep::Upkeep;
 
+/// Time for the daemons behind relays to listen.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A cluster that is ready to be started.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -93,6 +96,9 @@ impl Up {
         }
         let supervisor = self.start(&mut ports).await.context("nothing was started")?;
         let supervised = async {
+            if self.has_relays {
+                wait_for_daemons(&supervisor).await;
+            }
             if is_new || predates_rosters(&supervisor).await {
                 form_cluster(&supervisor, local).await?;
             }
@@ -218,4 +224,14 @@ impl Up {
         supervisor.restore_all();
         Ok(())
     }
+}
+
+/// A relay accepts connections before its daemon does, so a formation wouldn't know to wait.
+async fn wait_for_daemons(supervisor: &Supervisor) {
+    let all_started = supervisor.wait_for(|state| {
+        let has_started = |node| state.statuses.contains_key(&node) || state.fleet.failure(node).is_some();
+        state.fleet.nodes().all(has_started).then_some(())
+    });
+    // The formation names an acceptor that stays silent.
+    let _ = tokio::time::timeout(LISTEN_TIMEOUT, all_started).await;
 }

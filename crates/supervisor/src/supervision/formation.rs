@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use synod_protocol::NodeId;
 use synod_protocol::message::{Formation, Status};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::supervisor::{ClusterState, Supervisor};
 use crate::local_cluster::LocalCluster;
@@ -13,8 +13,6 @@ use crate::timeline::Event;
 
 /// Time for new acceptors to answer and to be formed.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for the formation itself if the acceptors have used up the other.
-const LAST_ATTEMPT: Duration = Duration::from_secs(5);
 
 /// Whether the acceptors' data comes from a release without rosters. Then the cluster must be
 /// formed once more.
@@ -34,20 +32,11 @@ pub async fn predates_rosters(supervisor: &Supervisor) -> bool {
 /// If the cluster can't be formed in time. The processes keep running.
 pub async fn form_cluster(supervisor: &Supervisor, local: &LocalCluster) -> Result<()> {
     let acceptors = || local.cluster.acceptors.keys().map(|id| NodeId::from(*id));
-    let form = async {
-        // A proxy accepts connections before its process does, so wait for the acceptors
-        // themselves. If one stays silent, the formation names it.
-        let began = Instant::now();
-        let all_answer = supervisor
-            .wait_for(|state| acceptors().all(|node| state.statuses.contains_key(&node)).then_some(()));
-        let _ = timeout(FORMATION_TIMEOUT, all_answer).await;
-        local.form(FORMATION_TIMEOUT.saturating_sub(began.elapsed()).max(LAST_ATTEMPT)).await
-    };
     let failure = supervisor.wait_for(|state| {
         acceptors().find_map(|node| Some(anyhow!("{node} doesn't start: {}", state.fleet.failure(node)?)))
     });
     let formed = tokio::select! {
-        formed = form => formed,
+        formed = local.form(FORMATION_TIMEOUT) => formed,
         failure = failure => Err(failure),
     };
 

@@ -6,9 +6,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use synod_operator::membership::discover;
+use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterId, NodeId};
 use tokio::time::{sleep, timeout};
 
+use super::status_poller::serves;
 use super::supervisor::{ClusterState, Supervisor};
 
 /// Time between two questions for the members.
@@ -33,7 +35,10 @@ impl MemberTracker {
 
     pub(crate) async fn run(&self) -> Infallible {
         loop {
+            // Questions would only slow down the start of a cluster that has no roster yet.
+            self.supervisor.wait_for(|state| has_roster(state).then_some(())).await;
             self.refresh().await;
+
             sleep(INTERVAL).await;
             // Either end of the pause is a reason to ask again.
             let _ =
@@ -44,9 +49,9 @@ impl MemberTracker {
     /// Asks the cluster. If nobody answers, the members stay as they are.
     pub(crate) async fn refresh(&self) {
         let mut found = discover(&self.file, REPLY_TIMEOUT).await;
-        if found.is_err() {
+        let known = self.supervisor.state().members();
+        if found.is_err() && known.members != self.file.members {
             // All members of the file may have been replaced.
-            let known = self.supervisor.state().members();
             found = discover(&known, REPLY_TIMEOUT).await;
         }
         let Ok(found) = found else { return };
@@ -68,6 +73,12 @@ impl MemberTracker {
         }
         self.supervisor.set_members(members);
     }
+}
+
+/// Whether a status shows that the cluster is formed.
+fn has_roster(state: &ClusterState) -> bool {
+    let shows_it = |status: &Status| !matches!(status, Status::Proposer(_)) && serves(status);
+    state.leader().is_some() || state.statuses.values().any(shows_it)
 }
 
 /// The file may have newer ports than the roster, whose address is reported for a member that is
