@@ -38,7 +38,7 @@ pub use refusal::Refusal;
 pub struct SessionId {
     /// The slot of the opening command.
     pub slot: Slot,
-    /// Its position in that slot's batch, from 0.
+    /// Its position in that slot's batch: from 0, or at cluster version 6 from the batch's time.
     pub position: u32,
 }
 

@@ -25,7 +25,7 @@ use crate::auth::Authorizer;
 use crate::lease::Leases;
 use crate::lease::owners::OPERATOR;
 use crate::quota::Quota;
-use crate::session::{CachedReply, Dedup, ReplyCache, Session};
+use crate::session::{CachedReply, Dedup, ReplyCache, Session, new_session_id};
 use crate::snapshot::{SnapshotError, SnapshotLoader};
 use crate::state_machine::{Parts, StateMachine};
 use crate::storage::Storage;
@@ -130,7 +130,8 @@ impl AssumedSessions {
             let Some((actor, command)) = command.and_then(Command::unsigned) else { continue };
             match command {
                 Command::Open { nonce } if is_archived => {
-                    let opened = sessions.open(nonce, SessionId { slot, position }, actor, u64::MAX);
+                    let id = new_session_id(slot, value, position, version);
+                    let opened = sessions.open(nonce, id, actor, u64::MAX);
                     self.seen.extend(opened.session);
                 }
                 // A call that its batch's version lacks is skipped, so its retry is no duplicate.

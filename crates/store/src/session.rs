@@ -14,13 +14,27 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use synod_protocol::Slot;
-use synod_protocol::command::{Opened, Outcome, SessionId};
+use synod_protocol::command::{BatchHeader, BatchVersion, Opened, Outcome, SessionId};
 use synod_protocol::fair_scheduling::within_quota;
 use synod_protocol::rights::Actor;
+use synod_protocol::{Slot, Value};
 
 use crate::auth::Authorizer;
 use crate::user_counts::UserCounts;
+
+/// The id of the session that the command at `index` of this batch opens.
+///
+/// A cluster whose hosts are all reverted uses its slots again, while clients of the lost history
+/// may still run. If two had one id, each one's calls would pass for the other's retries, and be
+/// acknowledged without effect (S9). So from version 6 on, positions count from the batch's time.
+pub(crate) fn new_session_id(slot: Slot, batch: &Value, index: u32, version: BatchVersion) -> SessionId {
+    let time_ms = match BatchHeader::parse(batch.bytes()) {
+        Some(header) if version >= BatchVersion::V6 => header.time_us / 1_000,
+        Some(_) | None => 0,
+    };
+    // The upper half of the range leaves room for any batch.
+    SessionId { slot, position: (time_ms % (1 << 31)) as u32 + index }
+}
 
 /// A cached reply, without its session and sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

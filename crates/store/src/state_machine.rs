@@ -26,7 +26,7 @@ use crate::lease::Leases;
 use crate::observer::ApplyObserver;
 use crate::quota::Quota;
 use crate::range_delete::RangeDeleteStorage;
-use crate::session::{CachedReply, Dedup, Sessions};
+use crate::session::{CachedReply, Dedup, Sessions, new_session_id};
 use crate::state_hash::SlotHasher;
 use crate::storage::{PREFETCH_KEYS, Storage};
 
@@ -186,7 +186,7 @@ impl<S: Storage> StateMachine<S> {
                     applied.replies.push(reply);
                 }
                 Some(Command::Open { nonce }) => {
-                    let id = SessionId { slot, position };
+                    let id = new_session_id(slot, value, position, batch_version);
                     let max = self.session_limit(actor, batch_version);
                     let opened = self.sessions.open(nonce, id, actor, max);
                     hash.opened(&opened);

@@ -25,8 +25,9 @@ fn log_at(rules: BatchVersion, nonce: u128, puts: &[(&str, u64)]) -> Log {
         if sequence == 1 {
             batch.push(&Command::Open { nonce });
         }
+        let opened_ms = if rules >= BatchVersion::V6 { puts[0].1 as u32 * 1_000 } else { 0 };
         let (session, operation) = (
-            SessionId { slot: Slot(1), position: 1 },
+            SessionId { slot: Slot(1), position: opened_ms + 1 },
             Operation::Put { key: key.as_bytes(), value: &value[..] },
         );
         batch.push(&Command::Call(Call { session, sequence, lowest: 1, operation }));
