@@ -26,6 +26,7 @@ pub(super) fn advice(skipped: u64, loaded: Revision) -> Vec<String> {
         "then restore it into empty directories with --bump-revision {USUAL_BUMP}, or with the largest number that a \
          restore, recovery or forced start has named since this file was saved, if that is more"
     );
+    let later = format!("warning: {}", later_bump_advice(loaded));
     match skipped {
         0 => vec![format!(
             "warning: no revisions are skipped. If clients have seen later ones than this file has, fencing tokens fall, and \
@@ -33,10 +34,10 @@ pub(super) fn advice(skipped: u64, loaded: Revision) -> Vec<String> {
         )],
         1..RECOVERY_SKIP => vec![
             format!(
-                "this bump is too small if a recovery or --force-new-cluster came after this file was saved: {remedy}"
+                "warning: this bump is too small if a recovery or --force-new-cluster came after this file was saved: {remedy}"
             ),
-            later_bump_advice(loaded),
+            later,
         ],
-        RECOVERY_SKIP.. => vec![later_bump_advice(loaded)],
+        RECOVERY_SKIP.. => vec![later],
     }
 }
