@@ -190,3 +190,17 @@ fn i26_round_trips_count_between_occasional_large_writes() {
     });
     assert!(gives_way);
 }
+
+#[test]
+fn i26_the_window_follows_the_round_trip_unless_the_quorum_waits_for_a_transfer() {
+    for (narrow_links, grows) in [(0, true), (1, true), (2, false)] {
+        let (mut world, ballot) = World::leading();
+        (1..=3).for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[], 0))));
+        let Phase::Leading(leader) = &mut world.proposer.phase else { panic!("it leads") };
+        (1..=narrow_links).for_each(|id| leader.on_transfer(AcceptorId(id), true));
+
+        world.proposer.on_times(Timeouts { round_trip_ms: 200, ..Timeouts::default() });
+        let has_grown = world.proposer.config.tuning.times.round_trip_ms == 200;
+        assert_eq!(has_grown, grows, "I26: the window with {narrow_links} narrow links");
+    }
+}
