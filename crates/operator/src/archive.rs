@@ -11,6 +11,7 @@ mod continuity;
 mod files;
 mod history_stream;
 mod keyless;
+mod last_moment;
 mod page_fetch;
 mod recovery;
 mod retention;

@@ -9,6 +9,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use synod::archive::{self, ArchiveError, Moment};
 use synod::backup::Reader;
+use synod_client::rights::RightsChange;
 use synod_client::{Client, KeyRange, Revision};
 use synod_store::history::{History, HistoryPosition};
 use synod_test_cluster::VirtualCluster;
@@ -64,7 +65,7 @@ impl Scene {
 
     /// Plays the scene with an archive of its own, and leaves no key behind.
     pub(crate) async fn play(self, hosts: &VirtualCluster, folder: &Path) {
-        let stage = Stage { hosts, directory: folder.join("rolled-back"), log: RefCell::default() };
+        let stage = Stage::new(hosts, folder);
         if self.tail != Tail::OnlyBase {
             stage.archive_during(&hosts.client(), stage.write("shared", "shared")).await.unwrap();
         }
@@ -150,7 +151,11 @@ struct Stage<'a> {
     log: RefCell<String>,
 }
 
-impl Stage<'_> {
+impl<'a> Stage<'a> {
+    fn new(hosts: &'a VirtualCluster, folder: &Path) -> Stage<'a> {
+        Stage { hosts, directory: folder.join("rolled-back"), log: RefCell::default() }
+    }
+
     /// Runs an archiver from before `events` until after them. A base is due after each change.
     async fn archive_during(&self, client: &Client, events: impl Future) -> Result<(), ArchiveError> {
         let second = Duration::from_secs(1);
@@ -230,11 +235,7 @@ fn i23_an_archive_goes_on_when_all_hosts_only_restart() {
 fn i23_an_archive_that_an_earlier_release_has_joined_is_not_called_sound() {
     for_seeds(async || {
         let daemons = Daemons::formed("joined", (1, 1, 1)).await;
-        let stage = Stage {
-            hosts: &daemons.hosts,
-            directory: daemons.folder.join("archive"),
-            log: RefCell::default(),
-        };
+        let stage = Stage::new(&daemons.hosts, &daemons.folder);
         stage.archive_during(&daemons.client(), stage.write("first", "first")).await.unwrap();
         let end = archive::verify(&stage.directory).unwrap()[0].end;
         let files = stage.directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
@@ -250,6 +251,63 @@ fn i23_an_archive_that_an_earlier_release_has_joined_is_not_called_sound() {
                 .unwrap();
             std::fs::write(&last, [&pages[..], &page.to_bytes()].concat()).unwrap();
             assert_eq!(archive::verify(&stage.directory).unwrap().len(), windows);
+        }
+    });
+}
+
+#[test]
+fn s9_a_client_that_outlives_a_revert_shares_its_session_with_nobody() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("sessions", (1, 1, 1)).await;
+        let stage = Stage::new(&daemons.hosts, &daemons.folder);
+        stage.restart(copy).await;
+        let old = daemons.client();
+        let lost = old.put("lost", "").await.unwrap();
+        stage.restart(|directory, snapshot| copy(snapshot, directory)).await;
+        let new = daemons.client();
+        assert_eq!(new.put("kept", "").await.unwrap().slot, lost.slot, "both sessions begin in one slot");
+
+        for (number, client) in [&new, &old, &old, &new].into_iter().enumerate() {
+            let key = format!("key{number}");
+            match client.put(key.clone(), "").await {
+                Ok(_) => {
+                    assert!(new.get(key).await.unwrap().value.is_some(), "S9: an acknowledged put is lost")
+                }
+                Err(error) => assert_eq!(number, 1, "only the lost session's call may fail: {error}"),
+            }
+        }
+    });
+}
+
+#[test]
+fn i23_a_base_is_continued_only_with_its_own_roles_and_leases() {
+    for_seeds(async || {
+        for (reverts, has_role) in [(true, true), (true, false), (false, true), (false, false)] {
+            let daemons = Daemons::formed("keyless", (1, 1, 1)).await;
+            let stage = Stage::new(&daemons.hosts, &daemons.folder);
+            let change = async |role: &str| {
+                let client = daemons.client();
+                if has_role {
+                    client.change_rights(RightsChange::AddRole { role: role.into() }).await.unwrap();
+                } else {
+                    client.grant(Duration::from_secs(3_600)).await.unwrap();
+                }
+            };
+            stage.restart(copy).await;
+            change("first").await;
+            stage.archive_during(&daemons.client(), async {}).await.unwrap();
+
+            stage
+                .restart(|directory, snapshot| {
+                    if reverts {
+                        copy(snapshot, directory)
+                    }
+                })
+                .await;
+            stage.use_slots(30).await;
+            change("second").await;
+            let ended = stage.archive_during(&daemons.client(), async {}).await;
+            assert_eq!(ended.is_err(), reverts, "I23: two histories: {}", stage.log.borrow());
         }
     });
 }

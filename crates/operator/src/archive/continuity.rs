@@ -5,23 +5,20 @@
 //!
 //! As in Raft's log matching, the archive's last entry stands for all before it: it has its slot's
 //! time in microseconds, which no second history repeats. A revert breaks connections, so that
-//! entry is compared after each new one. If the archive or the learners lack it, all keys are.
+//! entry is compared after each new one. If the archive or the learners lack it, the states are.
 
-use std::fs::File;
 use std::path::PathBuf;
 
-use bytes::Bytes;
-use synod_client::{CallError, Failure, KeyRange};
-use synod_protocol::command::Record;
+use synod_client::{CallError, Consistency, Failure};
 use synod_protocol::message::HistoryReply;
 use synod_protocol::{Revision, Slot};
-use synod_store::history::{EntryOffset, Page, RecoveryTarget};
+use synod_store::history::{EntryOffset, Page, Replay};
 
 use super::files;
+use super::last_moment::{self, CompareError};
 use super::page_fetch::{PageFetch, page_of};
-use super::recovery::recover_to;
 use super::{ArchiveError, Archiver};
-use crate::backup::{ReadError, Reader};
+use crate::backup::{StateFetch, StateFetchError};
 use crate::history::HistoryUnavailable;
 use crate::source::Source;
 
@@ -34,19 +31,10 @@ enum Difference {
     Revision(Revision),
     #[error("it has other changes in slot {0}")]
     Entry(Slot),
-    #[error("it had other keys or values at revision {0}")]
-    Keys(Revision),
-}
-
-/// Why the keys weren't compared.
-#[derive(Debug, thiserror::Error)]
-enum CompareError {
-    #[error(transparent)]
-    Cluster(#[from] CallError),
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    #[error(transparent)]
-    Base(#[from] ReadError),
+    #[error("it had other keys or values where the archive ends")]
+    Keys,
+    #[error("it had other leases, users or roles where the archive ends")]
+    LeasesOrRights,
 }
 
 /// The checks that stand between the cluster and the archive. Each is cancel-safe.
@@ -117,115 +105,100 @@ impl<'a> Continuity<'a> {
     /// Checks the cluster before it gives a base to which no changes lead.
     pub(super) async fn check_gap(&mut self) -> Result<(), ArchiveError> {
         self.last_changes = None;
-        self.check_keys().await
+        self.check_keys().await.map(drop)
     }
 
     async fn check_last_entry(&self, learners: &mut Source) -> Result<(), ArchiveError> {
         let Some((position, entry)) = self.last_changes.iter().flat_map(Page::entries).last() else {
-            return self.check_keys().await;
+            return self.check_state(learners).await;
         };
         let (slot, index) = position.spot;
+        let end = self.archiver.reached.get().spot;
 
-        let Some(page) = self.fetch(position.spot, learners).await? else { return self.check_keys().await };
+        let Some(page) = fetch(position.spot, end, learners).await? else {
+            return self.check_state(learners).await;
+        };
         if page.entries().next() != Some((position, entry)) {
             return Err(self.refuse(&Difference::Entry(slot)));
         }
 
         // The archive's later slots have changed nothing, and so must the cluster's.
-        let Some(rest) = self.fetch((slot, index + 1), learners).await? else {
-            return self.check_keys().await;
+        let Some(rest) = fetch((slot, index + 1), end, learners).await? else {
+            return self.check_state(learners).await;
         };
         match rest.entries().next() {
-            Some((next, _)) if next.spot < self.archiver.reached.get().spot => {
-                Err(self.refuse(&Difference::Entry(next.spot.0)))
-            }
+            Some((next, _)) if next.spot < end => Err(self.refuse(&Difference::Entry(next.spot.0))),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// A page with the cluster's first entry at or after `from`, or one that shows that there is
-    /// none up to the archive's end. `None` if learners have discarded that part.
-    async fn fetch(&self, from: EntryOffset, learners: &mut Source) -> Result<Option<Page>, ArchiveError> {
-        let end = self.archiver.reached.get().spot;
-        let take = |reply: &HistoryReply| {
-            page_of(reply).filter(|page| !page.body.is_empty() || page.head.to.spot >= end)
+    async fn check_state(&self, learners: &mut Source) -> Result<(), ArchiveError> {
+        let Some(replay) = self.check_keys().await? else { return Ok(()) };
+        let state = async {
+            StateFetch::begin(self.archiver.client, Consistency::Linearizable).await?.0.finish().await
         };
-        match learners.fetch(&mut PageFetch { from, is_behind: false }, end.0, take).await {
-            Ok(page) => Ok(Some(page)),
-            Err(replies) if replies.values().any(|it| matches!(it, Ok(HistoryReply::Forgotten))) => Ok(None),
-            Err(replies) => Err(HistoryUnavailable::new(&replies, |it| learners.obstacle(it)).into()),
+        let state = state.await.map_err(|error| match error {
+            StateFetchError::Call(error) => error,
+            _ => CallError::Failed(Failure::Busy),
+        })?;
+
+        let end = (state.slot.next(), 0);
+        let mut from = replay.reached.spot;
+        let mut replay = replay.up_to_slot(state.slot);
+        while from < end {
+            // The stream meets the same gap, and reports it.
+            let Some(page) = fetch(from, end, learners).await? else { return Ok(()) };
+            from = page.head.to.spot;
+            replay.push_page(page).map_err(|_| self.refuse(&Difference::LeasesOrRights))?;
+            // The changed keys would only fill the memory.
+            replay.merge_records(None);
+        }
+
+        if last_moment::has_led_to(&replay, &state) {
+            Ok(())
+        } else {
+            Err(self.refuse(&Difference::LeasesOrRights))
         }
     }
 
-    async fn check_keys(&self) -> Result<(), ArchiveError> {
-        match self.compare_keys().await {
-            Ok(None) | Err(CompareError::Archive(ArchiveError::NoBase)) => Ok(()),
-            Ok(Some(difference)) => Err(self.refuse(&difference)),
+    /// Returns the rest of the archive's last moment, if it has one that can be read.
+    async fn check_keys(&self) -> Result<Option<Replay>, ArchiveError> {
+        match last_moment::with_same_keys(&self.archiver.settings.directory, self.archiver.client).await {
+            Ok(Some(rest)) => Ok(Some(rest)),
+            Ok(None) => Err(self.refuse(&Difference::Keys)),
+            Err(CompareError::Archive(ArchiveError::NoBase)) => Ok(None),
             Err(CompareError::Cluster(error)) => Err(error.into()),
-            // Nothing can be replayed across an unreadable end, and the next base needs the
-            // changes.
+            // Nothing is replayed across an unreadable end, and the next base needs the changes.
             Err(error @ (CompareError::Archive(_) | CompareError::Base(_))) => {
                 (self.archiver.report)(&format!("can't compare the archive's end with the cluster: {error}"));
-                Ok(())
+                Ok(None)
             }
         }
-    }
-
-    /// Compares the archive's last moment with the cluster's keys at that revision.
-    async fn compare_keys(&self) -> Result<Option<Difference>, CompareError> {
-        let (base, replay) = recover_to(&self.archiver.settings.directory, RecoveryTarget::Latest)?;
-        let revision = replay.reached.revision;
-        let mut archived = ArchivedKeys {
-            reader: Reader::of_file(base)?.with_replay(Some(replay)),
-            chunk: Vec::new().into_iter(),
-        };
-        let differ = Ok(Some(Difference::Keys(revision)));
-
-        // If that revision is compacted, the keys that haven't changed since can still be compared.
-        let all = || self.archiver.client.list(KeyRange::all());
-        let (mut list, is_complete) = match all().at(revision).limit(1).next().await {
-            Ok(_) => (all().at(revision), true),
-            Err(CallError::Failed(Failure::Compacted { .. })) => (all(), false),
-            Err(CallError::Failed(Failure::Future)) => return differ,
-            Err(error) => return Err(error.into()),
-        };
-
-        while let Some(found) = list.next().await? {
-            if found.record.stamp.modified > revision {
-                continue;
-            }
-            let mut own = archived.next()?;
-            while !is_complete && own.as_ref().is_some_and(|(key, _)| *key < found.key) {
-                own = archived.next()?;
-            }
-            if own != Some((found.key, found.record)) {
-                return differ;
-            }
-        }
-        if is_complete && archived.next()?.is_some() { differ } else { Ok(None) }
     }
 
     fn refuse(&self, difference: &Difference) -> ArchiveError {
         let revision = self.archiver.reached.get().revision;
         (self.archiver.report)(&format!(
-            "the cluster was rolled back or restored: {difference}. The archive keeps the earlier history, up to revision {revision}"
+            "the cluster was rolled back or restored: {difference}. The archive keeps the earlier history, up to revision \
+             {revision}. After a rollback, restart clients and gateways too"
         ));
         ArchiveError::OtherCluster
     }
 }
 
-/// The keys of one moment of the archive, in their order.
-struct ArchivedKeys {
-    reader: Reader<File>,
-    chunk: std::vec::IntoIter<(Bytes, Record)>,
-}
-
-impl ArchivedKeys {
-    fn next(&mut self) -> Result<Option<(Bytes, Record)>, ReadError> {
-        while self.chunk.as_slice().is_empty() {
-            let Some(records) = self.reader.records()? else { break };
-            self.chunk = records.into_iter();
-        }
-        Ok(self.chunk.next())
+/// A page with the cluster's first entry at or after `from`, or one that shows that there is
+/// none up to `end`. `None` if learners have discarded that part.
+async fn fetch(
+    from: EntryOffset,
+    end: EntryOffset,
+    learners: &mut Source,
+) -> Result<Option<Page>, ArchiveError> {
+    let take = |reply: &HistoryReply| {
+        page_of(reply).filter(|page| !page.body.is_empty() || page.head.to.spot >= end)
+    };
+    match learners.fetch(&mut PageFetch { from, is_behind: false }, end.0, take).await {
+        Ok(page) => Ok(Some(page)),
+        Err(replies) if replies.values().any(|it| matches!(it, Ok(HistoryReply::Forgotten))) => Ok(None),
+        Err(replies) => Err(HistoryUnavailable::new(&replies, |it| learners.obstacle(it)).into()),
     }
 }

@@ -214,7 +214,8 @@ impl<'a> HistoryStream<'a> {
             (self.needs_base, self.has_reported_start, self.compacted_since) = (true, false, None);
             let revision = self.archiver.reached.get().revision;
             (self.archiver.report)(&format!(
-                "the archive gets a hole: no learner has the changes after revision {revision}; takes a new base"
+                "the archive gets a hole: no learner has the changes after revision {revision}; takes a new base. If all \
+                 hosts were reverted meanwhile, that has another history"
             ));
         }
     }

@@ -1,0 +1,89 @@
+//! The archive's last moment, for a comparison with the cluster's state (I23).
+//!
+//! The cluster can show its keys at an earlier revision, but leases and users only as they are. So
+//! keys are compared at the archive's end, and the rest after replaying the cluster's later pages.
+
+use std::fs::File;
+use std::path::Path;
+
+use bytes::Bytes;
+use synod_client::{CallError, Client, Failure, KeyRange};
+use synod_protocol::command::Record;
+use synod_store::history::{RecoveryTarget, Replay};
+
+use super::ArchiveError;
+use super::recovery::recover_to;
+use crate::backup::{ReadError, Reader, StateAtSlot};
+
+/// Why the keys weren't compared.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CompareError {
+    #[error(transparent)]
+    Cluster(#[from] CallError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Base(#[from] ReadError),
+}
+
+/// Returns the last moment without its keys, if the cluster had the same keys at that revision.
+pub(super) async fn with_same_keys(
+    directory: &Path,
+    client: &Client,
+) -> Result<Option<Replay>, CompareError> {
+    let (base, replay) = recover_to(directory, RecoveryTarget::Latest)?;
+    let revision = replay.reached.revision;
+    let keyless =
+        Replay::new(replay.reached, replay.leases.clone(), replay.rights.clone(), RecoveryTarget::Latest);
+    let reader = Reader::of_file(base)?.with_replay(Some(replay));
+    let mut archived = ArchivedKeys { reader, chunk: Vec::new().into_iter() };
+
+    // If that revision is compacted, the keys that haven't changed since can still be compared.
+    let all = || client.list(KeyRange::all());
+    let (mut list, is_complete) = match all().at(revision).limit(1).next().await {
+        Ok(_) => (all().at(revision), true),
+        Err(CallError::Failed(Failure::Compacted { .. })) => (all(), false),
+        Err(CallError::Failed(Failure::Future)) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+
+    while let Some(found) = list.next().await? {
+        if found.record.stamp.modified > revision {
+            continue;
+        }
+        let mut own = archived.next()?;
+        while !is_complete && own.as_ref().is_some_and(|(key, _)| *key < found.key) {
+            own = archived.next()?;
+        }
+        if own != Some((found.key, found.record)) {
+            return Ok(None);
+        }
+    }
+
+    let has_more = is_complete && archived.next()?.is_some();
+    Ok((!has_more).then_some(keyless))
+}
+
+/// Whether a replay has led to the leases, users and roles of `state`.
+pub(super) fn has_led_to(replay: &Replay, state: &StateAtSlot) -> bool {
+    let [own, other] = [&replay.rights, &state.rights];
+    let has_same_rights = own.login == other.login && own.users == other.users && own.roles == other.roles;
+    let has_same_leases = replay.leases.keys().eq(state.leases.keys());
+    has_same_leases && has_same_rights
+}
+
+/// The keys of one moment of the archive, in their order.
+struct ArchivedKeys {
+    reader: Reader<File>,
+    chunk: std::vec::IntoIter<(Bytes, Record)>,
+}
+
+impl ArchivedKeys {
+    fn next(&mut self) -> Result<Option<(Bytes, Record)>, ReadError> {
+        while self.chunk.as_slice().is_empty() {
+            let Some(records) = self.reader.records()? else { break };
+            self.chunk = records.into_iter();
+        }
+        Ok(self.chunk.next())
+    }
+}
