@@ -53,7 +53,7 @@ torture)
     profile=dev programs+=(synod)
     [[ " $*" != *" --servers"* ]] || programs+=(synod-server)
     ;;
-ps | kill | start | restart | pause | resume | cut | heal)
+ps | status | kill | stop | start | restart | pause | resume | cut | heal)
     run_without_build "$@"
     echo "no supervisor is built in $target; nothing was done; start one with: $0 up --quick" >&2
     exit 1

@@ -44,11 +44,12 @@ pub fn claim(directory: &Path) -> io::Result<Option<File>> {
 }
 
 /// The file of the cluster that runs; that of `up --dev` if several do. If none runs, one that
-/// exists. The example in the current directory counts only while a supervisor runs it.
+/// exists. The example of the surrounding clone counts only while a supervisor runs it.
 pub fn find() -> Option<PathBuf> {
     let [dev, regular, server] =
         [directory(true), directory(false), server_directory()].map(|directory| Some(directory?.join(FILE)));
-    let example = Some(PathBuf::from(EXAMPLE));
+    let here = std::env::current_dir().unwrap_or_default();
+    let example = here.ancestors().map(|directory| directory.join(EXAMPLE)).find(|file| file.is_file());
 
     // In `synod-supervisor up & synod put ..`, the second command may be the quicker one.
     let running = retry_for_a_second(|| {

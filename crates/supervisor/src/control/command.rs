@@ -1,7 +1,7 @@
 //! The commands for faults by hand, and how they find the supervisor that runs.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -25,8 +25,10 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
 #[non_exhaustive]
 pub enum ControlCommand {
     /// Beside up or chaos: list each process with its pid, state, restarts and log
+    #[command(alias = "status")]
     Ps(WhichSupervisor),
     /// Kill processes (SIGKILL). They stay down until `start`
+    #[command(alias = "stop")]
     Kill(Processes),
     /// Start processes that are down, and wait until they answer
     Start(Processes),
@@ -61,8 +63,9 @@ pub struct WhichSupervisor {
     /// The running supervisor's data directory [default: the default directory in which one runs]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Without --data-dir: look only in the default directories of this cluster
-    #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE")]
+    /// Without --data-dir: look only in the default directories of this cluster [default: that of
+    /// SYNOD_CLUSTER, if the file can be read]
+    #[arg(long, value_name = "FILE")]
     cluster: Option<PathBuf>,
     /// The running supervisor's --only, if it has one
     #[arg(long, value_name = "ID")]
@@ -110,16 +113,31 @@ impl WhichSupervisor {
             (None, None) => "a default directory".into(),
         };
         bail!(
-            "no supervisor runs in {place}; nothing was done; if yours has --data-dir or --only, give the same here; \
+            "no supervisor runs in {place}; nothing was done; if yours has --cluster, --data-dir or --only, give the same here; \
              otherwise start one with `up` or `chaos`"
         )
     }
 
-    /// The one supervisor that runs. It never guesses among several.
     async fn search(&self) -> Result<Option<UnixStream>> {
+        let is_named = self.cluster.is_some() || self.data_dir.is_some();
+        // The variable may name a file that was deleted, or that lies in another directory.
+        let of_variable =
+            std::env::var_os("SYNOD_CLUSTER").and_then(|file| self.directories(Some(Path::new(&file))).ok());
+        match of_variable {
+            Some(directories) if !is_named => match self.search_in(directories).await? {
+                Some(stream) => Ok(Some(stream)),
+                // `up --dev` ignores the variable.
+                None => self.search_in(local_cluster::directory(true).into_iter().collect()).await,
+            },
+            Some(_) | None => self.search_in(self.directories(self.cluster.as_deref())?).await,
+        }
+    }
+
+    /// The one supervisor that runs in these directories. It never guesses among several.
+    async fn search_in(&self, directories: BTreeSet<PathBuf>) -> Result<Option<UnixStream>> {
         let mut running = Vec::new();
         let mut refusal = None;
-        for directory in self.directories()? {
+        for directory in directories {
             let socket = SocketPath::new(&directory, self.only);
             match socket.connect().await {
                 Ok(stream) => running.extend(stream.map(|stream| (directory, stream))),
@@ -142,13 +160,13 @@ impl WhichSupervisor {
     }
 
     /// The data directories in which the supervisor may run.
-    fn directories(&self) -> Result<BTreeSet<PathBuf>> {
+    fn directories(&self, file: Option<&Path>) -> Result<BTreeSet<PathBuf>> {
         // The running supervisor may be installed while this one is in a clone, or the reverse.
         let parents = [default_dirs()?.1, "target/synod".into(), "synod-data".into()];
         let mut directories = Vec::new();
         if let Some(directory) = &self.data_dir {
             directories.push(directory.clone());
-        } else if let Some(file) = &self.cluster {
+        } else if let Some(file) = file {
             let name =
                 cluster::read(file, &[]).context("without --data-dir, the cluster's name is needed")?.0.name;
             directories.extend(parents.map(|parent| parent.join(&name)));
