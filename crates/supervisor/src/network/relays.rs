@@ -8,6 +8,7 @@
 use std::io;
 use std::sync::Arc;
 
+use synod_console::{eprintln, file_limit};
 use synod_protocol::NodeId;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -41,6 +42,9 @@ impl Relays {
         partition: &watch::Receiver<Partition>,
         pids: impl Fn() -> Pids + Send + Sync + 'static,
     ) {
+        // Each connection of the whole cluster takes two descriptors here.
+        file_limit::raise_limit();
+
         let callers = Arc::new(Callers::new(pids));
         for relay in self.0 {
             tokio::spawn(Arc::new(relay).serve(partition.clone(), Arc::clone(&callers)));
@@ -50,13 +54,20 @@ impl Relays {
 
 impl Relay {
     async fn serve(self: Arc<Relay>, partition: watch::Receiver<Partition>, callers: Arc<Callers>) {
+        let mut has_warned = false;
         loop {
             match self.listener.accept().await {
                 Ok((dialer, _)) => {
                     tokio::spawn(Arc::clone(&self).forward(dialer, partition.clone(), Arc::clone(&callers)));
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a connection wasn't taken");
+                    if !has_warned {
+                        eprintln!(
+                            "the relay of {} can't take a connection: {error}; see `ulimit -Hn`",
+                            self.node
+                        );
+                        has_warned = true;
+                    }
                     sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
