@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use synod_protocol::NodeId;
+use synod_protocol::message::Status;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -16,13 +17,16 @@ use crate::fault::pause::Pause;
 use crate::fault::{Fault, names, names_with_verb};
 use crate::local_cluster::LocalCluster;
 use crate::network::Partition;
-use crate::supervision::{ClusterState, Hold, MemberTracker, Supervisor, Tolerance};
+use crate::supervision::{ClusterState, Hold, MemberTracker, Supervisor, Tolerance, serves};
 use crate::timeline::Notice;
 
 /// Time that the name `leader` waits for an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a process to answer after its start, or to stop after SIGSTOP.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time that a fault by hand waits for the victims of chaos to answer again.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Acts on a supervised cluster for its user.
 pub(crate) struct Executor<'a> {
@@ -53,13 +57,18 @@ impl<'a> Executor<'a> {
         self.members.refresh().await;
         self.supervisor.wait_for(|state| state.has_polled_all().then_some(())).await;
 
+        // What the user is told would be untrue a moment later, when chaos brings its victims back.
+        if matches!(request, Request::Kill(_) | Request::Pause(_) | Request::Cut(_)) {
+            self.end_random_kills().await;
+        }
+
         let done = match request {
             Request::Ps => return Ok(process_table(&self.supervisor.state(), self.local)),
             Request::Kill(names) => self.kill(&self.resolve(&names).await?).await,
-            Request::Start(names) => self.start(&self.resolve(&names).await?).await?,
+            Request::Start(names) => self.start(&self.resolve_held(&names, Hold::Killed).await?).await?,
             Request::Restart(names) => self.restart(&self.resolve(&names).await?).await?,
             Request::Pause(names) => self.pause(&self.resolve(&names).await?).await?,
-            Request::Resume(names) => self.resume(&self.resolve(&names).await?).await?,
+            Request::Resume(names) => self.resume(&self.resolve_held(&names, Hold::Paused).await?).await?,
             Request::Cut(names) => self.cut(&self.resolve(&names).await?)?,
             Request::Heal => self.heal(),
         };
@@ -67,6 +76,40 @@ impl<'a> Executor<'a> {
         let what = format!("{done}; {}", Tolerance::of(&self.supervisor.state()));
         self.supervisor.notice(&Notice::ByHand { what: what.clone() });
         Ok(what)
+    }
+
+    /// Starts what chaos has killed, and waits for it.
+    async fn end_random_kills(&self) {
+        let is_victim = |state: &ClusterState, node| {
+            state.is_supervised(node)
+                && state.fleet.hold(node).is_none()
+                && state.fleet.failure(node).is_none()
+                && !(state.fleet.is_up(node) && state.statuses.contains_key(&node))
+        };
+        let victims = {
+            let state = self.supervisor.state();
+            Vec::from_iter(state.fleet.nodes().filter(|node| is_victim(&state, *node)))
+        };
+        victims.iter().for_each(|node| self.supervisor.restart(*node));
+
+        // One that doesn't come back is counted as down, and must not hold up the user's fault.
+        let _ = timeout(RETURN_TIMEOUT, self.wait_for_answers(&victims)).await;
+    }
+
+    /// For a command that undoes `hold`, `leader` names the proposers that are held so: by then
+    /// another one leads.
+    async fn resolve_held(&self, typed: &[String], hold: Hold) -> Result<Vec<NodeId>> {
+        let held = {
+            let fleet = &self.supervisor.state().fleet;
+            let is_held =
+                |node: &NodeId| matches!(node, NodeId::Proposer(_)) && fleet.hold(*node) == Some(hold);
+            Vec::from_iter(fleet.nodes().filter(is_held).map(|node| node.to_string()))
+        };
+        let expand = |name: &String| {
+            if name.trim() == "leader" && !held.is_empty() { held.clone() } else { vec![name.clone()] }
+        };
+        let typed = Vec::from_iter(typed.iter().flat_map(expand));
+        self.resolve(&typed).await
     }
 
     /// The supervisor's processes with these names.
@@ -123,13 +166,30 @@ impl<'a> Executor<'a> {
         self.hold(nodes, None);
         Kill::new(self.supervisor, nodes.to_vec()).end().await;
         self.wait_for_answers(nodes).await?;
-        Ok(format!("{} {}", names_with_verb(nodes), if were_up { "up already" } else { "started" }))
+
+        let done = if were_up { "up already" } else { "started" };
+        Ok(format!("{} {done}{}", names_with_verb(nodes), self.caveats(nodes)))
+    }
+
+    /// Why some of these processes are of no use, although they run.
+    fn caveats(&self, nodes: &[NodeId]) -> String {
+        let state = self.supervisor.state();
+        let caveat = |node: &NodeId| match state.statuses.get(node) {
+            _ if !state.is_supervised(*node) => {
+                Some(format!(", but {node} is no member, and exits if it was removed"))
+            }
+            Some(status @ Status::Acceptor(_)) if !serves(status) => {
+                Some(format!(", but {node} has no vote (see `synod status`)"))
+            }
+            Some(_) | None => None,
+        };
+        nodes.iter().filter_map(caveat).collect()
     }
 
     async fn restart(&self, nodes: &[NodeId]) -> Result<String> {
         self.kill(nodes).await;
         self.start(nodes).await?;
-        Ok(format!("{} restarted", names_with_verb(nodes)))
+        Ok(format!("{} restarted{}", names_with_verb(nodes), self.caveats(nodes)))
     }
 
     async fn pause(&self, nodes: &[NodeId]) -> Result<String> {

@@ -21,15 +21,20 @@ pub(super) fn is_serving(state: &ClusterState) -> bool {
     let Some(leader) = state.leader() else { return false };
     let Some(Status::Proposer(leader)) = state.statuses.get(&leader.proposer.into()) else { return false };
 
-    // An empty learner looks healthy until it finds that the acceptors have dropped what it lacks.
+    let floor = highest_floor(state).max(leader.floor);
+    state
+        .learners()
+        .any(|(id, learner)| super::serves(&state.statuses[&id.into()]) && learner.applied.next() >= floor)
+}
+
+/// Acceptors have dropped the slots below this. A learner that lacks them looks healthy until it
+/// finds that out.
+pub(super) fn highest_floor(state: &ClusterState) -> Slot {
     let floors = state.statuses.values().filter_map(|status| match status {
         Status::Acceptor(acceptor) => Some(acceptor.floor),
         Status::Proposer(_) | Status::Learner(_) => None,
     });
-    let floor = floors.fold(leader.floor, Slot::max);
-    state
-        .learners()
-        .any(|(id, learner)| super::serves(&state.statuses[&id.into()]) && learner.applied.next() >= floor)
+    floors.max().unwrap_or_default()
 }
 
 /// Runs for ever, from the formation on. `synod` is that command with what it needs to find this

@@ -7,6 +7,7 @@ use std::fmt;
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, NodeId};
 
+use super::readiness::highest_floor;
 use super::status_poller::serves;
 use super::supervisor::ClusterState;
 use crate::local_cluster::RoleKind;
@@ -24,7 +25,11 @@ impl Tolerance {
         let works = |node| match state.statuses.get(&node) {
             _ if state.is_supervised(node) && !state.fleet.is_up(node) => false,
             // A learner that only lacks a leader isn't what keeps the cluster from serving.
-            Some(Status::Learner(learner)) => learner.transfer.is_none() && !learner.in_doubt,
+            Some(Status::Learner(learner)) => {
+                learner.transfer.is_none()
+                    && !learner.in_doubt
+                    && learner.applied.next() >= highest_floor(state)
+            }
             Some(status @ Status::Acceptor(acceptor)) => serves(status) && !acceptor.full,
             Some(Status::Proposer(_)) => true,
             None => false,

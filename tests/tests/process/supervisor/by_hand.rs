@@ -129,3 +129,14 @@ async fn commands_may_be_repeated_and_wrong_ones_change_nothing() {
     supervisor.stop(&daemons).await;
     assert!(!socket.exists());
 }
+
+#[tokio::test]
+async fn a_fault_of_the_leader_is_undone_by_the_same_name() {
+    let daemons = Daemons::prepare("by-hand-leader", (1, 2, 1), "");
+    let supervisor = Supervisor::ready(&daemons, &["up"]).await;
+    for (fault, cure, done) in [("pause", "resume", "is resumed"), ("kill", "start", "is started")] {
+        daemons.client().put("k", "v").await.unwrap();
+        supervisor.control(&format!("{fault} leader"), 0, "").await;
+        supervisor.control(&format!("{cure} leader"), 0, done).await;
+    }
+}
