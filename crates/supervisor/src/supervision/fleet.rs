@@ -1,8 +1,8 @@
 //! The process table of a supervised cluster: starts the processes, restarts those that die, keeps
 //! them down or paused for faults, and stops them at the end.
 //!
-//! A process that died by itself is restarted after its [`Backoff`], unless it says that its data
-//! is unusable or no longer counts. That one, and one that a fault has killed, stays down until
+//! A process that died by itself is restarted after its [`Backoff`], unless it has left the
+//! cluster. That one, and one that a fault has killed, stays down until
 //! [`Fleet::restart`]. The user's [`Hold`] outlasts other faults. Only processes that were started
 //! here are signalled. Each role of a server stands for the whole process.
 
@@ -30,6 +30,8 @@ const TAIL_BYTES: u64 = 4 << 10;
 const EXIT_CONFIGURATION: i32 = 2;
 /// A daemon's exit code if it was removed from the cluster, or its data is unusable.
 const EXIT_DATA: i32 = 3;
+/// The least time before a restart after that exit. Meanwhile the supervisor learns of a removal.
+const REFUSED_DELAY_MS: u64 = 3_000;
 
 /// What the user has done to a process. Only the user undoes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -303,6 +305,14 @@ impl Fleet {
         self.start_due(Instant::now());
     }
 
+    /// Keeps a process down that is no member, once it has failed.
+    pub(super) fn retire(&mut self, node: NodeId) {
+        let Some(member) = self.members.get_mut(&node).filter(|member| !member.kept_down) else { return };
+        let Some(why) = member.failure.clone() else { return };
+        member.kept_down = true;
+        self.timeline.notice(&Notice::StaysDown { node: node.to_string(), why });
+    }
+
     /// Handles an exit. Unless a fault or the shutdown caused it, reports it and schedules a
     /// restart.
     pub fn on_exit(&mut self, exit: &Exit) {
@@ -316,8 +326,7 @@ impl Fleet {
         }
 
         let uptime_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let restart = member.backoff.on_death(uptime_ms);
-        member.state = State::Down { back_at: Instant::now() + Duration::from_millis(restart.in_ms) };
+        let mut restart = member.backoff.on_death(uptime_ms);
         let node = exit.node.to_string();
         let how = exit.status.as_ref().map_or_else(ToString::to_string, |status| how(*status));
         let log = member.program.log.clone();
@@ -326,12 +335,12 @@ impl Fleet {
         let code = exit.status.as_ref().ok().and_then(ExitStatus::code);
         let why = format!("{how}; {}", last_words(&log));
         if restart.crash_loop || matches!(code, Some(EXIT_CONFIGURATION | EXIT_DATA)) {
-            member.failure = Some(why.clone());
+            member.failure = Some(why);
         }
         if code == Some(EXIT_DATA) {
-            member.kept_down = true;
-            return self.timeline.notice(&Notice::StaysDown { node, why });
+            restart.in_ms = restart.in_ms.max(REFUSED_DELAY_MS);
         }
+        member.state = State::Down { back_at: Instant::now() + Duration::from_millis(restart.in_ms) };
 
         self.record(&Event::Died { node: node.clone(), pid: exit.pid, how, back_in_ms: restart.in_ms });
         if restart.crash_loop {

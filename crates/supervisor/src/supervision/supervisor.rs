@@ -63,6 +63,8 @@ pub struct ClusterState {
     pub elections: u64,
     /// Whether nobody needs fresh statuses while the cluster is healthy.
     may_idle: bool,
+    /// Whether the members are those that the cluster reports, and not just those of its file.
+    follows_members: bool,
     /// The members: those of the cluster file, until the cluster reports others.
     members: watch::Sender<Cluster>,
     /// The nodes whose first poll has ended, with or without an answer.
@@ -83,6 +85,12 @@ impl ClusterState {
     pub(crate) fn is_supervised(&self, node: NodeId) -> bool {
         let program = self.fleet.program(node);
         program.is_some_and(|program| self.members.borrow().address(program.node) == Some(&program.address))
+    }
+
+    /// Stops restarting the processes that have left the cluster.
+    fn retire_former_members(&mut self) {
+        let former = Vec::from_iter(self.fleet.nodes().filter(|node| !self.is_supervised(*node)));
+        former.into_iter().for_each(|node| self.fleet.retire(node));
     }
 
     /// Whether it is known of each member whether it answers.
@@ -182,6 +190,9 @@ impl ClusterState {
     }
 
     fn on_time(&mut self, now: Instant) {
+        if self.follows_members {
+            self.retire_former_members();
+        }
         self.fleet.start_due(now);
         if self.report_leaderless_at.is_some_and(|at| at <= now) {
             self.report_leaderless_at = None;
@@ -228,6 +239,7 @@ impl Supervisor {
             highest_ballot: None,
             elections: 0,
             may_idle: false,
+            follows_members: false,
             members,
             polled: BTreeSet::new(),
             partition: watch::Sender::default(),
@@ -291,6 +303,7 @@ impl Supervisor {
     pub(super) fn set_members(&self, members: Cluster) {
         let names = |cluster: &Cluster| Vec::from_iter(cluster.nodes().map(|(node, _)| node.to_string()));
         let present = names(&members);
+        self.state().follows_members = true;
         let before = self.state().members.send_replace(members);
         if names(&before) != present {
             self.notice(&Notice::Members { members: present });

@@ -104,3 +104,18 @@ fn only_a_gateway_that_is_built_needs_its_port_and_a_failed_start_names_its_caus
     build("synod-gateway");
     says(&errors("10"), &["(the gateway)", "nothing was started"]);
 }
+
+#[tokio::test]
+async fn a_member_with_unusable_data_returns_by_itself_once_that_is_mended() {
+    let daemons = Daemons::prepare("supervisor-mended", (2, 1, 1), "");
+    let supervisor = Supervisor::ready(&daemons, &["up"]).await;
+    let rename = |from, to| fs::rename(supervisor.data_dir.join(from), supervisor.data_dir.join(to)).unwrap();
+    supervisor.control("kill a1 a2", 0, "").await;
+    rename("a1", "own");
+    std::os::unix::fs::symlink("a2", supervisor.data_dir.join("a1")).unwrap();
+    supervisor.control("start a1", 1, "doesn't start").await;
+
+    std::os::unix::fs::symlink("own", supervisor.data_dir.join("link")).unwrap();
+    rename("link", "a1");
+    daemons.wait_for("a1", async |daemons| daemons.status(AcceptorId(1)).await).await;
+}
