@@ -128,6 +128,8 @@ fn tip(command: &str, typed: &str) -> Option<&'static str> {
         ("get", "--print-value-only") => Some("`get KEY` prints only the value"),
         ("get", "--from-key" | "--from" | "--to" | "--order" | "--sort-by" | "--reverse") => Some(RANGES),
         ("get", _) if !typed.starts_with('-') => Some(RANGES),
+        ("delete", "--prev-kv") => Some("`log KEY` shows a key's earlier values"),
+        ("synod", "-w" | "--write-out") => Some("write `--output json` after the command"),
         _ => None,
     }
 }
