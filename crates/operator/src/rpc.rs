@@ -130,6 +130,18 @@ pub async fn connect(cluster: &Cluster, node: NodeId, timeout: Duration) -> Resu
     })
 }
 
+/// Connects as a client does: at the address in the cluster `file` or at that of the present
+/// `members`. Behind a tunnel or NAT, only the first leads there.
+pub(crate) async fn connect_member(
+    file: &Cluster,
+    members: &Cluster,
+    node: NodeId,
+    timeout: Duration,
+) -> Result<Connection, RpcError> {
+    let (link, _) = synod_link::dial_member(file, members, (ClientId(host::random()), node), timeout).await?;
+    Ok(Connection { link, affiliation: Affiliation::of(members), timeout })
+}
+
 impl Connection {
     /// Asks the process for its status.
     pub async fn status(&mut self) -> Result<Status, RpcError> {

@@ -83,7 +83,8 @@ impl StateFetch {
 
         // Two requests in a row nearly always meet the same state. Then the learner keeps its keys
         // for the list, which needs no history and outlasts any compaction.
-        let mut connection = rpc::connect(&cluster, learner.into(), STATUS_TIMEOUT).await?;
+        let mut connection =
+            rpc::connect_member(client.cluster(), &cluster, learner.into(), STATUS_TIMEOUT).await?;
         connection.push(&Message::Learner(ToLearner::Look(RangeQuery {
             id: 0,
             consistency: Consistency::Stale,
