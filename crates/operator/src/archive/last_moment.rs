@@ -68,7 +68,7 @@ pub(super) async fn with_same_keys(
 pub(super) fn has_led_to(replay: &Replay, state: &StateAtSlot) -> bool {
     let [own, other] = [&replay.rights, &state.rights];
     let has_same_rights = own.login == other.login && own.users == other.users && own.roles == other.roles;
-    let has_same_leases = replay.leases.keys().eq(state.leases.keys());
+    let has_same_leases = replay.leases == state.leases;
     has_same_leases && has_same_rights
 }
 
