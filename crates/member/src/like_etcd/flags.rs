@@ -1,4 +1,4 @@
-//! etcd's configuration, parsed once: the [sources](super::flag_sources) give each flag a text, and
+//! etcd's configuration, parsed once: the sources (`flag_sources`) give each flag a text, and
 //! the [table](super::flag_table) gives it a type. Nothing after this reads a flag's text.
 
 use anyhow::{Result, ensure};
