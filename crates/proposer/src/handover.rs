@@ -357,7 +357,7 @@ impl Handover {
             Step::Redirecting { to, others } => (to, others, 0),
             Step::Idle | Step::Holding(..) => return,
         };
-        warn!(%to, "the successor doesn't take over");
+        info!(%to, "the successor doesn't take over");
         self.succession.forget(to);
         self.offer(others, delay_ms, now, effects);
     }

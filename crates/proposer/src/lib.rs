@@ -466,7 +466,7 @@ impl Proposer {
         leader.tick_reconfig(&self.config.tuning, effects);
         // Without a learner it leads on, until a fitter proposer can take over.
         if let Err(reason) = leader.check_quorum(true, &self.config.tuning, effects) {
-            warn!(ballot = %leader.ballot, chosen = %leader.pipeline.chosen(), ?reason, "steps down");
+            info!(ballot = %leader.ballot, chosen = %leader.pipeline.chosen(), ?reason, "steps down");
             self.step_down(effects);
         }
     }
