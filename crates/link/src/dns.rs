@@ -49,6 +49,14 @@ pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
+/// Why the name in `host:port` doesn't resolve within `limit`, if it doesn't.
+pub async fn lookup_failure(address: &str, limit: Duration) -> Option<String> {
+    match timeout(limit, resolve(address)).await {
+        Ok(found) => found.err().map(|error| error.to_string()),
+        Err(_) => Some("the name server doesn't answer".into()),
+    }
+}
+
 async fn resolve_with(
     address: &str,
     server: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,

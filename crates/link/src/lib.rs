@@ -35,6 +35,8 @@ pub use connection::{Frame, FrameReader, Link, Received};
 pub use discovery::last_call;
 pub use discovery::{dial, dial_member, discover_members, locate_members};
 pub use dns::connect;
+#[doc(hidden)]
+pub use dns::lookup_failure;
 pub use error::LinkError;
 #[doc(hidden)]
 pub use evidence::Evidence;
