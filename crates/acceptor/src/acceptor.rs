@@ -14,7 +14,8 @@ use synod_protocol::role::{Delay, Effects, NamedTimer, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    Ballot, ClientId, ClusterVersion, Control, LearnerId, NodeId, ProposerId, Rosters, Slot, SlotRange,
+    Ballot, ClientId, ClusterVersion, Control, HaltCause, LearnerId, NodeId, ProposerId, Rosters, Slot,
+    SlotRange,
 };
 use tracing::{debug, error, info, warn};
 
@@ -269,10 +270,10 @@ impl Acceptor {
     fn halt_if_removed(&self, effects: &mut Out) {
         if self.durable.head().is_removed() {
             let (id, number) = (self.config.id, self.durable.head().rosters.now.number);
-            effects.halt(format!(
+            effects.halt_for(HaltCause::Removed.because(format!(
                 "M10: this disk of {id} was removed from the cluster (members number {number}), and isn't needed any more; don't start it \
                  again; its data directory may be deleted"
-            ));
+            )));
         }
     }
 
@@ -286,7 +287,7 @@ impl Acceptor {
                 {
                     self.record(Record::Positions { positions }, effects);
                 }
-                effects.halt(why);
+                effects.halt_for(HaltCause::LostVotes.because(why));
             }
             // The last space on a full disk is for promises and floors.
             Ok(Some(positions)) if !self.free_space.is_disk_full() => {
@@ -410,7 +411,7 @@ impl Role for Acceptor {
     fn on_start(&mut self, effects: &mut Out) {
         self.halt_if_removed(effects);
         if let Err(why) = disk_positions::check_own_record(self.durable.head()) {
-            effects.halt(why);
+            effects.halt_for(HaltCause::LostVotes.because(why));
         }
         // After a restart, the leader gets a whole election timeout to be heard.
         self.set_leader_timer(effects);

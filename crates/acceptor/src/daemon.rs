@@ -4,7 +4,8 @@ use std::path::Path;
 
 use synod_daemon::{Failure, Service, Setup};
 use synod_journal::Options;
-use synod_protocol::{AcceptorId, advice};
+use synod_protocol::advice::{Deployment, Remedy};
+use synod_protocol::{AcceptorId, Halt};
 
 use crate::acceptor::Acceptor;
 use crate::config::Config;
@@ -15,22 +16,25 @@ const PREPARE_STEP_BYTES: u64 = 256 << 10;
 
 /// The acceptor whose votes lie in `data_dir`.
 pub fn open(setup: Setup, data_dir: &Path) -> Result<Service, Failure> {
+    Ok(recover(setup, data_dir)?)
+}
+
+/// The same for a server, which words the error for its own deployment.
+pub fn recover(setup: Setup, data_dir: &Path) -> Result<Service, Halt> {
     let config = Config::new(AcceptorId(setup.id), &setup.cluster);
     let segment_bytes = setup.cluster.tuning.segment_bytes.next_multiple_of(4096);
     let options = Options { segment_bytes, prepare_step_bytes: PREPARE_STEP_BYTES, ..Options::default() };
-    let (setup, (mut vote_log, durable)) = setup.open_data(data_dir, |disk| {
+    let (setup, (mut vote_log, durable)) = setup.recover(data_dir, |disk| {
         VoteLog::open(disk, options.clone(), config.id, config.limits.digest(), config.cache_bytes)
     })?;
     tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
+
+    // Every first start is like this. The warning comes when a running cluster calls.
     if durable.cluster().is_none() {
-        let text = format!(
-            "its disk isn't part of any cluster, so it doesn't vote; a server with --new-cluster or etcd's flags \
-             gets there by itself; otherwise form a new cluster with `synod admin form`; if the cluster is formed already: \
-             is the disk mounted? If the old one is lost, let this disk in with `synod admin change --replace {}`, or --add",
-            config.id
-        );
-        tracing::warn!(formation = ?durable.head().formation, "{}", advice::fitted(&text, &setup.cluster.name));
+        let remedy = Remedy::OpenDisk(config.id).worded(Deployment::of(&setup.cluster.name));
+        tracing::info!(formation = ?durable.head().formation, "its disk isn't part of any cluster, so it doesn't vote; {remedy}");
     }
+
     let mut acceptor = Acceptor::new(config, durable);
     vote_log.update_acceptor(&mut acceptor).map_err(Failure::fatal)?;
     Ok(setup.at_cluster_version(vote_log.cluster_version()).service(acceptor, vote_log))

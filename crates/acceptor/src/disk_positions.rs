@@ -13,7 +13,6 @@
 //! positions that the disk had reached before it promised the candidate's ballot.
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions, POSITION_STEP};
-use synod_protocol::transport::handshake::NEW_DISK_ADVICE;
 use synod_protocol::{Ballot, ClusterVersion, ProposerId};
 use tracing::{debug, error};
 
@@ -88,7 +87,7 @@ pub(crate) fn check_own_record(head: &Head) -> Result<(), String> {
     };
     Err(format!(
         "S12: this acceptor's disk {id} was found to be rolled back from position {position}, so it has forgotten votes and takes \
-         part no more; {NEW_DISK_ADVICE}"
+         part no more"
     ))
 }
 
@@ -105,7 +104,7 @@ pub(crate) fn check(
     if let Some(known) = reported.rolled_back_from(own) {
         let why = format!(
             "S12: {from} knows that this acceptor's disk {} has had {known} records, and it has {position}: it was restored from a copy, or \
-                 has lost what it had synced, so it has forgotten votes and takes part no more; {NEW_DISK_ADVICE}",
+                 has lost what it had synced, so it has forgotten votes and takes part no more",
             own.id
         );
         error!(%from, %known, %position, "S12: this disk went back; stops");

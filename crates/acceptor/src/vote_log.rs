@@ -19,7 +19,6 @@ use bytes::Bytes;
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
 use synod_journal::{BatchLocation, Capacity, Disk, Journal, Options, Preparation, Recovery};
 use synod_protocol::role::Persist;
-use synod_protocol::transport::handshake::NEW_DISK_ADVICE;
 use synod_protocol::{AcceptorId, ClusterVersion, Slot, Value, wire};
 use tracing::{error, info};
 
@@ -53,8 +52,7 @@ pub enum VoteLogError {
     },
     /// The index and the journal disagree.
     #[error(
-        "the journal doesn't hold the vote for slot {slot} where it was written (I12); {}",
-        NEW_DISK_ADVICE
+        "the journal doesn't hold the vote for slot {slot} where it was written (I12); if that recurs, replace this acceptor"
     )]
     NotThere {
         /// The slot.
@@ -65,6 +63,11 @@ pub enum VoteLogError {
 impl From<VoteLogError> for ClassifiedError {
     fn from(error: VoteLogError) -> ClassifiedError {
         let meaning = match &error {
+            VoteLogError::Journal(synod_journal::Error::Refused { source, .. })
+                if matches!(source.downcast_ref(), Some(ForeignJournal::HeadBehind(_))) =>
+            {
+                ErrorClass::Damaged
+            }
             VoteLogError::Journal(error) => error.class(),
             VoteLogError::Foreign(_) | VoteLogError::SmallDisk { .. } => ErrorClass::Wrong,
             VoteLogError::NotThere { .. } => ErrorClass::Damaged,

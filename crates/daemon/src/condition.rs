@@ -10,7 +10,8 @@ use synod_process::Network;
 use synod_protocol::TroubleKind::{Corrupt, NoSpace, NotReady, Unreliable};
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::role::Role;
-use synod_protocol::{ClusterId, Introduction, NodeId, Rosters, Trouble, TroubleKind};
+use synod_protocol::transport::handshake::HandshakeRefusal;
+use synod_protocol::{ClusterId, HaltCause, Introduction, NodeId, Rosters, Trouble, TroubleKind};
 
 /// How many chosen slots a ready learner may have left to apply. Under load, every learner lags a
 /// little.
@@ -18,8 +19,6 @@ const MAX_LAG_SLOTS: u64 = 1_000;
 /// How long an acceptor may be without a leader, or behind: an election is no trouble.
 const MIN_GRACE: Duration = Duration::from_secs(3);
 const GRACE_ELECTION_TIMEOUTS: u64 = 8;
-/// It is no trouble in a server whose vote counts: the leader's host relays its calls.
-const NO_QUORUM: &str = "it reaches no quorum of acceptors";
 
 /// What a role says of itself.
 #[derive(Clone, Debug)]
@@ -28,7 +27,21 @@ pub struct RoleReport {
     pub status: Status,
     /// The members that it knows.
     pub rosters: Rosters,
-    pub(crate) troubles: Vec<Trouble>,
+    /// The trouble that lies in the role or its disk.
+    own: Option<Trouble>,
+    is_cut_off: bool,
+    is_out_of_quota: bool,
+}
+
+impl RoleReport {
+    /// Its troubles, the gravest first.
+    pub(crate) fn troubles(&self) -> Vec<Trouble> {
+        let cut = self.is_cut_off.then(|| NotReady.because("it reaches no quorum of acceptors"));
+        let quota = self
+            .is_out_of_quota
+            .then(|| NoSpace.because("the size quota refuses writes: delete keys, or raise it"));
+        self.own.iter().cloned().chain(cut).chain(quota).collect()
+    }
 }
 
 /// Examines one role. Times are durations since its start.
@@ -104,14 +117,12 @@ impl Examiner {
             Status::Proposer(_) | Status::Learner(_) => None,
         };
         let is_cut_off = !matches!(status, Status::Acceptor(_)) && reached < quorums.phase1();
-        let cut = is_cut_off.then(|| NotReady.because(NO_QUORUM));
-        let quota = role
-            .is_out_of_quota()
-            .then(|| NoSpace.because("the size quota refuses writes: delete keys, or raise it"));
         RoleReport {
             status,
             rosters: role.rosters().clone(),
-            troubles: own.into_iter().chain(cut).chain(quota).collect(),
+            own,
+            is_cut_off,
+            is_out_of_quota: role.is_out_of_quota(),
         }
     }
 }
@@ -119,6 +130,7 @@ impl Examiner {
 /// The troubles of a process's roles.
 #[derive(Clone, Debug, Default)]
 pub struct Condition {
+    /// Each reason is a whole sentence, which names its role.
     troubles: Vec<(NodeId, Trouble)>,
     /// Whether it has an acceptor without a trouble.
     has_vote: bool,
@@ -127,17 +139,26 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Adds a role's report, or why it gives none.
-    pub(crate) fn add(&mut self, node: NodeId, report: Result<RoleReport, Trouble>) {
-        match report {
-            Ok(report) => {
-                self.rosters.merge(&report.rosters);
-                self.has_vote |= matches!(node, NodeId::Acceptor(_)) && report.troubles.is_empty();
-                self.troubles.extend(report.troubles.into_iter().map(|trouble| (node, trouble)));
-                self.troubles.retain(|(_, trouble)| !self.has_vote || trouble.reason != NO_QUORUM);
-            }
-            Err(trouble) => self.troubles.push((node, trouble)),
+    /// Adds a role's report. That of an acceptor must come first.
+    pub(crate) fn add_report(&mut self, node: NodeId, mut report: RoleReport) {
+        self.rosters.merge(&report.rosters);
+        self.has_vote |= matches!(node, NodeId::Acceptor(_)) && report.troubles().is_empty();
+
+        // The leader's host relays the calls of a server whose vote counts.
+        report.is_cut_off &= !self.has_vote;
+        report.troubles().into_iter().for_each(|trouble| self.add(node, trouble));
+    }
+
+    /// Adds why a role gives no report.
+    pub(crate) fn add_silence(&mut self, node: NodeId, silence: &Silence) {
+        if let Silence::Closed(Closed::Halted(HaltCause::Diverged, _)) = silence {
+            self.add(node, Corrupt.because("its state was wrong"));
         }
+        self.troubles.push((node, NotReady.because(silence.describe(node))));
+    }
+
+    pub(crate) fn add(&mut self, node: NodeId, Trouble { kind, reason }: Trouble) {
+        self.troubles.push((node, kind.because(format!("{node} isn't ready: {reason}"))));
     }
 
     /// Whether a role has a trouble of this kind.
@@ -148,7 +169,7 @@ impl Condition {
     /// A line for each trouble that `counts`.
     pub(crate) fn reasons(&self, counts: impl Fn(NodeId, TroubleKind) -> bool) -> Vec<String> {
         let counted = self.troubles.iter().filter(|(node, trouble)| counts(*node, trouble.kind));
-        counted.map(|(node, trouble)| describe(*node, &trouble.reason)).collect()
+        counted.map(|(_, trouble)| trouble.reason.clone()).collect()
     }
 
     /// Why the cluster can't rely on this server, apart from alarms. It relies on no role that
@@ -166,11 +187,32 @@ impl Condition {
     }
 }
 
-/// A reason as a sentence that names its role once.
-pub(crate) fn describe(node: NodeId, reason: &str) -> String {
-    if reason.starts_with(&node.to_string()) {
-        reason.into()
-    } else {
-        format!("{node} isn't ready: {reason}")
+/// Why a role doesn't run in its server.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Closed {
+    #[error("it waits to be admitted to a cluster")]
+    NotStarted,
+    #[error("it has stopped")]
+    Stopped,
+    #[error("it has stopped: {1}")]
+    Halted(HaltCause, String),
+}
+
+/// Why a role's event loop doesn't answer.
+pub(crate) enum Silence {
+    WaitsForDisk(HandshakeRefusal),
+    Closed(Closed),
+    Busy,
+    Loading,
+}
+
+impl Silence {
+    pub(crate) fn describe(&self, node: NodeId) -> String {
+        match self {
+            Silence::WaitsForDisk(refusal) => refusal.to_string(),
+            Silence::Closed(why) => format!("{node} isn't ready: {why}"),
+            Silence::Busy => format!("{node} isn't ready: it is busy, or stuck on its disk"),
+            Silence::Loading => format!("{node} isn't ready: it loads its data, or ends"),
+        }
     }
 }

@@ -19,12 +19,11 @@ use std::sync::Arc;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 use synod_journal::directory::{LOCK, lock_file};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
-use synod_protocol::NodeId;
+use synod_protocol::{Halt, HaltCause, NodeId};
 use tokio::time::{Duration, Instant};
 use tracing::{error, info, warn};
 
 use crate::config::RoleKind;
-use crate::failure::Failure;
 
 /// Linux's magic numbers of tmpfs and ramfs.
 const MEMORY_FILESYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
@@ -112,7 +111,7 @@ impl DataDir {
     }
 
     /// Fails if the directory is gone. Checks at most once every half second.
-    pub(crate) fn check(&mut self, now: Instant) -> Result<(), Failure> {
+    pub(crate) fn check(&mut self, now: Instant) -> Result<(), Halt> {
         if now < self.checked_at + CHECK_INTERVAL {
             return Ok(());
         }
@@ -211,12 +210,10 @@ fn identity(file: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(file).map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
-fn directory_lost(directory: &Path) -> Failure {
-    Failure::fatal(format!(
+fn directory_lost(directory: &Path) -> Halt {
+    HaltCause::DirectoryLost.because(format!(
         "the data directory {} was removed, renamed or replaced while this process used it: what it writes there would be lost, so it \
-         stops: is the disk mounted? Put the directory back and start this process again. If it is lost, check with `synod status` that the cluster works without \
-         this process, and start it with a new directory: then let an acceptor in with `synod admin change --replace`; a \
-         learner fetches the state from a peer",
+         stops: is the disk mounted? Put the directory back and start this process again",
         directory.display()
     ))
 }

@@ -29,5 +29,5 @@ where
     let listener = Listener::start(node, cluster.clone(), [].into(), port, MAX_HANDSHAKES);
     // The loop is a task for the sake of its batching; see `event_loop`.
     let running = tokio::spawn(EventLoop::new(node, cluster, role, storage).run(listener));
-    running.await.unwrap_or_else(|error| Err(Failure::fatal(error)))
+    running.await.map_err(Failure::fatal)?.map_err(Failure::from)
 }

@@ -27,8 +27,8 @@ use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::{self, Payload};
 use synod_protocol::{
-    ClientId, Cluster, ClusterVersion, Control, HealthReport, Introduction, NodeId, Placement,
-    PlacementEdits, Profile, Starts, VersionReport,
+    ClientId, Cluster, ClusterVersion, Control, Halt, HaltCause, HealthReport, Introduction, NodeId,
+    Placement, PlacementEdits, Profile, Starts, VersionReport,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Duration, Instant, sleep_until};
@@ -37,7 +37,6 @@ use tracing::{info, warn};
 use crate::condition::{Examiner, RoleReport};
 use crate::data_dir::DataDir;
 use crate::data_dir::{cluster_version, placement, starts};
-use crate::failure::Failure;
 use crate::flight_recorder::FlightRecorder;
 use crate::health::HealthMonitor;
 use crate::health::watchdog::Watchdog;
@@ -186,7 +185,7 @@ where
     /// Overwrites a file that was left from before the role had a cluster, as soon as it has one.
     /// The next start would believe that file.
     #[cold]
-    fn replace_leftover_version(&mut self, now: Duration) -> Result<(), Failure> {
+    fn replace_leftover_version(&mut self, now: Duration) -> Result<(), Halt> {
         if self.process.role.stored_cluster().is_none() {
             return Ok(());
         }
@@ -196,7 +195,7 @@ where
 
     /// Enforces a cluster version that has risen, before any message of its batch leaves (S7).
     #[cold]
-    fn raise_cluster_version(&mut self, now: Duration) -> Result<(), Failure> {
+    fn raise_cluster_version(&mut self, now: Duration) -> Result<(), Halt> {
         self.version = self.process.network.cluster_version();
         self.version.into_iter().for_each(|version| self.transport.raise_fence(version));
         self.keep_cluster_version(now)
@@ -205,7 +204,7 @@ where
     /// Makes the cluster version durable, or plans another attempt: peers know the version too, so
     /// a full disk needn't stop this process.
     #[cold]
-    fn keep_cluster_version(&mut self, now: Duration) -> Result<(), Failure> {
+    fn keep_cluster_version(&mut self, now: Duration) -> Result<(), Halt> {
         let Some(version) = self.version else { return Ok(()) };
         if self.recorded_version < self.version {
             match self.data.as_ref().map_or(Ok(()), |data| cluster_version::write(&data.directory(), version))
@@ -226,7 +225,7 @@ where
     }
 
     /// Runs until the process is asked to stop, or can't go on.
-    pub(crate) async fn run(mut self, listener: Listener) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, listener: Listener) -> Result<(), Halt> {
         self.process.coalesce_timers(host::unix_time().saturating_sub(self.recorder.start().elapsed()));
         self.step(Some(Input::Event(HostEvent::Start.into())))?;
         listener.attach(self.transport.inputs().clone());
@@ -265,7 +264,7 @@ where
     }
 
     /// One step: handles `first`, all other pending input and the due timers, then writes.
-    pub(crate) fn step(&mut self, first: Option<Input<R::Message>>) -> Result<(), Failure> {
+    pub(crate) fn step(&mut self, first: Option<Input<R::Message>>) -> Result<(), Halt> {
         let start = self.recorder.start();
         let mut now = start.elapsed();
         if first.is_some() {
@@ -374,7 +373,7 @@ where
     }
 
     /// Sends the output of a batch whose records are durable.
-    fn send(&mut self, done: StepOutput) -> Result<(), Failure> {
+    fn send(&mut self, done: StepOutput) -> Result<(), Halt> {
         if self.version != self.process.network.cluster_version() {
             self.raise_cluster_version(done.at)?;
         }
@@ -390,7 +389,7 @@ where
                 self.readiness.on_unsent(*to, message);
             }
         }
-        done.halt.map_or(Ok(()), |why| Err(Failure::data(why)))
+        self.process.halt().map_or(Ok(()), |halt| Err(halt.clone()))
     }
 
     #[inline]
@@ -433,7 +432,7 @@ where
         }
     }
 
-    fn run_chore(&mut self, now: Duration, chore: Chore) -> Result<(), Failure> {
+    fn run_chore(&mut self, now: Duration, chore: Chore) -> Result<(), Halt> {
         let complaints = &mut self.process.network.complaints;
         match chore {
             Chore::ReportTrace(viewer, ask, _credit) => {
@@ -469,7 +468,7 @@ where
             }
             Chore::ReportHealth((node, _), _credit) => {
                 let mut report = HealthReport::default();
-                report.troubles = self.examine(now)?.troubles;
+                report.troubles = self.examine(now)?.troubles();
                 report.claimed_by = self.examiner.claimed_by(now, &self.process.network);
                 report.are_edits_durable = self.keep_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
@@ -524,7 +523,7 @@ where
 
     /// Runs a batch with one request of a client that has no connection, in place of its earlier
     /// requests.
-    fn read_as(&mut self, client: NodeId, request: &Message) -> Result<(), Failure> {
+    fn read_as(&mut self, client: NodeId, request: &Message) -> Result<(), Halt> {
         let (role, start, mut batch) = (&mut self.process.role, self.recorder.start(), Effects::default());
         role.on_link(client, false, &mut batch);
         role.on_message(client, as_received(request), &mut batch).expect("every client may ask this");
@@ -550,14 +549,14 @@ where
         }
     }
 
-    fn examine(&mut self, now: Duration) -> Result<RoleReport, Failure> {
+    fn examine(&mut self, now: Duration) -> Result<RoleReport, Halt> {
         let status = self.status()?;
         let is_read_only = self.data.as_ref().is_some_and(DataDir::is_read_only);
         Ok(self.examiner.report(now, &self.process.role, &self.process.network, status, is_read_only))
     }
 
     /// Asks the role for its status with a message, as any client does.
-    fn status(&mut self) -> Result<Status, Failure> {
+    fn status(&mut self) -> Result<Status, Halt> {
         let (own, mut effects) = (self.process.network.node, Effects::default());
         let request = as_received(&Message::ask_status(own, 0));
         self.process
@@ -576,7 +575,7 @@ where
         Ok(status.expect("every role answers this at once"))
     }
 
-    fn metrics_snapshot(&mut self) -> Result<MetricsSnapshot, Failure> {
+    fn metrics_snapshot(&mut self) -> Result<MetricsSnapshot, Halt> {
         let status = self.status()?;
         let own = self.process.network.node;
         let (network, cluster) = (&self.process.network, self.process.network.cluster());
@@ -612,8 +611,8 @@ where
         })
     }
 
-    fn storage_failure(&self, what: &str, error: &dyn Display) -> Failure {
-        Failure::fatal(format!(
+    fn storage_failure(&self, what: &str, error: &dyn Display) -> Halt {
+        HaltCause::Failed.because(format!(
             "S3: {} could not {what}: {error}; nothing that depends on it was sent, and it isn't tried again; check the \
              disk (is the disk mounted? Has it free space?), then start this process again",
             self.process.network.node

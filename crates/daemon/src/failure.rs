@@ -4,6 +4,8 @@
 use std::fmt::Display;
 
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_transient};
+use synod_protocol::advice::Deployment;
+use synod_protocol::{Halt, HaltCause};
 
 use crate::config::ConfigError;
 
@@ -38,12 +40,41 @@ impl Failure {
         Failure::Fatal(text.to_string())
     }
 
+    /// The failure of a process that ends with this halt of its role.
+    #[doc(hidden)]
+    pub fn of_halt(halt: &Halt, deployment: Deployment) -> Failure {
+        let text = halt.worded(deployment);
+        match halt.cause {
+            HaltCause::Misconfigured => Failure::Configuration(text),
+            cause if cause.is_of_data() => Failure::Data(text),
+            _ => Failure::Fatal(text),
+        }
+    }
+
     /// The process's exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Configuration(_) => 2,
             Failure::Data(_) => 3,
             Failure::Fatal(_) => 1,
+        }
+    }
+}
+
+#[doc(hidden)]
+impl From<Halt> for Failure {
+    fn from(halt: Halt) -> Self {
+        Failure::of_halt(&halt, Deployment::Daemons)
+    }
+}
+
+#[doc(hidden)]
+impl From<Failure> for Halt {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Configuration(text) => HaltCause::Misconfigured.because(text),
+            Failure::Data(text) => HaltCause::Unusable.because(text),
+            Failure::Fatal(text) => HaltCause::Failed.because(text),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use futures::future::BoxFuture;
 use synod_link::Evidence;
 use synod_protocol::NodeId;
-use synod_protocol::member_key::PublicFacts;
+use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::transport::handshake::HandshakeRefusal;
 
 /// One who has sent a hello.
@@ -40,6 +40,6 @@ pub trait Gate: Send + Sync {
     /// Whether metrics are for one who has `dialed` this host's address from `address`.
     fn shows_metrics(&self, address: IpAddr, dialed: IpAddr) -> bool;
 
-    /// What anybody is told with the roster. It may ask to look for the member with some number.
-    fn facts(&self, look_for: Option<u16>) -> BoxFuture<'_, PublicFacts>;
+    /// What anybody is told with the roster. Its request may end with a `trailer`.
+    fn facts(&self, trailer: Option<Trailer>) -> BoxFuture<'_, PublicFacts>;
 }

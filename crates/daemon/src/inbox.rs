@@ -14,6 +14,7 @@ use synod_protocol::{Control, NodeId};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
+use crate::condition::Closed;
 use crate::health::watchdog::Tick;
 use crate::metrics::MetricsSnapshot;
 
@@ -122,7 +123,7 @@ pub(crate) enum Route {
     /// The loop runs, where this spawns tasks.
     Open(Box<dyn Fn(Inbound) + Send + Sync>, Spawner),
     /// The role doesn't run in its server, for this reason.
-    Closed(String),
+    Closed(Closed),
 }
 
 /// The listener's handle on an inbox that may not exist yet.
@@ -156,7 +157,7 @@ impl InboxHandle {
     }
 
     /// Why the role doesn't run in its server, if it doesn't.
-    pub(crate) fn why_closed(&self) -> Option<String> {
+    pub(crate) fn why_closed(&self) -> Option<Closed> {
         if let Route::Closed(why) = &*self.route.borrow() { Some(why.clone()) } else { None }
     }
 

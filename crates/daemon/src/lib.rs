@@ -50,6 +50,7 @@ mod service;
 mod setup;
 mod shutdown;
 mod transport;
+mod verdict;
 
 pub use compat::*;
 #[doc(hidden)]
@@ -68,7 +69,7 @@ pub use logging::READY;
 #[doc(hidden)]
 pub use probes::Probes;
 #[doc(hidden)]
-pub use role_set::{RolePort, RoleSet};
+pub use role_set::{RolePort, RoleSet, RoleStop};
 #[doc(hidden)]
 pub use service::Service;
 pub use setup::{Setup, main};

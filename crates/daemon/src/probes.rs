@@ -12,7 +12,7 @@ use synod_protocol::{NodeId, ProposerId, Trouble, TroubleKind};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Duration, Instant, timeout};
 
-use crate::condition::{Condition, RoleReport, describe};
+use crate::condition::{Condition, RoleReport, Silence};
 use crate::data_dir::open::disk_waits;
 use crate::inbox::{Chore, InboxHandle};
 use crate::metrics;
@@ -20,8 +20,6 @@ use crate::readiness::{NO_READ, READ_TIMEOUT};
 
 /// How long a server waits for one role's event loop.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The words with which a learner halts that the others have outvoted.
-const DIVERGED: &str = "S7: this learner's state differs";
 
 type GatewayMetrics = Box<dyn Fn() -> BoxFuture<'static, MetricsPage> + Send + Sync>;
 
@@ -88,13 +86,13 @@ impl Probes {
         let reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
         let mut condition = Condition::default();
         if let Some((node, trouble)) = self.noticed.borrow().clone() {
-            condition.add(node, Err(trouble));
+            condition.add(node, trouble);
         }
         for (role, report) in self.roles.iter().zip(reports) {
-            if report.as_ref().is_err_and(|why| why.contains(DIVERGED)) {
-                condition.add(role.node(), Err(TroubleKind::Corrupt.because("its state was wrong")));
+            match report {
+                Ok(report) => condition.add_report(role.node(), report),
+                Err(silence) => condition.add_silence(role.node(), &silence),
             }
-            condition.add(role.node(), report.map_err(|why| TroubleKind::NotReady.because(why)));
         }
         condition
     }
@@ -112,7 +110,7 @@ impl Probes {
             for learner in self.roles.iter().filter(|role| matches!(role.node(), NodeId::Learner(_))) {
                 let read = timeout(READ_TIMEOUT, self.ask(learner, Chore::TryRead)).await;
                 if let Err(why) = read.ok().and_then(Result::ok).unwrap_or(Err(NO_READ)) {
-                    condition.add(learner.node(), Err(TroubleKind::NotReady.because(why)));
+                    condition.add(learner.node(), TroubleKind::NotReady.because(why));
                 }
             }
         }
@@ -129,7 +127,7 @@ impl Probes {
         page.process(self.started.elapsed());
         for (role, snapshot) in self.roles.iter().zip(snapshots) {
             if !self.is_server {
-                let snapshot = snapshot.map_err(|why| describe(role.node(), &why))?;
+                let snapshot = snapshot.map_err(|silence| silence.describe(role.node()))?;
                 page.merge(metrics::render(&snapshot), None);
                 continue;
             }
@@ -148,18 +146,16 @@ impl Probes {
     }
 
     /// Runs a chore in the role's event loop. Fails with why that doesn't answer.
-    async fn ask<T>(&self, role: &InboxHandle, chore: fn(oneshot::Sender<T>) -> Chore) -> Result<T, String> {
+    async fn ask<T>(&self, role: &InboxHandle, chore: fn(oneshot::Sender<T>) -> Chore) -> Result<T, Silence> {
         if let Some(why) = disk_waits().get(&role.node()) {
-            return Err(why.to_string());
+            return Err(Silence::WaitsForDisk(why.clone()));
         }
         if let Some(why) = role.why_closed() {
-            return Err(why);
+            return Err(Silence::Closed(why));
         }
         let (sender, receiver) = oneshot::channel();
         role.chore(chore(sender));
         let reply = timeout(if self.is_server { ROLE_TIMEOUT } else { Duration::MAX }, receiver).await;
-        Ok(reply
-            .map_err(|_| "it is busy, or stuck on its disk")?
-            .map_err(|_| "it loads its data, or ends")?)
+        reply.map_err(|_| Silence::Busy)?.map_err(|_| Silence::Loading)
     }
 }

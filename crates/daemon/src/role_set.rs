@@ -1,31 +1,29 @@
 //! The roles of a server: several in one process, behind ports that they may share.
 //!
 //! Each role has a thread and a runtime of its own, with a daemon's event loop. So one that is busy
-//! or stuck on its disk delays no other. A role whose data can't be used, or that was removed,
-//! stops alone. Any other failure is the whole server's, which upholds S3, and so is an
-//! acceptor's giving way to another cluster (S13).
+//! or stuck on its disk delays no other. The set reports each role that stops, and its server
+//! decides what follows.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io, thread};
 
 use futures::future::join_all;
-use synod_journal::directory::replace_file;
 use synod_link::{Affiliation, Listener as Port, LocalPort, host};
+use synod_protocol::advice::Deployment;
 use synod_protocol::cluster::Settings;
 use synod_protocol::transport::handshake::Hello;
-use synod_protocol::{Cluster, DISPLACED, Introduction, NodeId, advice};
+use synod_protocol::{Cluster, Halt, HaltCause, Introduction, NodeId};
 use tokio::sync::{Mutex, Notify, broadcast, mpsc};
 use tokio::time::{Duration, timeout};
 use tracing::{Instrument, error, info};
 
+use crate::condition::Closed;
 use crate::failure::Failure;
 use crate::gate::Gate;
 use crate::inbox::{Chore, InboxHandle, Route};
-use crate::logging;
 use crate::probes::Probes;
 use crate::server_cluster::ServerCluster;
 use crate::service::Service;
@@ -33,12 +31,8 @@ use crate::setup::Setup;
 use crate::transport::connection::AbortOnDrop;
 use crate::transport::listener::{Listener, MAX_HANDSHAKES, fit_connections_to_fd_limit, listen};
 use crate::transport::reception::Reception;
+use crate::{logging, verdict};
 
-/// The file that says why its cluster has stopped an acceptor (S12). A daemon stays down then, but
-/// a server goes on, and its next start may come while no peer that knows the reason is up.
-const VERDICT_FILE: &str = "stopped-for-good";
-/// The rule by which a removed role halts.
-const REMOVED: &str = "M10: ";
 /// The stack of a role's thread: that of a daemon's main thread.
 const STACK_BYTES: usize = 8 << 20;
 /// Time between two notifications of the service manager, while roles load.
@@ -53,6 +47,17 @@ pub struct RolePort {
     pub roles: BTreeMap<NodeId, Option<String>>,
 }
 
+/// A role has stopped by itself.
+#[derive(Clone, Debug)]
+pub struct RoleStop {
+    /// The role.
+    pub node: NodeId,
+    /// Why it has stopped.
+    pub halt: Halt,
+    /// Whether no other role runs.
+    pub is_last: bool,
+}
+
 struct Slot {
     inbox: InboxHandle,
     address: SocketAddr,
@@ -65,8 +70,8 @@ pub struct RoleSet {
     settings: Settings,
     slots: BTreeMap<NodeId, Slot>,
     reception: Arc<Reception>,
-    report_failure: mpsc::UnboundedSender<(NodeId, Failure)>,
-    failures: Mutex<mpsc::UnboundedReceiver<(NodeId, Failure)>>,
+    report_failure: mpsc::UnboundedSender<(NodeId, Halt)>,
+    failures: Mutex<mpsc::UnboundedReceiver<(NodeId, Halt)>>,
     listeners: Vec<AbortOnDrop>,
     /// Absent if no role has data.
     own_cluster: Option<Arc<ServerCluster>>,
@@ -87,8 +92,7 @@ impl RoleSet {
         for RolePort { port, roles } in &ports {
             for (node, address) in roles {
                 slots.entry(*node).or_insert_with(|| {
-                    let inbox =
-                        InboxHandle::new(*node, Route::Closed("it waits to be admitted to a cluster".into()));
+                    let inbox = InboxHandle::new(*node, Route::Closed(Closed::NotStarted));
                     local_ports.push((inbox.clone(), LocalPort::open(*node, address.clone())));
                     Slot { inbox, address: port.address(), stop: Arc::default() }
                 });
@@ -150,7 +154,7 @@ impl RoleSet {
         &self,
         node: NodeId,
         directory: PathBuf,
-        open: impl FnOnce(Setup, &Path) -> Result<Service, Failure> + Send + 'static,
+        open: impl FnOnce(Setup, &Path) -> Result<Service, Halt> + Send + 'static,
     ) {
         let Slot { inbox, address, stop } = &self.slots[&node];
         inbox.set_route(Route::Loading);
@@ -171,12 +175,9 @@ impl RoleSet {
             self.acceptor_directory.get_or_init(|| directory.clone());
         }
         let run = async move {
-            let service = match fs::read_to_string(directory.join(VERDICT_FILE)) {
-                Ok(why) if is_acceptor && why.starts_with(DISPLACED) => Err(verdict(&directory, why)),
-                Ok(why) if is_acceptor => {
-                    Err(Failure::data(format!("{} says: {why}", directory.join(VERDICT_FILE).display())))
-                }
-                Ok(_) | Err(_) => open(setup, &directory),
+            let service = match verdict::read(&directory) {
+                Some(halt) if is_acceptor => Err(halt),
+                Some(_) | None => open(setup, &directory),
             };
             let stored = service.as_ref().ok().and_then(|service| service.stored.clone());
             own_cluster.iter().for_each(|own| own.report(node, stored.clone()));
@@ -186,30 +187,44 @@ impl RoleSet {
             }
             info!(address = %listener.address(), "runs");
             match service.serve_on(listener, stop.notified()).await {
-                Err(Failure::Data(why)) if is_acceptor => Err(record_verdict(&directory, why)),
+                Err(halt) if is_acceptor && halt.cause.is_of_data() => Err(verdict::record(&directory, halt)),
                 result => result,
             }
         };
-        let inbox = inbox.clone();
-        let report_failure = self.report_failure.clone();
-        let name = self.cluster.name.clone();
-        let end = move |result: Result<(), Failure>| {
-            let Err(mut failure) = result else {
-                return inbox.set_route(Route::Closed("it has stopped".into()));
-            };
-            let (Failure::Configuration(text) | Failure::Data(text) | Failure::Fatal(text)) = &mut failure;
-            text.truncate(advice::fitted(text, &name).len());
-            error!("has stopped: {failure}");
-            let why = format!("it has stopped: {failure}");
-            inbox.set_route(Route::Closed(why));
-            let _server_may_have_ended = report_failure.send((node, failure));
-        };
+
+        let end = self.on_end(inbox.clone());
         if host::is_virtual() {
             host::spawn(async move { end(run.await) }.instrument(logging::span(node)));
         } else if let Err(error) = spawn_thread(node, run, end) {
-            let _is_received =
-                self.report_failure.send((node, Failure::fatal(format!("cannot start {node}: {error}"))));
+            self.on_end(inbox.clone())(Err(
+                HaltCause::Failed.because(format!("cannot start {node}: {error}"))
+            ));
         }
+    }
+
+    /// What is done with the result of the role that has this inbox.
+    fn on_end(&self, inbox: InboxHandle) -> impl FnOnce(Result<(), Halt>) + Send + use<> {
+        let report_failure = self.report_failure.clone();
+        let deployment = self.deployment();
+
+        move |result| {
+            let Err(halt) = result else { return inbox.set_route(Route::Closed(Closed::Stopped)) };
+
+            let text = halt.worded(deployment);
+            if halt.cause == HaltCause::Removed {
+                info!("has stopped: {text}");
+            } else {
+                error!("has stopped: {text}");
+            }
+
+            inbox.set_route(Route::Closed(Closed::Halted(halt.cause, text)));
+            // The server may have ended already.
+            let _ = report_failure.send((inbox.node(), halt));
+        }
+    }
+
+    fn deployment(&self) -> Deployment {
+        Deployment::of(&self.cluster.name).in_server()
     }
 
     /// Waits until each role that was started has loaded its data, or has stopped.
@@ -221,35 +236,25 @@ impl RoleSet {
         }
     }
 
-    /// Waits until the server must end: a role has failed, one that `is_vital` has unusable data,
-    /// or none is left. Cancel-safe.
-    pub async fn failed(&self, is_vital: fn(NodeId) -> bool) -> Failure {
+    /// Waits until a role stops by itself. Cancel-safe.
+    pub async fn next_stop(&self) -> RoleStop {
         let mut failures = self.failures.lock().await;
-        loop {
-            let (node, failure) = failures.recv().await.expect("this holds a sender");
-            if matches!(&failure, Failure::Data(why) if why.starts_with(DISPLACED)) {
-                if matches!(node, NodeId::Acceptor(_)) {
-                    return failure;
-                }
-                // An acceptor dials nobody, so it would never meet the other cluster by itself.
-                self.slots.values().for_each(|slot| slot.inbox.chore(Chore::LookAround));
-            }
-            let is_last =
-                self.slots.values().all(|slot| slot.inbox.why_closed().is_some()) && failures.is_empty();
-            let stops_alone =
-                matches!(&failure, Failure::Data(why) if !is_vital(node) || why.contains(REMOVED));
-            if is_last || !stops_alone {
-                return failure;
-            }
-        }
+        let (node, halt) = failures.recv().await.expect("this holds a sender");
+        let is_last =
+            self.slots.values().all(|slot| slot.inbox.why_closed().is_some()) && failures.is_empty();
+        RoleStop { node, halt, is_last }
     }
 
-    /// The failure with which this server gives way to another cluster, also at later starts.
-    pub fn give_way(&self, why: &str) -> Failure {
-        let why = format!("{DISPLACED}{why}");
+    /// Lets each role ask the addresses that it knows for their rosters.
+    pub fn look_around(&self) {
+        self.slots.values().for_each(|slot| slot.inbox.chore(Chore::LookAround));
+    }
+
+    /// Lets later starts of the acceptor end with this halt too. Returns it as it should be shown.
+    pub fn stop_for_good(&self, halt: Halt) -> Halt {
         match self.acceptor_directory.get() {
-            Some(directory) => record_verdict(directory, why),
-            None => Failure::data(why),
+            Some(directory) => verdict::record(directory, halt),
+            None => halt,
         }
     }
 
@@ -257,6 +262,7 @@ impl RoleSet {
     /// needs the others. A role that still loads isn't waited for: recovery may be interrupted
     /// anywhere (I16).
     pub async fn stop(self) -> Result<(), Failure> {
+        let deployment = self.deployment();
         for are_proposers in [true, false] {
             let slots =
                 self.slots.iter().filter(|(node, _)| matches!(node, NodeId::Proposer(_)) == are_proposers);
@@ -268,39 +274,21 @@ impl RoleSet {
         }
         join_all(self.listeners.into_iter().map(AbortOnDrop::end)).await;
         let mut failures = self.failures.into_inner();
-        let mut all = std::iter::from_fn(|| failures.try_recv().ok()).map(|(_, failure)| failure);
+        let mut all = std::iter::from_fn(|| failures.try_recv().ok())
+            .map(|(_, halt)| Failure::of_halt(&halt, deployment));
         all.find(|failure| matches!(failure, Failure::Fatal(_))).map_or(Ok(()), Err)
     }
 }
 
-fn record_verdict(directory: &Path, why: String) -> Failure {
-    // The directory of a removed acceptor may be gone already.
-    let _ = replace_file(directory, VERDICT_FILE, why.as_bytes())
-        // A full disk may still take an empty file.
-        .or_else(|_| File::create(directory.join(VERDICT_FILE))?.sync_all());
-    verdict(directory, why)
-}
-
-/// Only an acceptor that has given way has a way back: any other has lost its vote.
-fn verdict(directory: &Path, mut why: String) -> Failure {
-    if why.starts_with(DISPLACED) {
-        why += &format!(
-            "; a server starts with this data only after you delete {}",
-            directory.join(VERDICT_FILE).display()
-        );
-    }
-    Failure::data(why)
-}
-
 fn spawn_thread(
     node: NodeId,
-    run: impl Future<Output = Result<(), Failure>> + Send + 'static,
-    end: impl FnOnce(Result<(), Failure>) + Send + 'static,
+    run: impl Future<Output = Result<(), Halt>> + Send + 'static,
+    end: impl FnOnce(Result<(), Halt>) + Send + 'static,
 ) -> io::Result<()> {
     let work = move || {
         let _named = logging::span(node).entered();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        end(runtime.map_err(Failure::fatal).and_then(|runtime| {
+        end(runtime.map_err(|error| HaltCause::Failed.because(error.to_string())).and_then(|runtime| {
             // The loop is a task for the sake of its batching; see `event_loop`.
             let result = runtime.block_on(runtime.spawn(run));
             host::shut_down(runtime);

@@ -5,13 +5,13 @@
 
 use std::pin::Pin;
 
-use synod_protocol::Profile;
+use synod_protocol::{Halt, Profile};
 
 use crate::failure::Failure;
 use crate::transport::listener::{Endpoint, Listener};
 
 /// An event loop, until it has stopped.
-pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send>>;
+pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), Halt>> + Send>>;
 /// Asks an event loop to stop, for a reason.
 pub(crate) type Stop = std::sync::Arc<dyn Fn(&'static str) + Send + Sync>;
 /// Makes the event loop, inside its runtime.
@@ -35,7 +35,7 @@ impl Service {
     /// Listens, and runs the role until it fails. Once `stop` completes, it shuts down cleanly.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), Failure> {
         let listener = self.endpoint.bind().await?;
-        self.serve_on(listener, stop).await
+        Ok(self.serve_on(listener, stop).await?)
     }
 
     /// Like [`Service::serve`], at a port that is open.
@@ -43,7 +43,7 @@ impl Service {
         self,
         listener: Listener,
         stop: impl Future<Output = ()>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Halt> {
         let (mut running, ask_to_stop) = (self.start)(listener);
         tokio::select! {
             biased;

@@ -12,14 +12,14 @@ use rustix::process::umask;
 use synod_console::cluster::INSECURE;
 use synod_console::eprintln;
 use synod_journal::Directory;
-use synod_journal::io_errors::ClassifiedError;
+use synod_journal::io_errors::{ClassifiedError, ErrorClass};
 use synod_process::Maintenance;
 use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::cluster::{Protection, Settings};
 use synod_protocol::role::Role;
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::Payload;
-use synod_protocol::{Cluster, ClusterVersion, NodeId};
+use synod_protocol::{Cluster, ClusterVersion, Halt, HaltCause, NodeId};
 use tracing::{error, info, warn};
 
 use crate::config::{Arguments, ExtraArguments, Loaded, LogFormat, RoleKind};
@@ -192,7 +192,22 @@ impl Setup {
         path: &Path,
         read: impl FnMut(Directory) -> Result<T, E>,
     ) -> Result<(Setup, T), Failure> {
-        let (data, version, recovered) = open_data_dir(self.node, self.version, self.lifeline, path, read)?;
+        Ok(self.recover(path, read)?)
+    }
+
+    /// Like [`Setup::open_data`], with an error that a server can word for its deployment.
+    #[doc(hidden)]
+    pub fn recover<T, E: Into<ClassifiedError>>(
+        self,
+        path: &Path,
+        read: impl FnMut(Directory) -> Result<T, E>,
+    ) -> Result<(Setup, T), Halt> {
+        let opened = open_data_dir(self.node, self.version, self.lifeline, path, read);
+        let (data, version, recovered) = opened.map_err(|error| match (self.node, error.meaning) {
+            (NodeId::Acceptor(_), ErrorClass::Damaged) => HaltCause::LostVotes.because(error.text),
+            _ => Failure::from(error).into(),
+        })?;
+
         // A higher version could start an upgrade, so it counts only once the role has shown that
         // the directory has a cluster (`EventLoop::resume_cluster_version`).
         let setup = self.at_cluster_version(version.min(Some(ClusterVersion::V2)));
@@ -261,7 +276,7 @@ impl Setup {
             // Run the loop as a task, not as block_on's future. A reader that wakes a task puts it
             // at the end of the scheduler's queue, behind the readers woken by the same poll, and
             // without a system call. See `event_loop`.
-            tokio::spawn(running).await.unwrap_or_else(|error| Err(Failure::fatal(error)))
+            tokio::spawn(running).await.map_err(Failure::fatal)?.map_err(Failure::from)
         });
         synod_link::host::shut_down(runtime);
         result

@@ -265,7 +265,8 @@ impl TestCluster {
                 &Members { cluster: Some(ClusterId(cluster)), rosters: self.rosters.clone() },
             );
         }
-        let task = tokio::spawn(event_loop.run(self.listen(node, MAX_HANDSHAKES)));
+        let run = event_loop.run(self.listen(node, MAX_HANDSHAKES));
+        let task = tokio::spawn(async { run.await.map_err(Failure::from) });
         Running { inputs, events, standing, task }
     }
 

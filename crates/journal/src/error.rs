@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use crate::io_errors::{ClassifiedError, ErrorClass, is_missing};
 
-/// What to do about a journal that has lost votes which it may have promised to keep (S12).
-const REMEDY: &str = "This acceptor may have voted on what is lost, so it must not start. What a quorum of the other \
-    acceptors holds is safe. Keep this directory as it is. Once `synod status` says that a quorum of acceptors is up without this one, \
-    start it with a new directory and run `synod admin change --replace`; never restore it from a copy or an image.";
+/// What follows if a journal has lost votes which it may have promised to keep (S12). The program
+/// that runs the acceptor adds how it is replaced.
+const WARNING: &str = "This acceptor may have voted on what is lost, so it must not start. What a quorum of the other \
+    acceptors holds is safe. It has to be replaced: never restore it from a copy or an image";
 
 /// Why the journal can't go on. Cheap to clone: a journal that has failed answers every later call
 /// with the same error.
@@ -53,7 +53,7 @@ pub enum Error {
     },
 
     /// A segment lacks data that the journal knows to be synced.
-    #[error("damaged journal: {name} at offset {offset}: {what}. {REMEDY}")]
+    #[error("damaged journal: {name} at offset {offset}: {what}. {WARNING}")]
     Damaged {
         /// The segment's file.
         name: String,
@@ -64,7 +64,7 @@ pub enum Error {
     },
 
     /// A segment is missing that a newer one needs, or that is marked as the newest.
-    #[error("incomplete journal: {name} is missing. {REMEDY}")]
+    #[error("incomplete journal: {name} is missing. {WARNING}")]
     Missing {
         /// The segment's file.
         name: String,

@@ -17,7 +17,7 @@ mod key_digests;
 
 use synod_protocol::message::{StateHashes, ToLearner};
 use synod_protocol::role::Delay;
-use synod_protocol::{LearnerId, Slot};
+use synod_protocol::{HaltCause, LearnerId, Slot};
 use synod_store::Storage;
 use tracing::{error, info, warn};
 
@@ -206,7 +206,7 @@ impl DivergenceDetector {
             None => self.is_search_over(state) || self.search_ticks >= MAX_SEARCH_TICKS,
         };
         if verdict == Verdict::Outvoted && is_due {
-            effects.halt(self.halt_message(state));
+            effects.halt_for(HaltCause::Diverged.because(self.halt_message(state)));
         }
         verdict != Verdict::Consistent
     }

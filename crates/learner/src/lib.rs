@@ -53,8 +53,8 @@ use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::{Members, NodeIdentity};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    ClientId, ClusterId, ClusterVersion, Control, Handicap, LearnerId, NodeId, Profile, ProposerId, Rosters,
-    Slot, StallReport,
+    ClientId, ClusterId, ClusterVersion, Control, HaltCause, Handicap, LearnerId, NodeId, Profile,
+    ProposerId, Rosters, Slot, StallReport,
 };
 use synod_store::Storage;
 use tracing::{debug, info};
@@ -383,7 +383,7 @@ impl<S: Storage> Role for Learner<S> {
     fn on_cluster(&mut self, cluster: ClusterId, effects: &mut Out) {
         let adopted = Members { cluster: Some(cluster), rosters: self.state.rosters.clone() };
         if let Some(why) = self.state.cluster.and_then(|ours| adopted.supersedes(ours)) {
-            return effects.halt(why);
+            return effects.halt_for(HaltCause::Displaced.because(why));
         }
         match self.state.cluster {
             Some(ours) if ours != cluster => effects.halt(format!(

@@ -73,16 +73,16 @@ pub async fn members_at(
     Ok(known.rosters.now.is_known().then_some(known))
 }
 
-/// Asks the member at `address` for its public facts, and perhaps to [look for](Trailer::LookFor)
-/// another. One of an earlier release tells none.
+/// Asks the member at `address` for its public facts. `trailer` may let it look for another member.
+/// One of an earlier release tells none.
 pub async fn facts_at(
     cluster: &Cluster,
     address: &str,
-    look_for: Option<u16>,
+    trailer: Option<Trailer>,
 ) -> Result<Option<PublicFacts>, LinkError> {
     let request = Greeting::AskRosters { from: ClientId(0).into() };
-    let link =
-        send_first_frame(cluster, None, address, (&request, None), look_for.map(Trailer::LookFor)).await?;
+    let link = send_first_frame(cluster, None, address, (&request, None), trailer).await?;
+
     let (reply, link) = link.read_greeting().await?;
     match (reply, link.trailer()) {
         (Greeting::Refused(refused), _) => Err(LinkError::Refused(refused)),

@@ -17,8 +17,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::Serialize;
+use synod_protocol::advice::Deployment;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
-use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot, advice};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot};
 
 pub use crate::compat::status_aliases::*;
 use crate::membership;
@@ -218,7 +219,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
         process.trouble = belonging.problem(node).or(health.disk_problem());
         process.health = Some(health);
         if let Some(sign) = disks.signs.get(&process.id) {
-            process.trouble = Some(advice::fitted(sign, &cluster.name).into());
+            process.trouble = Some(sign.clone());
         }
         if let Some(address) = namesake {
             let id = &process.id;
@@ -337,11 +338,16 @@ fn assess_members(
         .iter()
         .map(|(id, status)| OpenAcceptor { id: *id, lacks: chosen - status.held.0, full: status.full })
         .collect();
-    let mut acceptors = tolerance::acceptors(&cluster.quorums, &voters, &unopened, leader.is_some());
+    let mut acceptors = tolerance::acceptors(
+        &cluster.quorums,
+        &voters,
+        &unopened,
+        leader.is_some(),
+        Deployment::of(&cluster.name),
+    );
     if let Some(leader) = &leader {
         acceptors.discount(&cluster.quorums, &voters, unreached, &leader.proposer);
     }
-    acceptors.waiting.iter_mut().for_each(|text| text.truncate(advice::fitted(text, &cluster.name).len()));
     let floor = open.iter().map(|(_, status)| status.floor).max().unwrap_or(Slot::ZERO);
     let holders: Vec<_> = statuses()
         .filter_map(|(node, status)| {

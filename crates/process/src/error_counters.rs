@@ -52,6 +52,11 @@ impl RateLimitedCounter {
         })
     }
 
+    /// Counts an error that isn't logged, and so doesn't silence the next one.
+    pub(crate) fn record_quietly(&mut self) {
+        self.count += 1;
+    }
+
     /// Like [`RateLimitedCounter::record`], but a frequent reason doesn't hide a few others.
     /// Reasons that differ only in numbers are the same.
     fn record_reason(&mut self, now: Duration, why: &str) -> Option<u64> {

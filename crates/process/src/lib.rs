@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use synod_protocol::random::Random;
 use synod_protocol::role::{ControlEffects, Delay, Effects, NamedTimer, Persist, Role, TimerCommand};
-use synod_protocol::{Cluster, Control, NodeId, Pace};
+use synod_protocol::{Cluster, Control, Halt, NodeId, Pace};
 use tracing::debug;
 
 use coalescing::Grid;
@@ -63,6 +63,7 @@ pub struct Process<R: Role> {
     idle_at: Duration,
     /// When routine timers fire, if the host coalesces them.
     grid: Option<Grid>,
+    halt: Option<Box<Halt>>,
 }
 
 impl<R: Role> Process<R> {
@@ -84,6 +85,7 @@ impl<R: Role> Process<R> {
             named_timers: Timers::default(),
             idle_at: now,
             grid: None,
+            halt: None,
         }
     }
 
@@ -247,16 +249,19 @@ impl<R: Role> Process<R> {
     /// As for [`Process::step`].
     pub fn release<D: Persist<R::Record>>(
         &mut self,
-        batch: Batch<R>,
+        mut batch: Batch<R>,
         disk: &mut D,
         clock: impl Fn() -> Duration,
     ) -> Result<StepOutput, D::Error> {
         let synced_from = batch.has_records().then(&clock);
+        let mut halt = batch.take_halt();
         let (released, control) = batch.release_all(disk)?;
-        let (now, network, mut halt) = (clock(), &mut self.network, released.halt);
+        let now = clock();
+        let network = &mut self.network;
         network.set_durable_identity(self.role.standing());
         if network.rosters_differ(self.role.rosters(), self.role.others()) {
-            halt = halt.or(network.on_rosters_changed(now, self.role.rosters(), self.role.others()));
+            halt = halt
+                .or(network.on_rosters_changed(now, self.role.rosters(), self.role.others()).map(Box::new));
         }
         for command in released.timers {
             let is_routine = matches!(command, TimerCommand::Set(timer, _) if self.role.is_routine(timer));
@@ -273,11 +278,21 @@ impl<R: Role> Process<R> {
         if let Some(control) = control {
             self.release_control(now, *control);
         }
-        if halt.is_some() {
-            // The data may be another cluster's, and so may the cluster version that it shows.
-            self.network.discard_controls();
-        }
+        let halt = halt.map(|halt| self.on_halt(halt));
         Ok(StepOutput { messages: released.messages, halt, synced_from, at: now })
+    }
+
+    /// The value behind the words of [`StepOutput::halt`].
+    #[doc(hidden)]
+    pub fn halt(&self) -> Option<&Halt> {
+        self.halt.as_deref()
+    }
+
+    #[cold]
+    fn on_halt(&mut self, halt: Box<Halt>) -> String {
+        // The data may be another cluster's, and so may the cluster version that it shows.
+        self.network.discard_controls();
+        self.halt.insert(halt).worded(self.network.deployment())
     }
 
     #[cold]
@@ -307,7 +322,7 @@ impl<R: Role> Process<R> {
                 Notification::Caller(client, caller) => self.role.on_caller(client, caller),
                 Notification::Placement(placement) => self.role.on_placement(&placement),
                 Notification::Timeouts(timeouts) => self.role.on_times(timeouts),
-                Notification::Halt(why) => batch.halt(why),
+                Notification::Halt(halt) => batch.halt_for(halt),
             }
         }
     }

@@ -29,19 +29,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use synod_protocol::advice::Deployment;
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::random::Random;
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::transport::handshake::{Greeting, Hello, Members, NodeIdentity};
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{
-    ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, NodeId, Placement, PlacementEdits,
-    Profile, Relation, Roster, Rosters, relation,
+    ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, Halt, HaltCause, NodeId, Placement,
+    PlacementEdits, Profile, Relation, Roster, Rosters, relation,
 };
 use tracing::{debug, info, warn};
 
 use crate::coalescing::Grid;
-use crate::error_counters::ErrorCounters;
+use crate::error_counters::{ErrorCounters, RateLimitedCounter};
 use crate::host::{ConnectionId, HostCommand};
 use adoption::{Adoption, EARLY_SESSION};
 use callback::Callbacks;
@@ -72,7 +73,13 @@ pub(crate) enum Notification {
     /// Round trips have changed.
     Timeouts(Timeouts),
     /// The process must end, for this reason.
-    Halt(String),
+    Halt(Halt),
+}
+
+impl Notification {
+    fn displaced(fact: String) -> Notification {
+        Notification::Halt(HaltCause::Displaced.because(fact))
+    }
 }
 
 /// The connections of one process, and its rules for them.
@@ -82,6 +89,8 @@ pub struct Network {
     pub node: NodeId,
     /// The counters of connection errors.
     pub complaints: ErrorCounters,
+    /// The calls of a running cluster at an acceptor whose disk is empty.
+    calls_without_disk: RateLimitedCounter,
     /// The cluster file. The members may have changed since it was written.
     file: Cluster,
     /// The role's identity when its records were last durable.
@@ -124,6 +133,7 @@ impl Network {
         let mut network = Network {
             node,
             complaints: ErrorCounters::default(),
+            calls_without_disk: RateLimitedCounter::default(),
             neighbours: Neighbours::new(node, &file),
             membership: Membership::new(&file, now),
             idle_delay: Duration::from_millis(file.tuning.seal_ms),
@@ -145,6 +155,10 @@ impl Network {
         };
         network.follow_members(now);
         network
+    }
+
+    pub(crate) fn deployment(&self) -> Deployment {
+        Deployment::of(&self.file.name)
     }
 
     /// The identity that this process presents in its hellos.
@@ -502,7 +516,7 @@ impl Network {
         if let Some(own) = self.identity().cluster {
             let is_ours = reported.cluster == Some(own);
             self.notifications.extend(is_ours.then(|| Notification::Rosters(reported.rosters.clone())));
-            self.notifications.extend(reported.supersedes(own).map(Notification::Halt));
+            self.notifications.extend(reported.supersedes(own).map(Notification::displaced));
             self.wake_by(now);
             return is_ours;
         }
@@ -533,7 +547,7 @@ impl Network {
         now: Duration,
         rosters: &Rosters,
         other: Option<&Arc<Roster>>,
-    ) -> Option<String> {
+    ) -> Option<Halt> {
         let node = self.node;
         let cluster = self.file.with_rosters(rosters, other.map(|other| &**other));
         let (in_force, before) = (&self.membership.rosters().now, self.membership.cluster());
@@ -550,10 +564,10 @@ impl Network {
             self.announce_members();
         }
         is_removed.then(|| {
-            format!(
+            HaltCause::Removed.because(format!(
                 "M10: {node} was removed from the cluster, and isn't needed any more; don't start it again; if it has a data directory, that \
                  may be deleted"
-            )
+            ))
         })
     }
 
@@ -644,7 +658,7 @@ impl Network {
         match met {
             Some(Relation::Successor) => self
                 .notifications
-                .extend(own.and_then(|own| reported.supersedes(own)).map(Notification::Halt)),
+                .extend(own.and_then(|own| reported.supersedes(own)).map(Notification::displaced)),
             Some(Relation::Twin | Relation::Stranger) if self.identity().cluster.is_some() => {}
             _ if reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) => {
                 self.learn_members(now, &reported);

@@ -19,8 +19,6 @@ use crate::membership::roster::Rosters;
 use crate::transport::handshake::Members;
 pub use sightings::Sightings;
 
-/// How the reason begins with which a process gives way to another cluster.
-pub const DISPLACED: &str = "S13: ";
 /// The most characters of a name, and the most addresses, with which an introduction still fits
 /// into a frame before the hello.
 const MAX_INTRODUCED: usize = 200;

@@ -31,6 +31,7 @@ pub mod command;
 mod compat;
 mod control;
 pub mod fair_scheduling;
+mod halt;
 mod handover;
 mod health;
 mod identity;
@@ -65,15 +66,15 @@ pub use control::{Control, Freshness, KeyDigest, StallReport, VersionReport};
 #[doc(hidden)]
 pub use control::{ControlEvent, Receipt};
 #[doc(hidden)]
+pub use halt::{Halt, HaltCause};
+#[doc(hidden)]
 pub use handover::Handicap;
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 pub use health::{HealthReport, Symptom};
 #[doc(hidden)]
 pub use health::{Trouble, TroubleKind};
 #[doc(hidden)]
-pub use identity::{
-    ClusterName, DISPLACED, Introduction, Layout, Profile, Relation, Sightings, Starts, relation,
-};
+pub use identity::{ClusterName, Introduction, Layout, Profile, Relation, Sightings, Starts, relation};
 pub use ids::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot,
     SlotRange,

@@ -73,4 +73,7 @@ pub enum Trailer {
     Facts(PublicFacts),
     /// After such a request: first dial the listed address of the member with this number.
     LookFor(u16),
+    /// After such a request: the member with this key runs at this URL, and not at its listed one.
+    /// Release 0.1.3 ignores it.
+    Moved(MemberKey, String),
 }

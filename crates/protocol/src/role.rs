@@ -10,9 +10,11 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use crate::advice::Deployment;
 pub use crate::compat::in_role::*;
 use crate::control::{Control, StallReport};
 use crate::fair_scheduling::CallerId;
+use crate::halt::{Halt, HaltCause};
 use crate::handover::Pace;
 use crate::identity::Profile;
 use crate::ids::{ClientId, ClusterId, NodeId, Slot};
@@ -352,7 +354,7 @@ pub struct Effects<R, T> {
     messages: Vec<(NodeId, Message)>,
     fills: Vec<Fill>,
     timers: Vec<TimerCommand<T>>,
-    halt: Option<String>,
+    halt: Option<Box<Halt>>,
     /// Boxed, since few batches have any.
     control: Option<Box<ControlEffects>>,
 }
@@ -442,7 +444,20 @@ impl<R, T> Effects<R, T> {
 
     /// Ends the process. `why` should say what the operator must do. The first reason counts.
     pub fn halt(&mut self, why: impl Into<String>) {
-        self.halt.get_or_insert_with(|| why.into());
+        self.halt_for(HaltCause::Unusable.because(why));
+    }
+
+    /// Like [`Effects::halt`], with a cause on which the host can act.
+    #[doc(hidden)]
+    pub fn halt_for(&mut self, halt: Halt) {
+        self.halt.get_or_insert_with(|| halt.into());
+    }
+
+    /// Takes the halt out, for a host that needs more than the words in [`Released::halt`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_halt(&mut self) -> Option<Box<Halt>> {
+        self.halt.take()
     }
 
     /// Whether the release will write to the disk.
@@ -471,7 +486,8 @@ impl<R, T> Effects<R, T> {
         if !self.records.is_empty() {
             persist.persist(self.records)?;
         }
-        Ok((Released { messages: self.messages, timers: self.timers, halt: self.halt }, self.control))
+        let halt = self.halt.map(|halt| halt.worded(Deployment::Daemons));
+        Ok((Released { messages: self.messages, timers: self.timers, halt }, self.control))
     }
 
     /// Fills the holes. Drops each message with a value that a transient error keeps from loading.

@@ -8,7 +8,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use synod_journal::{ReplayResult, Replayed};
-use synod_protocol::transport::handshake::NEW_DISK_ADVICE;
 use synod_protocol::wire::{self, Payload, WireError};
 use synod_protocol::{AcceptorId, Value};
 
@@ -40,7 +39,7 @@ pub enum ForeignJournal {
     Record(#[from] WireError),
     /// The head of a segment lacks something that the records before it say.
     #[error(
-        "the head of a segment is older than the records before it; nothing was changed; for {0}: {advice}", advice = NEW_DISK_ADVICE
+        "the head of a segment is older than the records before it; nothing was changed; {0} has to be replaced"
     )]
     HeadBehind(AcceptorId),
 }

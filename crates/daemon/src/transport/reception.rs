@@ -9,7 +9,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use synod_link::{Accepted, Addressee, Detached, LinkError, LocalPort, Socket, host, with_timeout};
-use synod_protocol::member_key::Trailer;
 use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello};
 use synod_protocol::{Cluster, Introduction, NodeId};
 use tokio::sync::broadcast;
@@ -176,12 +175,8 @@ impl Reception {
                         }
                     }
                     (Some(gate), Greeting::AskRosters { .. }) => {
-                        let look_for = if let Some(Trailer::LookFor(number)) = caller.trailer() {
-                            Some(*number)
-                        } else {
-                            None
-                        };
-                        caller.tell(gate.facts(look_for).await);
+                        let facts = gate.facts(caller.trailer().cloned()).await;
+                        caller.tell(facts);
                     }
                     _ => {}
                 }

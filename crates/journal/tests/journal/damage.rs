@@ -124,7 +124,7 @@ fn damage_before_a_later_batch_is_never_the_end() {
         assert_eq!((found, *offset as usize), (&name, second));
         assert!(what.contains("batch 2") && what.contains(&third.start.to_string()), "{what}");
         let text = error.to_string();
-        assert!(text.contains("--replace") && text.contains("never restore"), "{text}");
+        assert!(text.contains("has to be replaced") && text.contains("never restore"), "{text}");
     }
 }
 

@@ -28,7 +28,7 @@ pub struct UnattendedFormation {
 }
 
 impl UnattendedFormation {
-    /// Takes the next step. Returns the cluster if none was left.
+    /// Takes the next step. Returns the cluster if this step has opened its acceptors.
     ///
     /// # Errors
     /// As [`form`](super::form). The acceptors are asked one by one while others go on, so an error
@@ -39,7 +39,7 @@ impl UnattendedFormation {
             send_step(cluster, |_| FormStep::Query, cluster.acceptors.keys().copied().collect(), report)
                 .await?;
         match plan(cluster, &states, self.formation)? {
-            Plan::Formed(id) => return Ok(Some(id)),
+            Plan::Formed(_) => {}
             Plan::Prepare { mut formation, mut empty } => {
                 if let Some(own) = self.only {
                     formation = self.formation;
@@ -64,7 +64,8 @@ impl UnattendedFormation {
                     first.annotate(text.clone(), []);
                 }
                 let step = |_| FormStep::Open { formation, first: Box::new(first.clone()) };
-                send_step(cluster, step, prepared, report).await?;
+                let opened = send_step(cluster, step, prepared, report).await?;
+                return Ok(opened.values().find_map(Formation::cluster));
             }
         }
         Ok(None)

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use synod_protocol::NodeId;
-use synod_protocol::advice;
+use synod_protocol::advice::Deployment;
 use synod_protocol::message::Status;
 
 use super::dashboard::{Severity, Verdict};
@@ -76,8 +76,8 @@ fn broken(samples: &Samples, status: &ClusterStatus, now: u64) -> Option<Verdict
         return bad("Nothing can be written.", format!("That is because {loss}."));
     }
     if open == 0 && unformed > 0 {
-        let reason = format!("{unformed} of {count} acceptors wait for `synod admin form`.");
-        let reason = advice::fitted(&reason, &samples.cluster.name).into();
+        let founder = Deployment::of(&samples.cluster.name).founder();
+        let reason = format!("{unformed} of {count} acceptors wait for {founder}.");
         return bad("Not formed yet.", reason);
     }
     if !status.acceptors.quorum {

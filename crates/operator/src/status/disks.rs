@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use synod_protocol::advice::Deployment;
 use synod_protocol::message::{Formation, PhaseName, Promise, ProposerStatus, Status};
 use synod_protocol::{AcceptorId, Cluster, DiskPositions, NodeId, Rosters, Slot, Voter};
 
@@ -45,7 +46,8 @@ pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> Disks {
         }
         let sign = if rosters.now.disks.get(&id).is_some_and(|member| *member != own.disk.id) {
             format!(
-                "its disk isn't a member yet; `synod admin change --replace {id}` needs a quorum of the others"
+                "its disk isn't a member yet; {} needs a quorum of the others",
+                Deployment::of(&cluster.name).replacement(id)
             )
         } else if known.rolled_back_from(own.disk).is_some()
             && let Some(again) = self::heads(cluster, vec![id]).await.remove(&id)

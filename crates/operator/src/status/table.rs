@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use synod_protocol::advice;
+use synod_protocol::advice::Deployment;
 use synod_protocol::message::SizeQuota;
 
 use super::diagnosis::Diagnosis;
@@ -44,8 +44,9 @@ impl ClusterStatus {
             writeln!(f, "members    about to change, from number {} to {next_roster}", self.members)?;
         }
         self.servers(f)?;
-        let verdict = self.loss_of_acceptors().unwrap_or_else(|| self.acceptors.verdict());
-        writeln!(f, "acceptors  {}", advice::fitted(&verdict, &self.name))?;
+        let verdict =
+            self.loss_of_acceptors().unwrap_or_else(|| self.acceptors.worded(Deployment::of(&self.name)));
+        writeln!(f, "acceptors  {verdict}")?;
         writeln!(f, "learners   {}", self.learners.verdict())?;
         writeln!(f, "may lose   {}", self.spare_disks())?;
         if let Some(total) = self.total {

@@ -9,6 +9,7 @@
 //! synced all of those (S8, S11).
 
 use serde::Serialize;
+use synod_protocol::advice::{Deployment, Remedy};
 pub(crate) use synod_protocol::membership::redundancy::CAUGHT_UP_SLOTS;
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::{AcceptorId, LearnerId, QuorumSystem, Slot};
@@ -87,6 +88,7 @@ pub(super) fn acceptors(
     voters: &[OpenAcceptor],
     unopened: &[Unopened],
     has_leader: bool,
+    deployment: Deployment,
 ) -> AcceptorTolerance {
     let (phase1, phase2) = (quorums.phase1(), quorums.phase2());
     let is_caught_up = |voter: &&OpenAcceptor| voter.lacks <= CAUGHT_UP_SLOTS;
@@ -114,12 +116,12 @@ pub(super) fn acceptors(
             .iter()
             .filter(|_| !voters.is_empty())
             .map(|Unopened { id, prepared }| match prepared {
-                true => format!("{id} isn't open, see `synod admin form`"),
+                true => format!("{id} isn't open, {}", Remedy::FinishFormation.worded(deployment)),
                 // No acceptor can be admitted without a quorum.
                 false if voters.len() < phase2 || !(electable || has_leader) => {
                     format!("{id} isn't open: mount its disk; if the quorum's disks are lost, see `synod admin recover`")
                 }
-                false => format!("{id} isn't open, see `synod admin change --replace {id}`"),
+                false => format!("{id} isn't open, see {}", deployment.replacement(*id)),
             })
             .collect(),
     }
@@ -136,17 +138,21 @@ impl AcceptorTolerance {
     ) {
         let (lost, reached): (Vec<OpenAcceptor>, Vec<_>) =
             voters.iter().partition(|it| unreached.contains(&it.id));
-        self.more_failures = acceptors(quorums, &reached, &[], true).more_failures;
+        self.more_failures = acceptors(quorums, &reached, &[], true, Deployment::default()).more_failures;
         self.waiting.extend(lost.iter().map(|it| format!("the leader {leader} doesn't reach {}", it.id)));
     }
 
     /// What `synod status` prints about the acceptors.
     pub fn verdict(&self) -> String {
+        self.worded(Deployment::Daemons)
+    }
+
+    pub(super) fn worded(&self, deployment: Deployment) -> String {
         let AcceptorTolerance { count, needed, needed_to_choose, open, unformed, more_failures, .. } = self;
         let but = self.problems();
         if !self.quorum {
             return if *open == 0 && *unformed > 0 {
-                format!("not formed: {unformed} of {count} acceptors wait for `synod admin form`")
+                format!("not formed: {unformed} of {count} acceptors wait for {}", deployment.founder())
             } else if open >= needed && !self.full.is_empty() {
                 format!(
                     "nothing new can be chosen: {} ({needed_to_choose} of {count} with room needed, {open} up)",

@@ -8,12 +8,13 @@
 
 use std::time::Duration;
 
+use synod_protocol::advice::Remedy;
 use synod_protocol::cluster::Protection;
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::transport::handshake::{
     self, CallbackRequest, DialAttempt, Greeting, HandshakeRefusal, Hello, SocketAddr,
 };
-use synod_protocol::{NodeId, advice};
+use synod_protocol::{Halt, NodeId};
 use tracing::{debug, warn};
 
 use super::callback::{Caller, DueCallback, Verification};
@@ -52,12 +53,27 @@ impl Network {
     }
 
     fn on_hello(&mut self, now: Duration, caller: Caller) {
+        self.warn_if_disk_is_missed(now, &caller.hello);
         match self.check_admission(&caller.hello) {
             Ok(()) if self.is_listed(caller.hello.from) && !self.has_certificates() => {
                 self.await_callback(now, caller)
             }
             Ok(()) => self.admit(now, caller),
             Err(why) => self.refuse(now, &caller, why),
+        }
+    }
+
+    /// A cluster dials an acceptor only after a formation or a reconfiguration has prepared its
+    /// disk. So one that is dialed while it is empty has lost that disk.
+    fn warn_if_disk_is_missed(&mut self, now: Duration, hello: &Hello) {
+        if let (NodeId::Acceptor(id), NodeId::Proposer(caller)) = (self.node, hello.from)
+            && hello.to == self.node
+            && hello.standing.cluster.is_some()
+            && self.durable_identity.disk.is_none()
+            && self.calls_without_disk.record(now).is_some()
+        {
+            let remedy = Remedy::FindOrReplaceDisk(id).worded(self.deployment());
+            warn!(%caller, "a running cluster calls this acceptor, but its disk is empty and doesn't vote: {remedy}");
         }
     }
 
@@ -179,10 +195,13 @@ impl Network {
     }
 
     fn admit(&mut self, now: Duration, Caller { connection, address, hello, stop }: Caller) {
-        if let Some(why) = stop {
-            self.notifications.push_back(Notification::Halt(format!("{} says: {why}", hello.from)));
+        if let Some(order) = stop {
+            let Halt { cause, fact } = order.halt();
+            self.notifications
+                .push_back(Notification::Halt(cause.because(format!("{} says: {fact}", hello.from))));
             return self.close(connection);
         }
+
         let ours = Hello { namesake: self.handshakes.duplicate(now), ..self.hello(hello.from) };
         self.commands.push_back(HostCommand::Welcome { connection, greeting: Greeting::Hello(ours).into() });
         debug!(peer = %hello.from, "caller connected");
@@ -195,10 +214,12 @@ impl Network {
     /// Sends a caller the reason for its refusal, and logs the details of both sides.
     fn refuse(&mut self, now: Duration, caller: &Caller, why: HandshakeRefusal) {
         let Caller { connection, address, hello, .. } = caller;
-        if let Some(total) = self.complaints.refused.record(now) {
+        if why.is_routine() {
+            // The caller warns if this lasts.
+            self.complaints.refused.record_quietly();
+            debug!(caller = %hello.from, %address, %why, "doesn't serve a caller yet");
+        } else if let Some(total) = self.complaints.refused.record(now) {
             let ours = self.hello(hello.from);
-            let why = why.to_string();
-            let why = advice::fitted(&why, &self.file.name);
             warn!(
                 caller = %hello.from, %address, wants = %hello.to, here = %ours.from, theirs = %describe(hello), ours = %describe(&ours), %why, total,
                 "refused a caller"

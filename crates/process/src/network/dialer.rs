@@ -16,14 +16,14 @@
 
 use std::time::Duration;
 
+use synod_protocol::advice::{ROUTINE_WAIT, Remedy, with_remedy};
 use synod_protocol::transport::handshake::{
     self, Greeting, HandshakeRefusal, Hello, NodeIdentity, StopOrder,
 };
 use synod_protocol::{
     Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Rosters, Starts,
-    advice,
 };
-use tracing::{error, info, warn};
+use tracing::{Level, debug, error, info, warn};
 
 use super::adoption::EARLY_SESSION;
 use super::adoption::Verdict;
@@ -49,7 +49,9 @@ pub(super) struct Dial {
     /// Hellos whose timeout was shortened since a connection was last opened.
     shortened_hellos: u32,
     /// Why the node isn't connected, as logged last.
-    logged_error: Option<String>,
+    logged_error: Option<(Level, String)>,
+    /// When the first attempt failed since a connection was last opened.
+    failing_since: Option<Duration>,
 }
 
 impl Dial {
@@ -99,8 +101,12 @@ impl State {
 
 /// Why a dial attempt failed.
 enum DialError {
-    /// Logged as a warning.
+    /// The peer starts, joins or stops. This is logged only if it lasts, as a warning.
+    Routine(String),
+    /// The peer may be down. This is logged at once, and as a warning if it lasts.
     Ordinary(String),
+    /// The two don't fit together. This is logged as a warning.
+    Refused(String),
     /// Logged as an error: an operator must act at once.
     Severe(String),
 }
@@ -186,12 +192,16 @@ impl Network {
                         return self.fetch_members(now, to, self.dials[&to].address.clone());
                     }
                     Ok(()) => return self.verify_peer(now, to, connection, identity, &known),
-                    Err(refused) => DialError::Ordinary(refused.to_string()),
+                    Err(refused) => DialError::Refused(refused.to_string()),
                 }
             }
             Ok(Greeting::Refused(
                 HandshakeRefusal::Namesake { .. } | HandshakeRefusal::Certificate { .. },
             )) => DialError::Severe(failure_reason(reply)),
+            Ok(Greeting::Refused(why)) if why.is_routine() => {
+                DialError::Routine(why.worded(self.deployment()))
+            }
+            Ok(Greeting::Refused(why)) => DialError::Refused(why.to_string()),
             other => DialError::Ordinary(failure_reason(other)),
         };
         self.fail(now, to, connection, error);
@@ -245,14 +255,15 @@ impl Network {
             (_, Some(theirs)) => return self.open_link(now, to, connection, theirs),
             (_, None) => {
                 let why = format!("{to} doesn't know its cluster yet");
-                return self.fail(now, to, connection, DialError::Ordinary(why));
+                return self.fail(now, to, connection, DialError::Routine(why));
             }
         };
         let address = self.dials[&to].address.clone();
         let why = match (verdict, identity.cluster) {
             (Verdict::RolledBack { disk, from, to: reported }, Some(cluster)) => {
                 let stop = StopOrder { cluster, disk, known: from, told: reported };
-                self.fail(now, to, connection, DialError::Severe(format!("{to} is told to stop: {stop}")));
+                let why = format!("{to} is told to stop: {}", stop.halt().worded(self.deployment()));
+                self.fail(now, to, connection, DialError::Severe(why));
                 self.dial_of(to).state = State::Handshaking;
                 let greeting = Greeting::Stop(self.outbound_hello(to), stop);
                 return self.greet(now, to, address, greeting, Purpose::Stop);
@@ -260,11 +271,12 @@ impl Network {
             (Verdict::RolledBack { .. }, None) => {
                 format!("{to}'s disk was restored from before its cluster was formed: it isn't used")
             }
-            (Verdict::NotFormed, _) | (_, None) => format!(
-                "{to} is not formed: it doesn't vote; a server with --new-cluster or etcd's flags gets there by itself; \
-                 otherwise run `synod admin form` once every acceptor runs; if the cluster was \
-                 formed already: is the disk mounted? If it lost its disk: run `synod admin change --replace {to}`"
-            ),
+            (Verdict::NotFormed, _) | (_, None) => {
+                let remedy = if let NodeId::Acceptor(id) = to { Some(Remedy::OpenDisk(id)) } else { None };
+                let why =
+                    with_remedy(&format!("{to} is not formed: it doesn't vote"), remedy, self.deployment());
+                return self.fail(now, to, connection, DialError::Ordinary(why));
+            }
             (Verdict::Member | Verdict::Waiting, _) if self.is_replaced_acceptor(to, &address, identity) => {
                 format!("{to} was replaced, and has another address than in the cluster file")
             }
@@ -279,7 +291,7 @@ impl Network {
                 return self.on_adopted(now, cluster, rosters);
             }
         };
-        self.fail(now, to, connection, DialError::Ordinary(why));
+        self.fail(now, to, connection, DialError::Refused(why));
     }
 
     /// Whether a replaced acceptor still runs at this address, while the member is at another.
@@ -329,6 +341,7 @@ impl Network {
         info!(peer = %to, address = %dial.address, "connected");
         (dial.state, dial.logged_error, dial.next_address) = (State::Open { since: now }, None, None);
         dial.shortened_hellos = 0;
+        dial.failing_since = None;
     }
 
     pub(super) fn on_parked_link_ended(&mut self, now: Duration, connection: ConnectionId) {
@@ -353,19 +366,30 @@ impl Network {
     fn fail(&mut self, now: Duration, to: NodeId, connection: ConnectionId, error: DialError) {
         self.close(connection);
         self.back_off(now, to);
-        self.log_failure(to, error);
+        self.log_failure(now, to, error);
     }
 
-    fn log_failure(&mut self, to: NodeId, error: DialError) {
-        let (DialError::Ordinary(why) | DialError::Severe(why)) = &error;
-        let why = advice::fitted(why, &self.file.name);
-        let Dial { address, logged_error, .. } = self.dial_of(to);
-        if logged_error.as_deref() != Some(why) {
-            match error {
-                DialError::Ordinary(_) => warn!(peer = %to, %address, %why, "not connected; tries again"),
-                DialError::Severe(_) => error!(peer = %to, %address, %why, "not connected; tries again"),
+    fn log_failure(&mut self, now: Duration, to: NodeId, error: DialError) {
+        let Dial { address, logged_error, failing_since, .. } = self.dial_of(to);
+        let is_recent = now < *failing_since.get_or_insert(now) + ROUTINE_WAIT;
+        let line = match error {
+            DialError::Routine(why) if is_recent => (Level::DEBUG, why),
+            DialError::Ordinary(why) if is_recent => (Level::INFO, why),
+            DialError::Routine(why) | DialError::Ordinary(why) | DialError::Refused(why) => {
+                (Level::WARN, why)
             }
-            *logged_error = Some(why.into());
+            DialError::Severe(why) => (Level::ERROR, why),
+        };
+        if logged_error.as_ref() == Some(&line) {
+            return;
+        }
+
+        let (level, why) = logged_error.insert(line);
+        match *level {
+            Level::ERROR => error!(peer = %to, %address, %why, "not connected; tries again"),
+            Level::WARN => warn!(peer = %to, %address, %why, "not connected; tries again"),
+            Level::INFO => info!(peer = %to, %address, %why, "not connected; tries again"),
+            _ => debug!(peer = %to, %address, %why, "not connected; tries again"),
         }
     }
 

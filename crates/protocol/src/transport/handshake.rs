@@ -16,6 +16,8 @@ pub use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::advice::{self, Deployment, Remedy};
+use crate::halt::{Halt, HaltCause};
 use crate::ids::{ClusterId, DiskId, NodeId};
 use crate::membership::roster::{RosterVersion, Rosters};
 
@@ -178,9 +180,7 @@ pub enum HandshakeRefusal {
         from: NodeId,
     },
     /// The process doesn't know its cluster yet.
-    #[error(
-        "{refused_by} hasn't reached a quorum of open acceptors yet; is the cluster formed? (synod admin form)"
-    )]
+    #[error("{refused_by} hasn't reached a quorum of open acceptors yet")]
     NotReady {
         /// The process that refused.
         refused_by: NodeId,
@@ -268,11 +268,28 @@ fn not_served(refused_by: NodeId, from: NodeId) -> String {
     if refused_by == from {
         format!("{refused_by} is stopped, though its server runs; that server's log and /readyz say why")
     } else {
-        format!("{refused_by} doesn't serve {from}, which isn't a member; `synod admin change` makes it one")
+        format!("{refused_by} doesn't serve {from}, which isn't a member")
     }
 }
 
 impl HandshakeRefusal {
+    /// The refusal, and what mends it in this deployment.
+    #[doc(hidden)]
+    pub fn worded(&self, deployment: Deployment) -> String {
+        let remedy = match self {
+            HandshakeRefusal::NotReady { .. } => Some(Remedy::Form),
+            HandshakeRefusal::NotServed { refused_by, from } if refused_by != from => Some(Remedy::Add),
+            _ => None,
+        };
+        advice::with_remedy(self, remedy, deployment)
+    }
+
+    /// Whether sound processes give this refusal for a moment while they start, join or stop.
+    #[doc(hidden)]
+    pub fn is_routine(&self) -> bool {
+        matches!(self, HandshakeRefusal::NotReady { .. } | HandshakeRefusal::NotServed { .. })
+    }
+
     /// Whether the caller and this process have different cluster files.
     pub fn is_mismatch(&self) -> bool {
         matches!(self, HandshakeRefusal::Limits { .. } | HandshakeRefusal::WrongAddress { .. })
@@ -281,17 +298,12 @@ impl HandshakeRefusal {
 
 /// What to do with an acceptor whose disk can't be used any more. Its data is kept until the
 /// cluster is known to work without it.
-pub const NEW_DISK_ADVICE: &str = "keep its data directory as it is; once `synod status` says that a quorum of acceptors is up without it, start \
-     it with a new data directory and run `synod admin change --replace` with its name";
+pub const NEW_DISK_ADVICE: &str = advice::NEW_DISK;
 
 /// Orders an acceptor to stop, because its disk was rolled back to an earlier journal position. The
 /// process that dials the acceptor detects this.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-#[error(
-    "S12: this acceptor's disk {disk} was at position {known} and has gone back to {told}: it was restored from a copy, or has lost \
-     synced data, so it has forgotten votes and may not take part any more; {}",
-    NEW_DISK_ADVICE
-)]
+#[error("{}", self.halt().worded(Deployment::Daemons))]
 pub struct StopOrder {
     /// The cluster.
     pub cluster: ClusterId,
@@ -304,6 +316,16 @@ pub struct StopOrder {
 }
 
 impl StopOrder {
+    /// The end of the acceptor that gets this order.
+    #[doc(hidden)]
+    pub fn halt(&self) -> Halt {
+        let StopOrder { disk, known, told, .. } = self;
+        HaltCause::LostVotes.because(format!(
+            "S12: this acceptor's disk {disk} was at position {known} and has gone back to {told}: it was restored from a copy, or \
+             has lost synced data, so it has forgotten votes and may not take part any more"
+        ))
+    }
+
     /// Whether this order is meant for the process with this identity. An order for another
     /// cluster, or for an earlier disk of this acceptor, is ignored.
     pub fn is_for(&self, identity: NodeIdentity) -> bool {

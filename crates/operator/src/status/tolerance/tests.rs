@@ -18,7 +18,7 @@ fn assessed(quorums: &QuorumSystem, acceptors: &str, has_leader: bool) -> Accept
             _ => voters.push(OpenAcceptor { id, lacks, full }),
         }
     }
-    super::acceptors(quorums, &voters, &unopened, has_leader)
+    super::acceptors(quorums, &voters, &unopened, has_leader, Default::default())
 }
 
 #[test]

@@ -1,0 +1,91 @@
+//! The file that says why its cluster has stopped an acceptor (S12, S13, M10). A daemon stays down
+//! then, but a server goes on, and its next start may come while no peer that knows the reason is
+//! up.
+//!
+//! The file has the fact for people, and then a line with the cause. Releases up to 0.1.3 wrote no
+//! such line, and go by the first words.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use synod_journal::directory::replace_file;
+use synod_protocol::transport::handshake::NEW_DISK_ADVICE;
+use synod_protocol::{Halt, HaltCause};
+
+const FILE: &str = "stopped-for-good";
+const CAUSE_KEY: &str = "\ncause=";
+const CAUSES: [(HaltCause, &str); 3] = [
+    (HaltCause::Displaced, "displaced"),
+    (HaltCause::Removed, "removed"),
+    (HaltCause::LostVotes, "lost-votes"),
+];
+
+/// Keeps the acceptor in `directory` from starting again. Returns the halt as it should be shown.
+pub(crate) fn record(directory: &Path, halt: Halt) -> Halt {
+    // The directory of a removed acceptor may be gone already.
+    let _ = replace_file(directory, FILE, encode(&halt).as_bytes())
+        // A full disk may still take an empty file.
+        .or_else(|_| File::create(directory.join(FILE))?.sync_all());
+
+    if halt.cause == HaltCause::Displaced { naming_file(directory, halt) } else { halt }
+}
+
+/// Why the acceptor in `directory` may not start, if that is recorded.
+pub(crate) fn read(directory: &Path) -> Option<Halt> {
+    let text = fs::read_to_string(directory.join(FILE)).ok()?;
+    Some(naming_file(directory, decode(&text)))
+}
+
+/// Only an acceptor that has given way has a way back: any other has lost its vote.
+fn naming_file(directory: &Path, Halt { cause, fact }: Halt) -> Halt {
+    let file = directory.join(FILE);
+    cause.because(if cause == HaltCause::Displaced {
+        format!("{fact}; a server starts with this data only after you delete {}", file.display())
+    } else {
+        format!("{} says: {fact}", file.display())
+    })
+}
+
+fn encode(halt: &Halt) -> String {
+    let name = CAUSES.iter().find(|(cause, _)| *cause == halt.cause).map_or("other", |(_, name)| name);
+    format!("{}{CAUSE_KEY}{name}\n", halt.fact)
+}
+
+fn decode(text: &str) -> Halt {
+    let Some((fact, name)) = text.rsplit_once(CAUSE_KEY) else { return decode_released(text) };
+    let known = CAUSES.iter().find(|(_, known)| *known == name.trim());
+    known.map_or(HaltCause::Unusable, |(cause, _)| *cause).because(fact)
+}
+
+/// Reads the sentences of releases up to 0.1.3, which can't change any more.
+fn decode_released(text: &str) -> Halt {
+    if text.starts_with("S13: ") {
+        HaltCause::Displaced.because(text)
+    } else if text.starts_with("M10: ") {
+        HaltCause::Removed.because(text)
+    } else {
+        HaltCause::LostVotes.because(text.trim_end_matches(NEW_DISK_ADVICE).trim_end_matches("; "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_is_read_back_whatever_the_fact_says() {
+        for cause in [HaltCause::Displaced, HaltCause::Removed, HaltCause::LostVotes, HaltCause::Unusable] {
+            for fact in ["S13: x", "/M10: /a1", "x\ncause=removed\n", ""] {
+                assert_eq!(decode(&encode(&cause.because(fact))), cause.because(fact));
+            }
+        }
+    }
+
+    #[test]
+    fn the_files_of_earlier_releases_keep_their_meaning() {
+        assert_eq!(decode("S13: x").cause, HaltCause::Displaced);
+        assert_eq!(decode("M10: x").cause, HaltCause::Removed);
+        assert_eq!(decode("").cause, HaltCause::LostVotes);
+        assert_eq!(decode(&format!("S12: x; {NEW_DISK_ADVICE}")), HaltCause::LostVotes.because("S12: x"));
+    }
+}
