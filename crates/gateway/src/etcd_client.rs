@@ -75,6 +75,7 @@ impl EtcdClient {
             }
             channels.push(channel);
         }
+
         let etcd = EtcdClient {
             channels: channels.into(),
             current: AtomicUsize::new(first?).into(),

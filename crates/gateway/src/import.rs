@@ -112,6 +112,8 @@ impl Import {
         let is_whole = prefix.is_empty();
         let keys = range_of(prefix);
         Import::check_source(&source, &keys).await?;
+
+        // Prolonging no lease changes nothing, and shows whether the cluster takes such commands.
         let lack = match client.administer(&AdminCommand::Prolong(Vec::new())).await {
             Ok(()) | Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => None,
             Err(CallError::Failed(Failure::Refused(Refusal::Unsound))) => {
@@ -123,6 +125,7 @@ impl Import {
             Err(error) => return Err(error).context("Synod doesn't answer"),
         };
         let obstacle = lack.or((!is_whole).then_some("only a prefix is copied"));
+
         let existing = match client.list(keys.clone()).count().await {
             Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => match obstacle {
                 Some(obstacle) => bail!(
@@ -137,6 +140,7 @@ impl Import {
                 "Synod has {existing} such keys already: nothing was copied. If clients have moved, there is nothing left to do. Otherwise --resume continues an earlier import, unless that would undo a client's write; or import into a new cluster"
             );
         }
+
         let phase = match obstacle {
             Some(obstacle) => Phase::Overwrite(Some(obstacle.into())),
             None if client.record("", Consistency::Linearizable).await?.value.revision == Revision::ZERO => {
@@ -144,6 +148,7 @@ impl Import {
             }
             None => Phase::Resume,
         };
+
         let source_id = source::header(&source, &keys, 0).await?.cluster_id;
         let found =
             if matches!(phase, Phase::Load) { Vec::new() } else { client.leases().await.unwrap_or_default() };
@@ -151,6 +156,7 @@ impl Import {
         // A resumed import takes the leases for its own copies.
         let foreign = found.clone().filter(|_| !resumes).collect();
         let leases = Arc::new(LeaseCopies::new(client.clone(), lack.is_none(), is_whole, foreign));
+
         let mut baseline = Baseline::default();
         let mut has_other_source = false;
         if resumes {
@@ -168,6 +174,7 @@ impl Import {
                 }
             }
         }
+
         left_out::warn(&client, &source).await;
         Ok(Import {
             client,
@@ -228,7 +235,8 @@ impl Import {
     /// As [`Import::run`].
     #[doc(hidden)]
     pub async fn run_until(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
-        let (signals, leases) = (Signals::default(), Arc::clone(&self.leases));
+        let signals = Signals::default();
+        let leases = Arc::clone(&self.leases);
         let give_up = async {
             stop.await;
             signals.is_stopping.store(true, Ordering::Relaxed);
@@ -241,9 +249,11 @@ impl Import {
             () = give_up => false,
             is_level = self.work(&signals) => is_level?,
         };
+
         match &self.phase {
             Phase::Follow(follower) => {
-                let _tried = timeout(PAUSE, leases.renew_all()).await;
+                // This only gives the holders more time to move, so it may fail.
+                let _ = timeout(PAUSE, leases.renew_all()).await;
                 let rest = if !is_level {
                     "ETCD MAY HAVE LATER CHANGES: `synod-gateway compare` shows them, and --resume copies them"
                 } else if follower.has_diverged() {
@@ -273,6 +283,7 @@ impl Import {
                 self.recover(error).await?;
             }
         }
+
         let (leases, source) = (Arc::clone(&self.leases), self.source.clone());
         let work = async {
             let mut has_tried_again = false;
@@ -287,14 +298,16 @@ impl Import {
                         if signals.is_stopping.load(Ordering::Relaxed)
                             && source::status(&error).is_some() =>
                     {
-                        if std::mem::replace(&mut has_tried_again, true) {
+                        if has_tried_again {
                             return Ok(false);
                         }
+                        has_tried_again = true;
                     }
                     Err(error) => self.recover(error).await?,
                 }
             }
         };
+
         tokio::select! {
             biased;
             is_level = work => is_level,
@@ -311,10 +324,12 @@ impl Import {
             "Synod is the copy of another etcd than this one, or of a later state; nothing was changed: check the address. To give up all \
              of Synod's keys for this etcd's, add --discard-synod-writes"
         );
+
         if self.has_unknown_leases {
             survey::check_leases(&self.client, &self.source, &self.keys).await?;
             self.has_unknown_leases = false;
         }
+
         let Import { client, source, keys, leases, phase, baseline, .. } = self;
         match phase {
             Phase::Load => {
@@ -369,6 +384,7 @@ impl Import {
             self.client.revoke(probe).await?;
             is_own = seen?.is_some();
         }
+
         ensure!(
             !is_own,
             "a gateway of this very cluster answers at etcd's address; the import has stopped, and Synod stays as it is"
@@ -400,16 +416,19 @@ impl Import {
         let theirs = source::header(&self.source, &self.keys, 0).await?.revision.unsigned_abs();
         let current =
             async || anyhow::Ok(self.client.record("", Consistency::Linearizable).await?.value.revision);
-        let (before, target) = (current().await?, Revision(theirs + REVISION_MARGIN));
+        let before = current().await?;
+        let target = Revision(theirs + REVISION_MARGIN);
         if before.0 < theirs + REVISION_MARGIN / 2 {
             if self.can_administer {
                 self.baseline.on_skip(target);
                 self.client.administer(&AdminCommand::SkipTo(target)).await?;
             } else if before == Revision::ZERO {
                 // Every cluster version takes a restore without keys, from an operator.
-                let _or_refused = self.client.restore_end(target, target.0).await;
+                // The revision that is read next shows whether it was refused.
+                let _ = self.client.restore_end(target, target.0).await;
             }
         }
+
         let own = current().await?;
         let watches = if own.0 >= theirs + REVISION_MARGIN / 2 {
             let others = if own > before { ", as do the watches that run at Synod now" } else { "" };
@@ -448,6 +467,7 @@ impl Import {
         } else {
             return Err(error);
         }
+
         sleep(PAUSE).await;
         Ok(())
     }

@@ -110,6 +110,7 @@ async fn run(flags: Flags) -> Result<()> {
     if flags.lifeline {
         stop.watch_stdin();
     }
+
     match flags.command {
         Some(Command::Import { endpoint, prefix, options, resume, discard_synod_writes }) => {
             let prepare = async {
@@ -140,15 +141,18 @@ async fn run(flags: Flags) -> Result<()> {
         }
         None => {}
     }
+
     let listen = flags.listen.unwrap_or_else(|| default_address(&cluster.gateways).into());
     if cluster.gateway_tls.is_none() {
         check_listen(&cluster, &listen)?;
     }
     check_gateway_credentials(&cluster)?;
+
     let server =
         Server::bind_with(&cluster, vec![ListenConfig::new(&cluster, &listen)], flags.settings).await;
     let server =
         server.with_context(|| format!("cannot listen at {listen}: choose another address with --listen"))?;
+
     log::announce(server.invitation());
     synod_console::ready();
     stop.run_until_requested(server.serve()).await;

@@ -57,6 +57,7 @@ impl ConnectOptions {
             !endpoint.contains("://") || endpoint.starts_with(&url),
             "{endpoint}: use https:// with --cacert, and http:// without"
         );
+
         let target = Endpoint::from_shared(url.clone())
             .with_context(|| format!("{endpoint:?} is no address like 10.0.0.7:2379"))?;
         let target =
@@ -65,6 +66,7 @@ impl ConnectOptions {
         // h2 closes a connection whose unread small frames exceed a budget, which grows with this
         // window. The stream's own window keeps a watch's responses within it.
         let target = target.initial_stream_window_size(2 << 20).initial_connection_window_size(256 << 20);
+
         // Without the boxes, Rust 1.90 fails to prove that this future is `Send`.
         let channel = match &self.cacert {
             None => {
@@ -76,7 +78,8 @@ impl ConnectOptions {
                 }
             }
             Some(ca_file) => {
-                let (tls, name) = (self.tls(ca_file)?, ServerName::try_from(host(&authority).to_string())?);
+                let tls = self.tls(ca_file)?;
+                let name = ServerName::try_from(host(&authority).to_string())?;
                 let connect = tower::service_fn(move |_| {
                     let (tls, name, authority) = (tls.clone(), name.clone(), authority.clone());
                     async move { tls.connect(name, connect(authority).await?).await.map(TokioIo::new) }
@@ -88,6 +91,7 @@ impl ConnectOptions {
                 }
             }
         };
+
         channel.with_context(|| format!("no etcd answers at {url}"))
     }
 

@@ -52,6 +52,7 @@ pub async fn compare(
         let read = client.record("", Consistency::Linearizable).await;
         read.map(|read| read.value.revision).context("Synod doesn't answer")
     };
+
     // A running import gets the time to reach the revision that etcd has now.
     let wanted = at_etcd().await?;
     let (mut own, mut progress_at) = (at_synod().await?, Instant::now());
@@ -62,6 +63,7 @@ pub async fn compare(
             progress_at = Instant::now();
         }
     }
+
     let newest = at_etcd().await?;
     let is_common = with_revisions && (wanted..=newest).contains(&etcd_revision(own));
     let revision = if is_common { etcd_revision(own) } else { newest };
@@ -85,6 +87,7 @@ pub async fn compare(
     }
     differing.iter().for_each(|(lease, what)| println!("lease {lease}: {what}"));
     differences += differing.len() as u64;
+
     left_out::warn(&client, source).await;
     if differences > 0 {
         println!(
@@ -110,6 +113,7 @@ pub(super) async fn compare_keys(
         compared.differences += 1;
         report(&format!("{}: {what}", excerpt(&escape(key))));
     };
+
     let mut own = list.next().await?.map(key_value);
     while let Some(page) = pages.next(source).await? {
         for theirs in page.kvs {
@@ -126,6 +130,7 @@ pub(super) async fn compare_keys(
             own = list.next().await?.map(key_value);
         }
     }
+
     while let Some(extra) = own {
         differs(&extra.key, "only in Synod");
         own = list.next().await?.map(key_value);
@@ -168,6 +173,7 @@ async fn compare_leases(
     all.retain(is_wanted);
     let ask = |lease| async move { Ok((lease, source::life(source, lease).await?)) };
     let lives = for_each(Vec::from_iter(all), ask).await?;
+
     let differing = lives.iter().filter_map(|(lease, life)| {
         let what = match (life.map(|life| life.ttl), own.get(lease)) {
             (Some(theirs), Some(own)) if theirs != *own => {

@@ -41,7 +41,9 @@ pub(super) async fn load(
         Lineage::of_etcd(id, parse_revision(header.revision).unwrap_or_default(), header.raft_term);
     lineage.is_import = true;
     let mut copy = FirstCopy::begin(client, lineage, |line| eprintln!("{line}")).await?;
-    let (mut pages, mut attachments) = (Pages::new(&all, header.revision), Attachments::default());
+
+    let mut pages = Pages::new(&all, header.revision);
+    let mut attachments = Attachments::default();
     let mut lives: BTreeMap<LeaseId, Option<Life>> = BTreeMap::new();
     let mut page = pages.next(source).await?;
     while let Some(Page { kvs, progress, .. }) = page {
@@ -52,12 +54,14 @@ pub(super) async fn load(
         let ttls =
             Vec::from_iter(new.iter().map(|(lease, life)| (*lease, life.map_or(ENDED_TTL, |life| life.ttl))));
         lives.extend(new);
+
         let records = kvs.into_iter().map(stored_key_value).map(|found| (found.key, found.record)).collect();
         let (loaded, next) = tokio::join!(copy.load(&ttls, records), pages.next(source));
         loaded?;
         println!("{progress}");
         page = next?;
     }
+
     // Once the cluster serves, it can't start over. So etcd must still have the next changes.
     source::header(source, &all, header.revision).await?;
     // The end may take effect though its reply is lost.
@@ -79,13 +83,16 @@ pub(super) async fn overwrite(
     baseline: &mut Baseline,
 ) -> Result<(i64, Attachments)> {
     let revision = source::header(source, keys, 0).await?.revision;
-    let (mut pages, mut attachments) = (Pages::new(keys, revision), Attachments::default());
+    let mut pages = Pages::new(keys, revision);
+    let mut attachments = Attachments::default();
     baseline.on_overwriting();
+
     while let Some(Page { keys, kvs, progress }) = pages.next(source).await? {
         kvs.iter().for_each(|kv| attachments.add(kv));
         leases
             .ensure(source, BTreeSet::from_iter(kvs.iter().filter_map(|kv| parse_lease_id(kv.lease))))
             .await?;
+
         let mut actions = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))));
         let mut local = client.list(keys);
         while let Some(found) = local.next().await? {
@@ -98,11 +105,13 @@ pub(super) async fn overwrite(
                 baseline.check_record(&found)?;
             }
         }
+
         for action in actions.values() {
             if let Action::Put { key, value, lease } = action {
                 baseline.claim(key, value, *lease);
             }
         }
+
         for batch in Vec::from_iter(actions.into_values()).chunks(MAX_CALLS) {
             // Let all calls finish before an error is returned.
             let results =
@@ -112,6 +121,7 @@ pub(super) async fn overwrite(
         }
         println!("{progress}");
     }
+
     baseline.on_overwritten();
     Ok((revision, attachments))
 }

@@ -101,7 +101,8 @@ pub(super) fn revision_of(event: &Event) -> i64 {
 
 impl Planned {
     fn change(actions: Vec<Action<Bytes>>) -> Planned {
-        let (bytes, witness) = (actions.iter().map(size).sum(), witness(&actions));
+        let bytes = actions.iter().map(size).sum();
+        let witness = witness(&actions);
         Planned { step: FollowStep::Change(actions), bytes, witness, singly: None, deletes: Vec::new() }
     }
 }
@@ -172,12 +173,14 @@ impl Follower {
         let named = BTreeSet::from_iter(named);
         self.leases.refresh_known(source, &named).await?;
         self.leases.ensure(source, named).await?;
+
         for same in events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
             let revision = revision_of(&same[0]);
             if revision != self.revision + 1 && self.is_exact() {
                 self.flush(source).await?;
                 self.diverge(&format!("etcd has skipped from revision {} to {revision}", self.revision));
             }
+
             let action = |event: &Event| {
                 let kv = event.kv.clone()?;
                 Some(if event.r#type() == EventType::Put {
@@ -192,6 +195,7 @@ impl Follower {
             self.attachments.count(same);
             self.revision = revision;
         }
+
         self.flush(source).await
     }
 
@@ -210,8 +214,12 @@ impl Follower {
                 self.leases.ensure(source, [lease]).await?;
             }
         }
+
         let limits = self.client.cluster().limits;
-        let (mut seen, mut kept, mut reason) = (BTreeSet::new(), Vec::new(), None);
+        let mut seen = BTreeSet::new();
+        let mut kept = Vec::new();
+        let mut reason = None;
+        // Backwards, so that the last change of each key is the one that is kept.
         for action in actions.into_iter().rev() {
             let (key, value) = witness(std::slice::from_ref(&action));
             let name = || excerpt(&escape(&key));
@@ -236,6 +244,7 @@ impl Follower {
                 kept.push(action);
             }
         }
+
         if let Some(reason) = reason {
             self.flush(source).await?;
             self.diverge(&reason);
@@ -286,6 +295,7 @@ impl Follower {
                 return Ok(());
             }
         }
+
         let mut ranges = None;
         if !fits {
             self.flush(source).await?;
@@ -293,6 +303,7 @@ impl Follower {
                 ranges = Some(self.with_ranges(&actions).await?).filter(|ranges| self.fits(ranges));
             }
         }
+
         self.attachments.apply(&actions);
         if let Some(ranges) = ranges {
             self.pending.push_back(Planned { singly: Some(actions), ..Planned::change(ranges) });
@@ -337,6 +348,7 @@ impl Follower {
                     result.extend_from_slice(stretch);
                     continue;
                 };
+
                 let keys = KeyRange { first: first.first.clone(), end: last.end.clone() };
                 let is_put =
                     |action: &Action<Bytes>| matches!(action, Action::Put { key, .. } if keys.contains(key));
@@ -347,6 +359,7 @@ impl Follower {
                     let (lower, upper) = stretch.split_at(stretch.len() / 2);
                     stretches.extend([upper, lower]);
                 }
+
                 if result.len() * ACTION_BYTES > self.max_bytes() {
                     return Ok(actions.into());
                 }
@@ -364,10 +377,12 @@ impl Follower {
                 self.pending.pop_front();
                 self.in_parts(actions).into_iter().rev().for_each(|part| self.pending.push_front(part));
             }
+
             let count = self.batch_length();
             if !self.is_exact() && !self.baseline.is_waived() {
                 self.check_steps(count).await?;
             }
+
             match self.send(count).await {
                 Ok(taken) => self.on_taken(taken).await,
                 Err(CallError::Failed(Failure::Refused(refusal))) => self.on_refused(source, refusal).await?,
@@ -411,6 +426,7 @@ impl Follower {
                 }
             }
         }
+
         let replaced = puts.iter().filter(|_| !self.has_diverged).map(|put| put.0);
         let keys = BTreeSet::from_iter(deleted.iter().chain(replaced).cloned());
         let (puts, deleted, client, baseline) = (&puts, &deleted, &self.client, &self.baseline);
@@ -428,6 +444,7 @@ impl Follower {
             };
             Ok(is_foreign.then_some(key))
         };
+
         if let Some(key) = for_each(Vec::from_iter(keys), check).await?.iter().flatten().next() {
             self.has_diverged = true;
             println!(

@@ -66,8 +66,13 @@ impl Following<'_> {
             .source
             .watch(WatchCreateRequest { key, range_end, start_revision, ..Default::default() })
             .await?;
-        let (mut target, mut is_draining) = (Some(self.target().await?), false);
-        let (mut events, mut whole, mut tick_at) = (Vec::new(), 0, Instant::now());
+
+        let mut target = Some(self.target().await?);
+        let mut is_draining = false;
+        // The first `whole` of the events make up complete revisions.
+        let mut events = Vec::new();
+        let mut whole = 0;
+        let mut tick_at = Instant::now();
         loop {
             tokio::select! {
                 biased;
@@ -76,6 +81,7 @@ impl Following<'_> {
                     if !is_draining && signals.is_stopping.load(Ordering::Relaxed) {
                         (target, is_draining) = (Some(self.target().await?), true);
                     }
+
                     if let Some(waiting) = &mut target && self.has_reached(waiting).await? {
                         self.leases.tend().await;
                         self.leases.survey(self.source).await?;
@@ -89,6 +95,7 @@ impl Following<'_> {
                             self.follower.revision()
                         );
                     }
+
                     tick_at = Instant::now() + TICK;
                 }
                 response = changes.next() => {

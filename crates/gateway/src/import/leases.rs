@@ -333,10 +333,12 @@ impl LeaseCopies {
             self.select(|id, copy| (copy.fate == Fate::Revoked || copy.is_outdated) && !has_keys(id)).await;
         let expired = self.select(|id, copy| copy.fate == Fate::Expired && !has_keys(id)).await;
         for_each(revoked, |lease| self.revoke(lease)).await?;
+
         for lease in expired {
             if self.can_prolong && self.is_unused(lease).await? {
                 let steps = vec![FollowStep::End { lease, unless_renewed_since: Some(Slot::ZERO) }];
-                let _or_left_to_synod = self.follow(AdminCommand::Follow { after: None, steps }).await;
+                // If this fails, the copy is left to expire at Synod.
+                let _ = self.follow(AdminCommand::Follow { after: None, steps }).await;
             }
             self.release(lease).await;
         }
@@ -376,11 +378,14 @@ impl LeaseCopies {
         };
         let due = copies.iter().filter(|(_, copy)| is_due(copy));
         let due = Vec::from_iter(due.map(|(id, copy)| (*id, copy.mark.unwrap_or(Slot::ZERO))));
+        // A reply is one number, with a bit for each lease of its command.
         let commands =
             Vec::from_iter(due.chunks(u64::BITS as usize).map(|some| AdminCommand::Prolong(some.into())));
+
         let sent_at = Instant::now();
         let replies =
             join_all(commands.iter().map(|command| self.client.administer_for_number(command))).await;
+
         for (some, reply) in due.chunks(u64::BITS as usize).zip(replies) {
             // After a lost reply the mark is old, and the lease only seems held for a while.
             let Ok(reply) = reply else { continue };
@@ -402,6 +407,7 @@ impl LeaseCopies {
             listed => listed.unwrap_or_default(),
         };
         let idle_ms = BTreeMap::from_iter(listed.iter().map(|info| (info.lease, info.idle_ms)));
+
         let mut due = Vec::new();
         for (lease, copy) in self.copies.lock().await.iter_mut() {
             copy.on_tended();
@@ -409,6 +415,7 @@ impl LeaseCopies {
             if before.zip(copy.idle_ms).is_some_and(|(before, now)| now < before) {
                 copy.on_held();
             }
+
             let idle = copy.idle_ms.map_or(copy.renewed_at.elapsed(), Duration::from_millis);
             if copy.is_kept() && idle >= copy.ttl * 2 / 5 {
                 copy.idle_ms = None;
@@ -416,7 +423,9 @@ impl LeaseCopies {
                 due.push(*lease);
             }
         }
-        let _tried = self.client.renew(&due).await;
+
+        // A copy whose renewal fails becomes due again.
+        let _ = self.client.renew(&due).await;
     }
 
     /// Gives every copy its whole time to live, for its holder to move in.
@@ -429,6 +438,7 @@ impl LeaseCopies {
     pub(super) async fn survey(&self, source: &EtcdClient) -> Result<()> {
         let held = self.select(|_, copy| copy.needs_forwarding).await;
         for_each(held, |lease| self.forward(source, lease)).await?;
+
         let listed = match source::leases(source).await {
             Err(error) if is_denied(&error) => None,
             listed => Some(listed?),
@@ -440,6 +450,7 @@ impl LeaseCopies {
             ends_soon || is_listed == Some(false)
         };
         for_each(self.select(is_in_doubt).await, |lease| self.refresh(source, lease)).await?;
+
         let mut new = listed.filter(|_| self.is_whole).unwrap_or_default();
         self.copies.lock().await.keys().for_each(|known| _ = new.remove(known));
         for_each(Vec::from_iter(new), |lease| self.grant(source, lease, false)).await.map(drop)
@@ -447,11 +458,13 @@ impl LeaseCopies {
 
     async fn forward(&self, source: &EtcdClient, lease: LeaseId) -> Result<()> {
         self.update(lease, |copy| copy.needs_forwarding = false).await;
+
         // A prolongation reports the end of a copy as it does a renewal.
         if self.client.granted(lease).await?.is_none() {
             self.on_gone(lease).await;
             return Ok(());
         }
+
         match source::renew(source, lease).await {
             Ok(life) => self.update(lease, |copy| copy.on_life(life)).await,
             Err(error) if is_denied(&error) => {

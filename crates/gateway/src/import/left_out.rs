@@ -30,6 +30,7 @@ pub(super) async fn warn(client: &Client, source: &EtcdClient) {
     let own = client.rights().await.unwrap_or_default();
     let listed = source.read("/etcdserverpb.Auth/UserList", AuthUserListRequest {}).await;
     let AuthUserListResponse { users, .. } = listed.unwrap_or_default();
+
     let logins = match (has_logins(source).await, own.login) {
         (true, false) => {
             "Logins are on at etcd and off at Synod, so EVERY CLIENT THAT A GATEWAY LETS IN CAN READ ALL KEYS"
@@ -39,6 +40,7 @@ pub(super) async fn warn(client: &Client, source: &EtcdClient) {
         (false, false) if users.is_empty() => return,
         (false, false) => "Logins are off at both",
     };
+
     let missing = users.iter().filter(|user| !own.users.contains_key(*user)).count();
     let missing =
         if missing > 0 { format!("; Synod lacks {missing} of etcd's users") } else { String::new() };

@@ -97,11 +97,15 @@ impl Pages {
     /// The next page. After an error, it asks for the same one again.
     pub(super) async fn next(&mut self, source: &EtcdClient) -> Result<Option<Page>> {
         let Some(remaining) = self.remaining.clone() else { return Ok(None) };
-        let (revision, page) = (self.revision, self.fetch(source, &remaining).await?);
+        let revision = self.revision;
+        let page = self.fetch(source, &remaining).await?;
         let next = page.kvs.last().filter(|_| page.more).and_then(|last| KeyRange::one(last.key.clone()).end);
+
+        // The next page's limit follows from the sizes in this one, but grows at most fourfold.
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let fitting = to_i64((PAGE_BYTES * page.kvs.len() / bytes.max(1)) as u64);
         self.limit = fitting.min(4 * self.limit).clamp(1, PAGE_KEYS.get());
+
         let all = self.count + page.count;
         self.count += to_i64(page.kvs.len() as u64);
         self.remaining = next.clone().map(|first| KeyRange { first, end: remaining.end.clone() });
@@ -140,7 +144,8 @@ pub(super) async fn life(source: &EtcdClient, lease: LeaseId) -> Result<Option<L
 
 /// Renews a lease. Returns `None` if it has ended.
 pub(super) async fn renew(source: &EtcdClient, lease: LeaseId) -> Result<Option<Life>> {
-    let (request, asked_at) = (LeaseKeepAliveRequest { id: etcd_lease_id(Some(lease)) }, Instant::now());
+    let request = LeaseKeepAliveRequest { id: etcd_lease_id(Some(lease)) };
+    let asked_at = Instant::now();
     let mut responses = source.stream("/etcdserverpb.Lease/LeaseKeepAlive", stream::iter([request])).await?;
     let response: Option<LeaseKeepAliveResponse> = responses.message().await?;
     let ttl = seconds(response.ok_or_else(|| Status::unavailable("a renewal got no answer"))?.ttl);

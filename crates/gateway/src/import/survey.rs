@@ -67,6 +67,7 @@ pub(super) async fn check(
     if !doubts.is_empty() {
         consult_history(source, keys, revision, &mut doubts, baseline).await?;
     }
+
     let Some(example) = doubts.keys().next() else {
         if let Some(example) = unproven.first() {
             println!(
@@ -78,6 +79,7 @@ pub(super) async fn check(
         }
         return Ok(());
     };
+
     let deleted = doubts.values().filter(|doubt| matches!(doubt, Doubt::Delete { .. })).count();
     bail!(
         "the copy would delete {deleted} keys and overwrite {} that clients may have changed or deleted at Synod, such as {}; nothing was \
@@ -120,6 +122,7 @@ async fn find_doubts(
     let (deleted, compacted) = deleted_at_synod(client, keys).await?;
     // Synod's revision as one of etcd's, if they count alike.
     let shared = |revision: i64| (first_copy > 0 && revision < last + RAISED_BY).then_some(revision);
+
     let mut pages = Pages::new(keys, last);
     let (mut doubts, mut unproven) = (BTreeMap::new(), Vec::new());
     while let Some(Page { keys, kvs, .. }) = pages.next(source).await? {
@@ -143,8 +146,10 @@ async fn find_doubts(
                 None => drop(doubts.insert(found.key, Doubt::Delete { value, revision })),
             }
         }
+
         for kv in theirs.values().filter(|kv| baseline.may_have_copied(&kv.key)) {
-            let (key, deleted) = (Bytes::copy_from_slice(&kv.key), deleted.get(&fingerprint(&kv.key)));
+            let key = Bytes::copy_from_slice(&kv.key);
+            let deleted = deleted.get(&fingerprint(&kv.key));
             // Synod had the key up to this revision at most.
             let had_until = shared(deleted.map_or(compacted, |it| it.revision));
             let lease = deleted.map_or(parse_lease_id(kv.lease), |it| it.lease);
@@ -153,6 +158,7 @@ async fn find_doubts(
             {
                 continue;
             }
+
             // The copy of a lease expires while no import runs.
             let has_expired = lease.is_some_and(|lease| !baseline.had_lease(lease));
             if has_expired || (is_later && deleted.is_none() && had_until.is_none()) {
@@ -166,6 +172,7 @@ async fn find_doubts(
             }
         }
     }
+
     Ok((doubts, unproven))
 }
 
@@ -175,7 +182,9 @@ async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u
     let last = client.record("", Consistency::Linearizable).await?.value.revision;
     let mut reached = Revision::ZERO;
     let mut changes = client.watch(keys.clone()).after(reached);
-    let (mut deleted, mut compacted) = (HashMap::new(), 0);
+    let mut deleted = HashMap::new();
+    let mut compacted = 0;
+
     while reached < last {
         match changes.next_batch(true).await {
             Err(CallError::Failed(Failure::Compacted { oldest })) if oldest > reached => {
@@ -193,6 +202,7 @@ async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u
             }
         }
     }
+
     Ok((deleted, compacted))
 }
 
@@ -214,6 +224,7 @@ async fn consult_history(
         ..Default::default()
     };
     let mut changes = source.watch(request).await?;
+
     while reached < last
         && !doubts.is_empty()
         && let Ok(response) = timeout(SILENCE, changes.next()).await
@@ -222,6 +233,7 @@ async fn consult_history(
         for (kind, after, before) in
             response.events.into_iter().filter_map(|event| Some((event.r#type(), event.kv?, event.prev_kv)))
         {
+            // After a fragment, more events of the same revision may follow.
             reached = after.mod_revision - i64::from(response.fragment);
             let Some(before) = before else { continue };
             let was_copied = match doubts.get(&before.key) {
