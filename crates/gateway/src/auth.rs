@@ -74,6 +74,7 @@ impl CallContext {
         if !rights.login {
             return Err(EtcdError::new(Code::FailedPrecondition, "authentication is not enabled"));
         }
+
         let api::AuthenticateRequest { name, password } = request;
         let auth_failed = || EtcdError::invalid("authentication failed, invalid user ID or password");
         let stored = rights.users.get(&name).and_then(|user| user.password.clone());
@@ -87,6 +88,7 @@ impl CallContext {
             return Err(auth_failed());
         }
         self.logins.bcrypt_cache().record(&self.admin_client, &name, stored, password).await;
+
         // A gateway that has just started must learn the others' keys, and publish its own.
         let poller = self.membership.poller();
         poller.refresh().await;
@@ -144,10 +146,12 @@ impl CallContext {
     ) -> Result<api::AuthUserChangePasswordResponse, EtcdError> {
         let UserChangePassword { name: user, password: plaintext, hashed_password } = request;
         // As in etcd, a change without a password leaves the user unable to log in.
-        let password = match plaintext.is_empty() && hashed_password.is_empty() {
-            true => None,
-            false => Some(self.password_hash(plaintext.clone(), &hashed_password).await?),
+        let password = if plaintext.is_empty() && hashed_password.is_empty() {
+            None
+        } else {
+            Some(self.password_hash(plaintext.clone(), &hashed_password).await?)
         };
+
         let change = RightsChange::SetPassword { user: user.clone(), password: password.clone() };
         let header = self.change_rights(change).await?;
         self.logins.bcrypt_cache().record(&self.admin_client, &user, password, plaintext).await;

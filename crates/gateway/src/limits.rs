@@ -92,9 +92,12 @@ impl Limiters {
         if let Some(limiter) = callers.get(&caller).and_then(Weak::upgrade) {
             return limiter;
         }
+
+        // Dead entries are swept only when the table would have to grow.
         if callers.len() == callers.capacity() {
             callers.retain(|_, limiter| limiter.strong_count() > 0);
         }
+
         let limiter = Arc::new(CallerLimiter {
             account: callers.hasher().hash_one(&caller),
             caller: caller.clone(),

@@ -79,9 +79,11 @@ impl Origin {
         if !is_denial(status) {
             return;
         }
+
         let user: String = user.chars().take(MAX_NAME_CHARS).collect();
         let (address, method) = (self.peer.address, self.method);
         let Some(unlogged) = self.peer.denials.admit(&user, address) else { return };
+
         let who = if user.is_empty() { "no user".into() } else { format!("user {user:?}") };
         let others =
             if unlogged > 0 { format!("; {unlogged} earlier denials got no line") } else { String::new() };

@@ -58,6 +58,7 @@ impl BcryptCache {
         if stored.as_ref().is_some_and(is_bcrypt) {
             return Ok(());
         }
+
         if self.get(user, &first).is_none()
             && let Ok(Ok(hash)) = run_blocking(|| bcrypt::hash(password, EtcdPassword::COST)).await
         {
@@ -66,6 +67,7 @@ impl BcryptCache {
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert(user.into(), (first.clone(), Secret(hash)));
         }
+
         // An older cluster has replied with the first hash, and can store no second one.
         let (None, Some(hash)) = (stored, self.get(user, &first)) else { return Ok(()) };
         admin

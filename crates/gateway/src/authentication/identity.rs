@@ -135,12 +135,14 @@ impl Authenticator {
         headers: &HeaderMap,
     ) -> Result<(Actor, Option<Login>), EtcdError> {
         let Some(header) = token_header(headers) else { return Ok((without_token(identity)?, None)) };
+
         let text = token(header);
         let is_certified = matches!(identity, ClientIdentity::User(_) | ClientIdentity::Foreign);
         let (view, valid) = match self.verified(text) {
             Some((view, valid)) if !is_certified => (view, Some(valid)),
             Some(_) | None => Box::pin(self.verify(text, is_certified)).await?,
         };
+
         let ttl_s = self.membership.settings().auth_token_ttl;
         match valid {
             Some((actor, issued)) if self.logins.is_fresh(text, issued, ttl_s) => {
@@ -179,6 +181,7 @@ impl Authenticator {
             let Token { user, since, issued, .. } = token;
             let actor =
                 if is_certified { Actor::User(user) } else { Actor::Login { user, since: Some(since) } };
+
             if is_signed == Some(true) {
                 let mut verified = lock(&view.verified);
                 if verified.len() == MAX_VERIFIED {
@@ -188,7 +191,8 @@ impl Authenticator {
             }
             is_valid.then_some((actor, issued))
         };
-        let cached = lock(&self.view).clone().filter(|_| !is_certified);
+
+        let cached = if is_certified { None } else { lock(&self.view).clone() };
         let view = match cached.and_then(|view| Some((check(&view, &view.keys)?, view))) {
             Some((valid, view)) if view.epoch == poller.epoch() => return Ok((view, Some(valid))),
             Some((valid, view)) => match self.read_view(QUORUM_TIMEOUT).await {
@@ -212,6 +216,7 @@ impl Authenticator {
                 Err(error) => return Err(error),
             },
         };
+
         let mut valid = check(&view, &view.keys);
         if valid.is_none() && view.rights.login && Token::parse(text, &view.rights).is_some() {
             // The token may come from a gateway whose card hasn't arrived yet.
@@ -227,8 +232,10 @@ impl Authenticator {
         rights: impl Future<Output = Result<Rights, CallError>>,
     ) -> Result<AuthView, EtcdError> {
         let poller = self.membership.poller();
-        let (read_at, epoch) = (Instant::now(), poller.epoch());
-        let (rights, cluster) = (rights.await?, poller.cluster().await?);
+        let read_at = Instant::now();
+        let epoch = poller.epoch();
+        let rights = rights.await?;
+        let cluster = poller.cluster().await?;
         Ok(AuthView {
             rights,
             cluster,
@@ -241,7 +248,8 @@ impl Authenticator {
 
     /// A view with every change that was acknowledged before this call.
     async fn read_view(&self, limit: Duration) -> Result<Arc<AuthView>, EtcdError> {
-        let (requested_at, poller) = (Instant::now(), self.membership.poller());
+        let requested_at = Instant::now();
+        let poller = self.membership.poller();
         let read = async {
             let _guard = self.read_lock.lock().await;
             loop {
@@ -255,6 +263,7 @@ impl Authenticator {
                 *lock(&self.view) = Some(view.into());
             }
         };
+
         timeout(limit, read).await.unwrap_or_else(|_| Err(EtcdError::NoLeader))
     }
 }

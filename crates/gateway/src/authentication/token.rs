@@ -51,10 +51,12 @@ impl<'a> Token<'a> {
     pub(super) fn parse(token: &'a str, rights: &'a Rights) -> Option<Token<'a>> {
         let ((text, mac), seal) = (token.rsplit_once('.')?, rights.seal.as_ref()?);
         hmac(seal.0.as_bytes()).chain_update(text).verify_slice(&from_hex(mac)?).ok()?;
+
         let (claims, signature) = match text.match_indices('.').nth(2) {
             Some((at, _)) => (&text[..at], Some(from_hex(&text[at + 1..])?)),
             None => (text, None),
         };
+
         let user = Token::claimed_user(claims)?;
         let mut parts = claims.split('.').skip(1);
         let (since, issued) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);

@@ -134,12 +134,16 @@ impl CallerLimiter {
 
     /// Waits for the caller's turn, and charges a call, or the next part of one, of `bytes`.
     pub(crate) async fn take_turn(&self, bytes: usize) {
-        let turn = self.with_worker(|worker| match worker.on_call(self.account) {
-            true => worker.charge_or_queue(self.account, CALL_BYTES + bytes as u64),
-            false => None,
+        let turn = self.with_worker(|worker| {
+            if worker.on_call(self.account) {
+                worker.charge_or_queue(self.account, CALL_BYTES + bytes as u64)
+            } else {
+                None
+            }
         });
         if let Some(turn) = turn {
-            let _or_thread_ends = turn.await;
+            // This fails only when the thread ends.
+            let _ = turn.await;
         }
     }
 

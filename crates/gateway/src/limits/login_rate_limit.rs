@@ -124,6 +124,7 @@ impl<'a> Attempt<'a> {
             false
         });
         let mut attempt = Attempt { queue, place: Some(place) };
+
         let mut changes = queue.subscribe();
         while !queue.borrow().wrong.contains(&digest) {
             let mut turn = None;
@@ -137,6 +138,7 @@ impl<'a> Attempt<'a> {
                 }
                 is_due
             });
+
             if has_begun {
                 attempt.place = None;
                 return Some(attempt);
@@ -175,9 +177,11 @@ impl LoginRateLimiter {
             sleep(DELAY_STEP).await;
             return Ok(false);
         };
+
         let _check_permit = limiter.password_checks.acquire().await;
         let is_correct = verify.await?;
         queue.send_modify(|attempts| attempts.record(digest, is_correct));
+
         if !is_correct && let Caller::Address(address) = limiter.caller {
             let count = queue.borrow().failures;
             let delay = queue.borrow().delay().as_millis();
@@ -198,6 +202,7 @@ impl LoginRateLimiter {
                 entries.iter().min_by_key(|(_, queue)| rank(&queue.borrow())).map(|(key, _)| key.clone());
             entries.remove(&victim.expect("the table is full"));
         }
+
         let new = || Attempts {
             failures: 0,
             checked_at: Instant::now(),

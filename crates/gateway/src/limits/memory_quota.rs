@@ -213,7 +213,8 @@ impl Reservation {
         let reservation = Arc::new(self);
         response.map(|body| {
             Body::new(StreamBody::new(BodyStream::new(body).and_then(move |frame| {
-                let (bytes, reservation) = (frame.data_ref().map_or(0, Bytes::len), Arc::clone(&reservation));
+                let bytes = frame.data_ref().map_or(0, Bytes::len);
+                let reservation = Arc::clone(&reservation);
                 async move {
                     if bytes > SMALL_MESSAGE_BYTES {
                         reservation.limiter.take_turn(bytes).await;
