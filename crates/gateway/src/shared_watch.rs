@@ -90,12 +90,13 @@ impl PollRegistry {
         if let Some(poll) = lock(&self.0).get(position).and_then(Weak::upgrade) {
             return Ok(poll);
         }
+
         let mut changes = position.watch(client)?;
         let poll = Arc::new_cyclic(|poll| {
             let registration =
                 Registration { registry: Arc::clone(self), position: position.clone(), poll: poll.clone() };
-            let ((finish, outcome), (report, progress)) =
-                (watch::channel(None), watch::channel(position.cursor));
+            let (finish, outcome) = watch::channel(None);
+            let (report, progress) = watch::channel(position.cursor);
             let progress_request = Arc::new(Notify::new());
             let requested = Arc::clone(&progress_request);
             let task = host::spawn(async move {
@@ -105,6 +106,7 @@ impl PollRegistry {
             });
             Poll { outcome, progress, progress_request, task: task.abort_handle() }
         });
+
         lock(&self.0).insert(position.clone(), Arc::downgrade(&poll));
         Ok(poll)
     }
@@ -197,6 +199,7 @@ impl SharedWatch {
             self.position.cursor = changes.cursor().unwrap_or_default();
             return Ok(shared(events));
         };
+
         let mut progress = poll.progress.clone();
         if *progress.borrow_and_update() <= self.position.cursor {
             poll.progress_request.notify_one();

@@ -93,10 +93,12 @@ pub(crate) fn watch(
         next_id: 0,
         revision: Revision::ZERO,
     };
+
     host::spawn(async move {
         let serve = async {
             if let Err(status) = session.serve(requests).await {
-                let _closed = sender.send(Err(status), Charge::None).await;
+                // This fails only if the client has gone.
+                let _ = sender.send(Err(status), Charge::None).await;
             }
             // A client that has closed its side of the stream still receives events.
             std::future::pending().await
@@ -168,6 +170,7 @@ impl WatchSession {
             requests.iter().any(|it| matches!(it, RequestUnion::CreateRequest(it) if it.start_revision == 0));
         let hull = hull_of_new_watches(&requests);
         let mut refreshed = self.begin_locally(&requests, &hull).await.map(|()| false);
+
         let mut cancelled = Vec::new();
         for request in requests {
             if !matches!(request, RequestUnion::CancelRequest(_)) {
@@ -184,6 +187,7 @@ impl WatchSession {
                 RequestUnion::ProgressRequest(_) => self.report_progress().await,
             }
         }
+
         self.cancel_watches(cancelled).await;
         Ok(())
     }
@@ -273,11 +277,13 @@ impl WatchSession {
             .filters
             .retain(|filter| !std::mem::replace(&mut seen[filter.cast_unsigned().min(2) as usize], true));
         create.filters.shrink_to_fit();
+
         let keys = watched_keys(&create);
         while create.watch_id == 0 && self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
         }
         let id = if create.watch_id == 0 { self.next_id } else { create.watch_id };
+
         // The keys are stored three times: in the request, the range and the query to the learner.
         let bytes = SMALL_MESSAGE_BYTES + 3 * (create.key.len() + create.range_end.len());
         // Schedule before any refusal, or repeated refused requests would escape fair scheduling.
@@ -289,11 +295,13 @@ impl WatchSession {
         if let Some(reason) = self.reason(id, &create, &keys, is_restricted).await {
             return self.refuse(reason).await;
         }
+
         self.send_response(WatchResponse { watch_id: id, created: true, ..WatchResponse::default() }).await;
         self.next_id += i64::from(create.watch_id == 0);
         if let Some(start_revision) = self.start_after_move(&keys, create.start_revision).await {
             create.start_revision = start_revision;
         }
+
         let (commands, received) = mpsc::channel(1);
         let (ctx, origin) = (Arc::clone(&self.ctx), self.origin.clone());
         let watcher = Watcher::new(id, create, keys, self.revision, ctx, origin, self.sender.clone());
@@ -311,7 +319,9 @@ impl WatchSession {
     /// revision. No history reaches back there. But a single key shows that it hasn't changed
     /// since, and so the waiters of a lock keep their places.
     async fn start_after_move(&self, keys: &KeyRange, start_revision: i64) -> Option<i64> {
-        keys.single().filter(|_| start_revision > 0)?;
+        if keys.single().is_none() || start_revision <= 0 {
+            return None;
+        }
         if self.ctx.membership.poller().is_unsettled() {
             self.ctx.membership.poller().settle().await;
         }
@@ -378,6 +388,8 @@ impl WatchSession {
         if latest_start.is_none_or(|after| after > up_to) {
             return;
         }
+
+        // A watch may be past `up_to` already. Then all the others must advance as far.
         loop {
             let paused = join_all(self.watchers.values().map(|watch| async {
                 let (reply, reached) = oneshot::channel();
@@ -390,6 +402,7 @@ impl WatchSession {
             }
             up_to = farthest;
         }
+
         self.revision = up_to;
         self.send_response(WatchResponse { watch_id: NO_WATCH_ID, ..WatchResponse::default() }).await;
         join_all(self.watchers.values().map(|watch| watch.commands.send(WatcherCommand::Resume))).await;

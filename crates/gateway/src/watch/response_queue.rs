@@ -85,15 +85,18 @@ pub(super) fn response_queue(
         overdraft: Arc::default(),
         writing_since: Arc::default(),
     };
+
     let writing_since = Arc::clone(&sender.writing_since);
     let mut writing: Vec<Held> = Vec::new();
     let mut error = None;
     let batches = stream::poll_fn(move |context| {
+        // The previous batch is written, so its memory is released.
         drop(std::mem::take(&mut writing));
         *lock(&writing_since) = None;
         if let Some(error) = error.take() {
             return Poll::Ready(Some(Err(error)));
         }
+
         let Some(first) = ready!(queued.poll_recv(context)) else { return Poll::Ready(None) };
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for next in [first].into_iter().chain(std::iter::from_fn(|| queued.try_recv().ok())) {
@@ -105,6 +108,7 @@ pub(super) fn response_queue(
                 break;
             }
         }
+
         *lock(&writing_since) = Some(Instant::now());
         Poll::Ready(Some(Ok(batch)))
     });

@@ -80,7 +80,9 @@ fn push_fragments(
     let max_bytes = max_bytes.saturating_sub(fragment(Vec::new()).encoded_len());
     let size = |event: &api::Event| encoded_len(EVENTS_FIELD, event);
     let revision = |event: &api::Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-    let (mut current, mut bytes) = (Vec::with_capacity(events.len().min(MAX_REVISIONS)), 0);
+
+    let mut current = Vec::with_capacity(events.len().min(MAX_REVISIONS));
+    let mut bytes = 0;
     for event in events {
         while !current.is_empty() && bytes + size(&event) >= max_bytes {
             let earlier = current.partition_point(|other| revision(other) < revision(&event));
@@ -91,6 +93,7 @@ fn push_fragments(
         bytes += size(&event);
         current.push(event);
     }
+
     if !current.is_empty() {
         responses.push(WatchResponse { events: current, ..empty.clone() });
     }

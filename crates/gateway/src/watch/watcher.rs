@@ -125,6 +125,7 @@ impl Watcher {
         if Box::pin(self.catch_up(now)).await.is_err() {
             return;
         }
+
         let mut is_paused = false;
         loop {
             let result = tokio::select! {
@@ -133,7 +134,8 @@ impl Watcher {
                     Some(WatcherCommand::Pause(up_to, reply)) => {
                         is_paused = true;
                         let result = Box::pin(self.advance_to(up_to)).await;
-                        let _closed = reply.send(self.sent);
+                        // This fails only if the stream has ended.
+                        let _ = reply.send(self.sent);
                         result
                     }
                     Some(WatcherCommand::Resume) => {
@@ -161,16 +163,19 @@ impl Watcher {
                 self.buffer(Err(compacted)).await?;
             }
         }
+
         // Previous records from before a compaction are gone. Kubernetes then lists again. This is
         // asked first, since no events may wait without a reservation (I14).
         let hides_previous =
             self.request.prev_kv && self.after < now && self.compaction_of(self.after).await.is_some();
+
         for _ in 0..CATCH_UP_BATCHES.get() {
             let mut reservation = self.ctx.limiter.empty_reservation();
             if self.fetched < now && reservation.grow_refetchable(memory_bytes(&self.events)) {
                 self.fetch_batch().await?;
             }
         }
+
         if hides_previous {
             let first = self.events.partition_point(|event| event.revision <= self.after.next());
             self.events[..first].iter_mut().for_each(|event| event.before = None);
@@ -255,10 +260,12 @@ impl Watcher {
                 return Err(Closed);
             }
             Err(error) => {
-                let _closed = self.sender.send(Err(EtcdError::from(error).into()), Charge::None).await;
+                // The watch ends whether or not the client is still there to hear why.
+                let _ = self.sender.send(Err(EtcdError::from(error).into()), Charge::None).await;
                 return Err(Closed);
             }
         }
+
         self.fetched = self.changes.revision();
         Ok(())
     }
@@ -322,7 +329,9 @@ impl Watcher {
         let Some(first) = self.events.first().filter(|first| first.revision <= up_to) else {
             return Ok(Charge::None);
         };
-        let (mut reservation, bytes) = (self.ctx.limiter.empty_reservation(), memory_bytes(&self.events));
+
+        let mut reservation = self.ctx.limiter.empty_reservation();
+        let bytes = memory_bytes(&self.events);
         let charge = if bytes <= SMALL_MESSAGE_BYTES {
             Charge::None
         } else if reservation.grow_for_response(bytes) {
@@ -338,6 +347,7 @@ impl Watcher {
             }
             Charge::Overdraft { _held: overdraft }
         };
+
         self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;
         Ok(charge)
     }
