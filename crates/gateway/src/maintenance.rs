@@ -42,12 +42,14 @@ impl CallContext {
             self.current_revision().await
         };
         let revision = self.unless_all_diverged(checked).await?;
+
         let wanted = parse_enum::<AlarmType>("alarm", request.alarm)?;
         if action == AlarmAction::Activate {
             return Err(EtcdError::Other(Status::unimplemented(
                 "alarms can't be raised here: they begin and end with their causes",
             )));
         }
+
         let mut alarms = Condition::of(&self.membership).await.alarms;
         alarms.retain(|alarm| wanted == *alarm || wanted == AlarmType::None && action == AlarmAction::Get);
         let member_id = self.membership.member_id();
@@ -91,8 +93,10 @@ impl CallContext {
         let other_key = self.admin_client.record("\0", Consistency::Stale).map(Ok);
         let (At { value: revision, slot: Slot(slot) }, other_key) =
             try_join(self.refresh_status(), other_key).await?;
+
         let poller = self.membership.poller();
-        let (size, has_leader) = (to_i64(poller.bytes()), poller.has_leader());
+        let size = to_i64(poller.bytes());
+        let has_leader = poller.has_leader();
         let mut errors = Vec::from_iter((!has_leader).then(|| EtcdError::NoLeader.message()));
         // That read may have come before the end of the load, which the quorum read has awaited.
         if other_key.is_err()
@@ -101,6 +105,7 @@ impl CallContext {
         {
             errors.push(refusal.to_string());
         }
+
         Ok(StatusResponse {
             header: self.header(revision),
             errors,

@@ -73,7 +73,8 @@ impl Exporter {
     }
 
     fn render_own(&self, page: &mut MetricsPage) {
-        let (poller, id) = (self.membership.poller(), self.membership.member_id());
+        let poller = self.membership.poller();
+        let id = self.membership.member_id();
         page.gauge("synod_release_info", "The release of this program, and its commit.")
             .labelled([("release", synod_console::RELEASE)], 1.0);
         page.gauge("etcd_server_has_leader", "Whether the cluster answers. 1 is yes, 0 is no.")
@@ -84,6 +85,7 @@ impl Exporter {
             .value(self.membership.is_learner().into());
         page.counter("etcd_server_leader_changes_seen_total", "The leaders that this gateway has seen.")
             .value(poller.leader_changes() as f64);
+
         page.gauge("etcd_server_id", "This gateway's id in the member list.")
             .labelled([("server_id", format!("{id:x}"))], 1.0);
         page.gauge("etcd_server_version", "The version of etcd that is spoken here.")
@@ -92,11 +94,13 @@ impl Exporter {
             [("cluster_version", CLUSTER_VERSION.strip_suffix(".0").unwrap_or(CLUSTER_VERSION))],
             1.0,
         );
+
         for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
             page.gauge(name, "Bytes of keys and values.").value(poller.bytes() as f64);
         }
         page.gauge("etcd_debugging_mvcc_watcher_total", "Open watches.")
             .value(OPEN_WATCHES.load(Relaxed) as f64);
+
         for (name, help, bytes) in [
             ("client_grpc_received", "Bytes of clients' requests.", grpc::RECEIVED_BYTES.load(Relaxed)),
             ("client_grpc_sent", "Bytes of responses to clients.", grpc::SENT_BYTES.load(Relaxed)),

@@ -72,11 +72,16 @@ impl PageWriter {
         };
         let root = TreeWriter { flags: BUCKET_FLAG, levels: Vec::new() }
             .finish(self, buckets.into_iter().map(entry));
-        let (count, mut head) = (self.file_bytes() / PAGE_SIZE as u64, Vec::new());
+
+        let count = self.file_bytes() / PAGE_SIZE as u64;
+        let mut head = Vec::new();
         for txid in 0..2 {
             let mut meta = Vec::with_capacity(META_BYTES + 8);
+            // The magic number, the format's version, the page size and the flags.
             [0xED0C_DAED, 2, PAGE_SIZE as u32, 0].into_iter().for_each(|number| meta.put_u32_le(number));
+            // The root bucket's page and sequence, the freelist's page, the page count, the txid.
             [root, 0, 2, count, txid].into_iter().for_each(|number| meta.put_u64_le(number));
+            // The checksum is 64-bit FNV-1a.
             let checksum = meta.iter().fold(0xcbf2_9ce4_8422_2325_u64, |checksum, byte| {
                 (checksum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
             });
@@ -84,6 +89,7 @@ impl PageWriter {
             head.extend(page_header(txid, META_PAGE, 0, 0).into_iter().chain(meta));
             head.resize(head.len().next_multiple_of(PAGE_SIZE), 0);
         }
+
         head.extend(page_header(2, FREELIST_PAGE, 0, 0));
         head.resize(HEAD_PAGES * PAGE_SIZE, 0);
         head.into()
@@ -99,7 +105,9 @@ impl PageWriter {
             self.taken_bytes += (pages * PAGE_SIZE) as u64;
             return number;
         }
-        let (end, out) = (self.buffer.len() + pages * PAGE_SIZE, &mut self.buffer);
+
+        let end = self.buffer.len() + pages * PAGE_SIZE;
+        let out = &mut self.buffer;
         out.extend(page_header(number, kind, nodes.len(), pages - 1));
         // From an element to its key and value, which follow all elements.
         let mut offset = nodes.len() * ELEMENT_BYTES;
@@ -113,6 +121,7 @@ impl PageWriter {
             }
             offset = offset + key_bytes + value_bytes - ELEMENT_BYTES;
         }
+
         out.extend_from_slice(&data[..bytes - nodes.len() * ELEMENT_BYTES]);
         out.resize(end, 0);
         number

@@ -25,14 +25,17 @@ impl CallContext {
         request: MoveLeaderRequest,
     ) -> Result<MoveLeaderResponse, EtcdError> {
         self.check_root().await?;
-        let (membership, id) = (&self.membership, request.target_id);
+        let membership = &self.membership;
+        let id = request.target_id;
         membership.poller().refresh().await;
         if id == membership.leader() {
             return Ok(MoveLeaderResponse::default());
         }
+
         let Some(target) = membership.serving().into_iter().find(|member| member.id == id) else {
             return Err(bad_target());
         };
+
         let unavailable =
             |error: &dyn std::error::Error| EtcdError::Other(tonic::Status::unavailable(error.to_string()));
         let cluster = current_cluster(membership.cluster()).await;
@@ -45,6 +48,7 @@ impl CallContext {
             near = proposers_at(&cluster, &target.client_ur_ls).await;
             near.retain(|proposer| !members.contains_key(proposer));
         }
+
         if near.is_empty() && leader.is_some_and(|leader| members.contains_key(&leader)) {
             return Err(bad_target());
         }
@@ -53,6 +57,7 @@ impl CallContext {
                 .await
                 .map_err(|error| unavailable(&error))?;
         }
+
         let named = synod_operator::edit_placement(&cluster, |edits| edits.set_leading_gateway(id)).await;
         named.map_err(|error| unavailable(&error))?;
         membership.poller().refresh().await;
@@ -70,7 +75,8 @@ async fn resolve(address: &str) -> BTreeSet<IpAddr> {
 
 /// The proposers on the host of these URLs.
 async fn proposers_at(cluster: &Cluster, urls: &[String]) -> Vec<ProposerId> {
-    let (mut host, mut found) = (BTreeSet::new(), Vec::new());
+    let mut host = BTreeSet::new();
+    let mut found = Vec::new();
     for url in urls {
         host.extend(resolve(address(url)).await);
     }

@@ -65,6 +65,7 @@ async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
             sleep(POLL_INTERVAL / 4).await;
         }
     };
+
     tokio::select! {
         biased;
         checked = ctx.check_root() => match checked {
@@ -73,6 +74,7 @@ async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
         },
         () = cut_off => {}
     }
+
     let (_, is_root) = ctx.rights_with(Consistency::Stale).await?;
     if is_root { Ok(Consistency::Stale) } else { Err(EtcdError::Denied) }
 }
@@ -106,7 +108,8 @@ impl Pass {
     }
 
     fn push(&mut self, found: synod_client::KeyValue) {
-        let (kv, revision) = (key_value(found), etcd_revision(self.contents.revision));
+        let kv = key_value(found);
+        let revision = etcd_revision(self.contents.revision);
         if kv.mod_revision == revision {
             return self.latest.push(kv.encode_to_vec().into());
         }
@@ -191,11 +194,13 @@ impl Sender {
             self.buffered.extend_from_slice(&pages);
         }
         self.keeper.follow(&self.pass.list);
+
         let Some(mut checksum) = self.checksum.take() else { return Ok(None) };
         let mut blob = self.buffered.split_to(self.buffered.len().min(CHUNK_BYTES.get())).freeze();
         // Only a restore of the cluster gives one revision two states.
         self.remaining_bytes =
             self.remaining_bytes.checked_sub(blob.len() as u64).ok_or(EtcdError::Compacted)?;
+
         if !blob.is_empty() {
             self.ctx.limiter.take_turn(blob.len()).await;
             checksum.update(&blob);
@@ -205,6 +210,7 @@ impl Sender {
         } else {
             return Err(EtcdError::Compacted);
         }
+
         let header = self.ctx.header(self.pass.contents.revision);
         let remaining_bytes = self.remaining_bytes;
         Ok(Some(SnapshotResponse { header, remaining_bytes, blob, version: CLUSTER_VERSION.into() }))

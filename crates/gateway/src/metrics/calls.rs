@@ -208,10 +208,12 @@ pub(super) fn render(page: &mut MetricsPage) {
         "Writes at this gateway that the cluster didn't answer before they or their clients gave up.",
     )
     .value(failed.sum::<u64>() as f64);
+
     page.counter("grpc_server_started_total", "Calls that have begun.");
     for method in METHODS.values() {
         page.labelled(method.labels(), method.started.load(Relaxed) as f64);
     }
+
     page.counter("grpc_server_handled_total", "Calls that have ended.");
     for method in METHODS.values() {
         for (code, count) in (0..).zip(&method.handled) {
@@ -219,6 +221,7 @@ pub(super) fn render(page: &mut MetricsPage) {
             page.labelled(labels, count.load(Relaxed) as f64);
         }
     }
+
     page.histograms("grpc_server_handling_seconds", "How long calls took, for the methods that were called.");
     for method in METHODS.values().filter(|method| method.started.load(Relaxed) > 0) {
         let mut count = 0;

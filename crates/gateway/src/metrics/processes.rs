@@ -65,22 +65,28 @@ impl Processes {
         if self.polled_at.is_some_and(|polled_at| polled_at > asked_at) {
             return;
         }
-        let (began, own_id) = (Instant::now(), ClientId(host::random()));
+
+        let began = Instant::now();
+        let own_id = ClientId(host::random());
         if let Some(members) = synod_link::discover_members(&self.cluster, own_id.into(), TIMEOUT).await {
             self.cluster = synod_link::locate_members(file, &members.rosters, own_id, TIMEOUT).await;
         }
         let replies = StatusPoller::members(&self.cluster, TIMEOUT).once(ask).await;
         let interval_s = self.polled_at.replace(began).map_or(0, |last| (began - last).as_secs()).max(1);
         self.peers.retain(|node, _| replies.iter().any(|(member, _)| member == node));
+
         // A firewall may keep gateways from all acceptors, which is no fault while there is a
         // leader.
         let is_acceptor = |node: &NodeId| matches!(node, NodeId::Acceptor(_));
         self.reaches_acceptors |= replies.iter().any(|(node, reply)| is_acceptor(node) && reply.is_ok());
-        let (mut learners, mut free_bytes) = (Vec::new(), None);
+
+        let mut learners = Vec::new();
+        let mut free_bytes = None;
         for (node, reply) in replies {
             if is_acceptor(&node) && !self.reaches_acceptors && has_leader {
                 continue;
             }
+
             let peer = self.peers.entry(node).or_default();
             let Ok(reply) = reply else {
                 peer.failures += interval_s;
@@ -88,6 +94,7 @@ impl Processes {
             };
             peer.round_trips.record(reply.round_trip.as_micros() as u64);
             peer.commits = reply.commits;
+
             let is_full = match &reply.status {
                 Status::Acceptor(acceptor) => acceptor.full,
                 Status::Learner(learner) => learner.full,
@@ -98,6 +105,7 @@ impl Processes {
                 learners.push(learner);
             }
         }
+
         if let Some(learner) = learners.iter().max_by_key(|learner| learner.applied) {
             (self.chosen, self.applied) = (learner.known.max(learner.applied).0, learner.applied.0);
             self.keys = learner.keys;
@@ -117,6 +125,7 @@ impl Processes {
             let help = "The size quota, or if that is less, the size plus the least free space of a process.";
             page.gauge("etcd_server_quota_backend_bytes", help).value(bytes as f64);
         }
+
         page.histograms("etcd_disk_wal_fsync_duration_seconds", "How long an acceptor's disk takes to sync.");
         for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_))) {
             add_durations(page, ("node", node), &peer.commits);
@@ -128,6 +137,7 @@ impl Processes {
         for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Learner(_))) {
             add_durations(page, ("node", node), &peer.commits);
         }
+
         page.histograms("etcd_network_peer_round_trip_time_seconds", "How soon a process answered a scrape.");
         for (node, peer) in &self.peers {
             add_durations(page, ("To", node), &peer.round_trips);

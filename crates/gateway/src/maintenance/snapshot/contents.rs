@@ -103,6 +103,7 @@ fn bcrypt_hashes(ctx: &CallContext, rights: &Rights, stored: Vec<EtcdPassword>) 
             None => lacking.push(name),
         }
     }
+
     if !lacking.is_empty() {
         warn!(
             "Synod restores all passwords from this snapshot, but a real etcd would lack those of {} users: {:?}. It gets each \
