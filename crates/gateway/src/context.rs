@@ -204,6 +204,7 @@ impl CallContext {
             let login = self.check_login(Consistency::Linearizable).map(Ok);
             Ok(try_join(short_client.record("", Consistency::Linearizable), login).await?)
         });
+
         let (known, consistency) = match newest.await {
             Ok((newest, login)) => login.map(|()| (newest, Consistency::Linearizable))?,
             Err(_) => {
@@ -212,6 +213,7 @@ impl CallContext {
                 (known, Consistency::Stale)
             }
         };
+
         self.membership.poller().refresh_unless_busy().await;
         let floor = if consistency == Consistency::Stale { mark } else { Revision::ZERO };
         Ok(At { value: known.value.revision.max(floor), slot: known.slot })
@@ -250,10 +252,12 @@ pub(crate) async fn local_revision(client: &Client, poller: &ClusterPoller) -> R
             }
         }
     };
+
     let local = current_revision(client, Consistency::Stale).await?;
     if local >= mark {
         return Ok(local);
     }
+
     // A quorum read waits for the learner, or fails over. Without a quorum, the learner may still
     // catch up from its peers.
     tokio::select! {

@@ -59,16 +59,19 @@ impl CallContext {
     /// one. A lease that would take the key out of its queue is refused, since there would be two
     /// leaders.
     async fn proclaimed_lease(&self, leader: &LeaderKey) -> Result<Option<LeaseId>, EtcdError> {
-        let (key, requested) = (&leader.key, parse_lease_id(leader.lease));
+        let key = &leader.key;
+        let requested = parse_lease_id(leader.lease);
         let queue = self.client.wait_queue(&key[..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]);
         if requested.is_some_and(|lease| queue.key(lease) == key) {
             return Ok(requested);
         }
+
         let current = self.client.record(key.clone(), Consistency::Linearizable).await?.value;
         let Some(before) = current.record.filter(|record| etcd_revision(record.stamp.created) == leader.rev)
         else {
             return Ok(requested);
         };
+
         let mut after = Record { lease: requested.or(before.lease), ..before.clone() };
         after.stamp.version += 1;
         match requested {
@@ -135,6 +138,7 @@ pub(crate) fn observe(
             reservation.wait_for_overdraft().await?;
             observer = ctx.client.wait_queue(&name).observe();
         };
+
         let header = ctx.header(leader.record.stamp.modified);
         Ok(Some((
             LeaderResponse { header, kv: Some(key_value(leader)) },

@@ -70,12 +70,14 @@ impl CallContext {
         let (login, found, keys, revision) =
             join4(self.check_login(Consistency::Linearizable), found, keys, revision).await;
         login?;
+
         let header = self.header(revision?);
         let response =
             LeaseTimeToLiveResponse { header, id: request.id, ..LeaseTimeToLiveResponse::default() };
         let Some(LeaseInfo { ttl_ms, idle_ms, .. }) = found.transpose()?.flatten() else {
             return Ok(LeaseTimeToLiveResponse { ttl: -1, ..response });
         };
+
         let keys = keys.transpose()?.unwrap_or_default();
         let (ttl, granted_ttl) = (seconds(ttl_ms.saturating_sub(idle_ms)), seconds(ttl_ms));
         Ok(LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..response })
@@ -120,6 +122,7 @@ impl CallContext {
                 (_, None) => (before, self.look_up_ttls(leases).await?),
             }
         };
+
         let header = self.header(revision);
         let mut ttls_ms = ttls_ms.into_iter();
         let response = |id| {
@@ -155,6 +158,7 @@ impl Renewals {
             if batch.is_empty() {
                 return self.end.take().transpose().map(|_| None);
             }
+
             // A renewal may be repeated. A client whose requests have ended waits for an answer as
             // in a unary call, and a stream that asks for a leader is ended by its guard.
             match self.ctx.renew(&batch).await {

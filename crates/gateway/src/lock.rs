@@ -45,6 +45,7 @@ impl CallContext {
             Some(id) => id,
             None => self.client.grant(DEFAULT_LEASE_TTL).await?,
         };
+
         // The caller's token may become invalid while it waits. Its ticket must still be removed.
         let queue = self.client.wait_queue(name).cleaned_up_by(&self.admin_client);
         let confirm = move || {
@@ -56,6 +57,7 @@ impl CallContext {
                 }
             }
         };
+
         match queue.acquire_checked(id, value, confirm).await {
             Ok(confirmed) => confirmed.map(|(ticket, revision)| (ticket, id, revision)),
             Err(RecipeError::Call(CallError::Failed(Failure::Refused(Refusal::LeaseExists)))) => {

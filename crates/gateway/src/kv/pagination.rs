@@ -213,6 +213,7 @@ impl KeyOrderPager {
                 }
                 _ => false,
             };
+
             if !is_behind {
                 return page;
             }
@@ -236,10 +237,12 @@ impl KeyOrderPager {
     }
 
     async fn read_page(&mut self) -> Result<RangeResponse, EtcdError> {
-        let (mut page, mut bytes) = (RangeResponse::default(), 0);
+        let mut page = RangeResponse::default();
+        let mut bytes = 0;
         if self.cursor.request.count_only {
             self.cursor.count = self.list.count().await?;
         }
+
         while let Some(kv) = self.next_match().await? {
             let cursor = &mut self.cursor;
             let is_full = bytes >= PAGE_BYTES.get() || Some(page.kvs.len()) == cursor.chunk_keys;
@@ -247,6 +250,7 @@ impl KeyOrderPager {
                 self.ahead = Some(kv);
                 break;
             }
+
             cursor.advance(&kv.key);
             if cursor.remaining == 0 {
                 page.more = true;
@@ -256,16 +260,19 @@ impl KeyOrderPager {
             bytes += memory_bytes(&kv);
             page.kvs.push(kv);
         }
+
         let KeyOrderPager { cursor, list, ahead } = self;
         if let Some(keys) = &mut cursor.chunk_keys
             && page.encoded_len() < SMALL_CHUNK_BYTES
         {
             *keys = keys.saturating_mul(2);
         }
+
         let revision = list.revision().unwrap_or_default();
         cursor.membership.poller().high_water().raise(revision);
         cursor.request.revision = etcd_revision(revision);
         cursor.header.revision = cursor.header.revision.max(cursor.request.revision);
+
         // A count is a list of its own, which couldn't begin after a compaction. So it follows the
         // first page of a read that may end at its limit.
         let has_limit = cursor.request.limit > 0 && cursor.remaining <= i64::MAX.cast_unsigned();

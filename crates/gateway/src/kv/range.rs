@@ -44,9 +44,10 @@ pub(crate) enum RangePager {
 
 impl RangePager {
     pub(crate) fn new(cursor: RangeCursor) -> RangePager {
-        match is_key_order(cursor.request()) || cursor.request().count_only {
-            true => RangePager::KeyOrderPager(cursor.pager().into()),
-            false => RangePager::SortedPager(SortedPager::new(cursor).into()),
+        if is_key_order(cursor.request()) || cursor.request().count_only {
+            RangePager::KeyOrderPager(cursor.pager().into())
+        } else {
+            RangePager::SortedPager(SortedPager::new(cursor).into())
         }
     }
 
@@ -120,7 +121,8 @@ impl CallContext {
 
     /// Collects all pages, as a transaction needs them.
     async fn collect_pages(mut pager: RangePager) -> Result<RangeResponse, EtcdError> {
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
         loop {
             let page = pager.next().await?;
             bytes += page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
@@ -172,8 +174,10 @@ impl CallContext {
         let mut needs_overdraft =
             !is_key_order(&request) && !(1..=SMALL_SORT_KEYS.get()).contains(&request.limit);
         let mut restarts = 0..MAX_RESTARTS;
+
         loop {
-            if std::mem::take(&mut needs_overdraft) {
+            if needs_overdraft {
+                needs_overdraft = false;
                 reservation.wait_for_overdraft().await?;
             }
             match self.buffer_range(request.clone(), &mut reservation).await {
@@ -200,8 +204,10 @@ impl CallContext {
         if request.range_end.is_empty() {
             return Ok(Some((self.range(request).await?, None)).filter(|(all, _)| try_reserve(all)));
         }
+
         let mut permit = self.limiter.begin_list().await;
-        let (mut pager, mut kvs) = (self.pager(request).await?, Vec::new());
+        let mut pager = self.pager(request).await?;
+        let mut kvs = Vec::new();
         for _ in 0..BUFFERED_PAGES.get() {
             let page = pager.next().await?;
             permit.add(page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
@@ -253,6 +259,7 @@ impl CallContext {
                 break;
             }
         }
+
         let mut length = buffered.encoded_len();
         let mut second_pass = stream::empty().boxed();
         if buffered.header.is_none() {
@@ -263,6 +270,7 @@ impl CallContext {
             });
             length += measured.await?;
         }
+
         let prefix = grpc::encode_frame(&(), length)?;
         let pages = stream::iter([Ok(buffered)]).chain(second_pass);
         let parts = pages.map_ok(|page| stream::iter(encode_in_parts(page).map(Ok))).try_flatten();
@@ -282,12 +290,14 @@ impl CallContext {
         if is_filtered(&request) {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
+
         let mut reservation = self.limiter.empty_reservation();
         // A sorted read takes much more than its pages.
         let is_sorted = !is_key_order(&request);
         if is_sorted || !reservation.grow_or_overdraw(self.streamed_list_bytes()) {
             reservation.wait_for_overdraft().await?;
         }
+
         let mut cursor = self.cursor(request).await?;
         if !is_sorted {
             cursor.cut_for_stream();

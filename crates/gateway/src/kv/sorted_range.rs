@@ -84,7 +84,8 @@ pub(crate) struct SortedPager {
 
 impl SortedPager {
     pub(crate) fn new(mut start: RangeCursor) -> SortedPager {
-        let (keys_only, remaining) = (start.request().keys_only, max_keys(start.request()));
+        let keys_only = start.request().keys_only;
+        let remaining = max_keys(start.request());
         let may_fetch = !keys_only && SortSpec::of(start.request()).target() != SortTarget::Value;
         start.widen_for_sorting();
         SortedPager {
@@ -116,6 +117,7 @@ impl SortedPager {
                 fetched => break fetched?,
             }
         };
+
         self.scan.iter().for_each(|scan| scan.keeper.iter().for_each(|it| it.follow(scan.rest.list())));
         let more = self.next.is_some();
         if self.buffered.len() > 0 || (more && self.remaining > 0) {
@@ -148,15 +150,18 @@ impl SortedPager {
 
     /// Scans the range, and buffers the next entries in sort order.
     async fn pass(&mut self) -> Result<(), EtcdError> {
-        let (order, first) = (SortSpec::of(self.start.request()), self.next.take());
+        let order = SortSpec::of(self.start.request());
+        let first = self.next.take();
         self.buffered = Default::default();
         let scan = match &self.scan {
             Some(scan) => Arc::clone(scan),
             None => Arc::clone(self.scan.insert(Scan::begin(self.start.clone()).await?.into())),
         };
         self.start.pin_revision_of(scan.rest.cursor());
+
         let mut pager = scan.rest.fork();
-        let (mut best, mut bytes) = (BinaryHeap::new(), 0);
+        let mut best = BinaryHeap::new();
+        let mut bytes = 0;
         self.summary = scan.first.clone();
         loop {
             for kv in std::mem::take(&mut self.summary.kvs) {
@@ -167,11 +172,13 @@ impl SortedPager {
                 {
                     continue;
                 }
+
                 // Without a copy, each key would keep alive the whole message in which it arrived.
                 (candidate.0.key, candidate.0.value) =
                     (candidate.0.key.to_vec().into(), candidate.0.value.to_vec().into());
                 bytes += memory_bytes(&candidate.0);
                 best.push(candidate);
+
                 if bytes > PASS_BYTES.get() && self.may_fetch && !self.lacks_values {
                     self.lacks_values = true;
                     best =
@@ -182,6 +189,7 @@ impl SortedPager {
                     self.next = best.pop().inspect(|worst| bytes -= memory_bytes(&worst.0));
                 }
             }
+
             if self.summary.header.is_some() {
                 break;
             }
@@ -191,6 +199,7 @@ impl SortedPager {
             }
             self.summary = pager.next().await?;
         }
+
         self.remaining -= best.len();
         self.buffered = best.into_sorted_vec().into_iter();
         Ok(())

@@ -55,6 +55,7 @@ struct Guards {
 impl CallContext {
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
         validate_txn(&request, self.membership.settings().max_txn_ops)?;
+
         if let Some(gets) = only_gets(&request)
             && let Some(response) = Box::pin(self.txn_by_gets(gets)).await?
         {
@@ -63,22 +64,26 @@ impl CallContext {
         if let Some(put) = moved_ticket::suspect(&request) {
             Box::pin(moved_ticket::warn_of(self, put)).await;
         }
+
         let as_reads = read_only_consistency(&request);
         if let Some(consistency) = as_reads {
             Box::pin(self.check_read_rights(&request, consistency)).await?;
         }
         let is_serializable = as_reads == Some(Consistency::Stale);
         let mut was_denied = false;
+
         for attempt in 0..MAX_ATTEMPTS {
             let (prefetched, Guards { unchanged: mut guards, mut leases }) =
                 self.prefetch(&request, is_serializable).await?;
             if was_denied {
                 guards.append(&mut leases);
             }
-            let (mut plan, is_guarded) = (plan(&request, &mut prefetched.into_iter())?, !guards.is_empty());
+            let mut plan = plan(&request, &mut prefetched.into_iter())?;
+            let is_guarded = !guards.is_empty();
             if is_guarded {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
             }
+
             // In the log, a transaction needs no history, which a compaction may have removed.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
                 Some(consistency) => Box::pin(self.evaluate(&plan, consistency)).await?,
@@ -90,9 +95,10 @@ impl CallContext {
                     outcome => outcome?,
                 },
             };
+
             let Some(TxnOutcome { succeeded, before, after, steps }) = outcome else { continue };
-            let (header, mut responses) =
-                (self.header(after), ResponseBuilder::new(before, steps).branch(plan, succeeded)?);
+            let header = self.header(after);
+            let mut responses = ResponseBuilder::new(before, steps).branch(plan, succeeded)?;
             if !is_guarded {
                 return Ok(TxnResponse { header, succeeded, responses });
             }
@@ -101,6 +107,7 @@ impl CallContext {
                 return Ok(TxnResponse { header, ..inner });
             }
         }
+
         // No attempt has had any effect.
         Err(EtcdError::Busy)
     }
@@ -150,7 +157,8 @@ impl CallContext {
     async fn explain_refusal(&self, plan: &Plan) -> Result<Option<EtcdError>, EtcdError> {
         let probe = self.client.txn(plan.branch_probe()).await?.value;
         let mut path = probe.seen.map(|seen| seen.steps).unwrap_or_default().into_iter();
-        let (mut pending, mut range_error) = (Vec::from_iter(plan.branch(probe.held).iter().rev()), None);
+        let mut pending = Vec::from_iter(plan.branch(probe.held).iter().rev());
+        let mut range_error = None;
         while let Some(operation) = pending.pop() {
             match operation {
                 Operation::Txn(inner) => {
@@ -176,7 +184,9 @@ impl CallContext {
     ) -> Result<(Vec<Prefetched>, Guards), EtcdError> {
         let mut prefetched = Vec::new();
         let mut guards = Guards::default();
-        let (mut reservation, mut changed) = (self.limiter.txn_reservation(), None);
+        let mut reservation = self.limiter.txn_reservation();
+        let mut changed = None;
+
         for operation in operations(request) {
             match operation {
                 Request::RequestRange(range) if parse_revision(range.revision).is_some() => {
@@ -204,6 +214,7 @@ impl CallContext {
                 }
                 _ => continue,
             }
+
             let bytes = match prefetched.last() {
                 Some(Prefetched::Historical(response)) => prost::Message::encoded_len(response),
                 Some(Prefetched::Current(record)) => record.value.len(),
@@ -212,6 +223,7 @@ impl CallContext {
             reservation.grow(bytes).await?;
             self.limiter.take_turn(bytes).await;
         }
+
         Ok((prefetched, guards))
     }
 }

@@ -48,15 +48,18 @@ impl CallContext {
             let fits = reservation.grow_for_response(2 * range.encoded_len());
             if fits { Ok((range, reservation)) } else { Err(EtcdError::Busy) }
         };
+
         let replies = match try_join_all(gets.into_iter().cloned().map(read)).await {
             Ok(replies) => replies,
             Err(error) if error.is_outage() => return Err(error),
             Err(_) => return Ok(None),
         };
+
         let header = replies[0].0.header;
         if replies.iter().any(|(range, _)| range.header != header) {
             return Ok(None);
         }
+
         // A nested header has only the revision.
         let nested = header.map(|it| ResponseHeader { revision: it.revision, ..ResponseHeader::default() });
         let responses = replies.into_iter().map(|(range, _)| ResponseOp {

@@ -166,14 +166,16 @@ impl ResponseBuilder {
                     return Err(mismatch());
                 };
                 self.has_changed |= count > 0;
-                let (header, deleted) = (self.header(), to_i64(count));
+                let header = self.header();
+                let deleted = to_i64(count);
                 Response::ResponseDeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
             }
             Operation::Txn(inner) => {
                 let Some(Executed::Step(StepResult::Txn(succeeded))) = self.steps.next() else {
                     return Err(mismatch());
                 };
-                let (header, responses) = (Some(ResponseHeader::default()), self.branch(inner, succeeded)?);
+                let header = Some(ResponseHeader::default());
+                let responses = self.branch(inner, succeeded)?;
                 Response::ResponseTxn(TxnResponse { header, succeeded, responses })
             }
         })

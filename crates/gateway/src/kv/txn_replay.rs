@@ -129,7 +129,9 @@ struct Replay<'a> {
 
 impl<'a> Replay<'a> {
     fn new(ctx: &'a CallContext, client: &'a Client, before: Revision, consistency: Consistency) -> Self {
-        let (put, deleted, reservation) = (BTreeMap::new(), Vec::new(), ctx.limiter.txn_reservation());
+        let put = BTreeMap::new();
+        let deleted = Vec::new();
+        let reservation = ctx.limiter.txn_reservation();
         Replay { ctx, client, before, consistency, put, deleted, reservation }
     }
 
@@ -138,7 +140,9 @@ impl<'a> Replay<'a> {
             Some(succeeded) => succeeded,
             None => self.holds(&plan.when).await?,
         };
-        let (mut pending, mut steps) = (Vec::from_iter(plan.branch(succeeded).iter().rev()), Vec::new());
+
+        let mut pending = Vec::from_iter(plan.branch(succeeded).iter().rev());
+        let mut steps = Vec::new();
         let whole = RangeRequest::default();
         while let Some(operation) = pending.pop() {
             match operation {
@@ -173,6 +177,7 @@ impl<'a> Replay<'a> {
                 }
             }
         }
+
         let is_change =
             |step: &Executed| matches!(step, Executed::Step(StepResult::Put | StepResult::Deleted(1..)));
         let after = if steps.iter().any(is_change) { self.before.next() } else { self.before };
@@ -186,7 +191,8 @@ impl<'a> Replay<'a> {
     /// Evaluates conditions. They see the effects of no operation.
     async fn holds(&self, conditions: &[Condition<Bytes>]) -> Result<bool, EtcdError> {
         for Condition { keys, test } in conditions {
-            let (list, mut is_empty) = (self.list(keys.clone()), true);
+            let list = self.list(keys.clone());
+            let mut is_empty = true;
             let mut list = if matches!(test, Predicate::Value(..)) { list } else { list.keys_only() };
             while let Some(synod_client::KeyValue { record, .. }) = list.next().await? {
                 if !test.holds(Some((record.stamp, &record.value)), || record.lease) {
@@ -207,6 +213,7 @@ impl<'a> Replay<'a> {
         let puts =
             try_join_all(self.put.keys().filter(|key| keys.contains(key)).map(|key| self.put_record(key)));
         let mut kvs = puts.await?;
+        // Only the keys that the puts have created: the pages below count the others.
         let mut count = to_i64(kvs.iter().filter(|kv| kv.version == 1).count() as u64);
         let candidates = RangeRequest {
             revision: etcd_revision(self.before),
@@ -216,6 +223,7 @@ impl<'a> Replay<'a> {
         if !request.count_only && !request.keys_only {
             self.reservation.grow(kvs.iter().map(memory_bytes).sum()).await?;
         }
+
         for part in without(keys, &self.deleted) {
             let cursor = RangeCursor::of_keys(self.ctx, self.client, part, candidates.clone());
             let mut pager = RangePager::new(cursor);
@@ -229,6 +237,7 @@ impl<'a> Replay<'a> {
                 }
             }
         }
+
         kvs.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(RangeResponse { count, ..build_range_response(request, kvs) })
     }
@@ -236,7 +245,8 @@ impl<'a> Replay<'a> {
     /// The record that an earlier put has given `key`.
     async fn put_record(&self, key: &Bytes) -> Result<KeyValue, EtcdError> {
         let old = self.list(KeyRange::one(key.clone())).keys_only().next().await?.map(|old| old.record.stamp);
-        let ((value, lease), modified) = (self.put[key], self.before.next());
+        let (value, lease) = self.put[key];
+        let modified = self.before.next();
         Ok(KeyValue {
             key: key.clone(),
             create_revision: etcd_revision(old.map_or(modified, |old| old.created)),
@@ -250,13 +260,15 @@ impl<'a> Replay<'a> {
 
 /// The parts of `keys` outside the `deleted` ranges, which are sorted by their first keys.
 fn without(keys: &KeyRange, deleted: &[&KeyRange]) -> Vec<KeyRange> {
-    let (mut parts, mut first) = (Vec::new(), Some(keys.first.clone()));
+    let mut parts = Vec::new();
+    let mut first = Some(keys.first.clone());
     for gap in deleted.iter().filter(|gap| !gap.is_empty()) {
         let Some(from) = first else { break };
         let end = keys.end.as_ref().map_or(&gap.first, |end| end.min(&gap.first));
         parts.push(KeyRange::range(from.clone(), end.clone()));
         first = gap.end.clone().map(|end| end.max(from));
     }
+
     parts.extend(first.map(|first| KeyRange { first, end: keys.end.clone() }));
     parts.retain(|part| !part.is_empty());
     parts

@@ -28,11 +28,13 @@ fn validate_lists(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError>
     let Some(remaining_ops) = max_ops.checked_sub(longest) else {
         return Err(EtcdError::invalid("too many operations in txn request"));
     };
+
     for compare in &request.compare {
         require_key(&compare.key)?;
         parse_enum::<CompareResult>("result", compare.result)?;
         parse_enum::<CompareTarget>("target", compare.target)?;
     }
+
     for operation in request.success.iter().chain(&request.failure) {
         match &operation.request {
             Some(Request::RequestRange(range)) => validate_range(range)?,
@@ -65,6 +67,7 @@ fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRange
             deleted.add(key_range(&delete.key, &delete.range_end));
         }
     }
+
     let is_free = |put: &BTreeSet<&Bytes>, deleted: &DeletedRanges, key: &Bytes| {
         !put.contains(key) && deleted.containing(key).is_none()
     };
@@ -75,6 +78,7 @@ fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRange
         if !then.0.iter().chain(&otherwise.0).all(|key| is_free(&put, &deleted, key)) {
             return Err(duplicate_key());
         }
+
         // Merge the smaller set into the larger, or each level of nesting would sort all keys
         // again.
         for mut branch in [then, otherwise] {
@@ -85,6 +89,7 @@ fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRange
             branch.1.0.into_values().for_each(|keys| deleted.add(keys));
         }
     }
+
     for request in requests() {
         if let Request::RequestPut(PutRequest { key, .. }) = request {
             if !is_free(&put, &deleted, key) {
