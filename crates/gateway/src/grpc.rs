@@ -72,7 +72,8 @@ impl RequestReader {
         request: Box<Request<Body>>,
         max_bytes: usize,
     ) -> RequestReader {
-        let (limiter, bytes) = (Arc::clone(limiter), BytesMut::new());
+        let limiter = Arc::clone(limiter);
+        let bytes = BytesMut::new();
         RequestReader {
             limiter,
             authorizer,
@@ -123,12 +124,14 @@ impl RequestReader {
                 decompress(&message, self.max_bytes, &self.limiter, self.authorizer.as_deref());
             message = Box::pin(decompressed).await?.0.into();
         }
+
         // A client may begin a call, and send its message much later.
         if std::mem::take(&mut self.is_unconfirmed)
             && let Some(login) = self.request.extensions_mut().get_mut::<Login>()
         {
             login.confirm().await?;
         }
+
         self.reservation.take_if(|_| self.bytes.is_empty() || message.len() > SMALL_MESSAGE_BYTES);
         if message.len() > SMALL_MESSAGE_BYTES {
             let decoded_bytes = if self.path().ends_with("/Txn") { txn_memory_bytes(&message)? } else { 0 };
@@ -136,6 +139,7 @@ impl RequestReader {
             self.limiter.charge(decoded_bytes);
             message = self.limiter.reserve(message.len() + decoded_bytes)?.attach_to_bytes(message);
         }
+
         if message.len() > LARGE_MESSAGE_BYTES {
             tokio::task::yield_now().await;
         }

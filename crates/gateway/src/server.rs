@@ -142,11 +142,13 @@ impl Server {
     ) -> io::Result<Server> {
         let cluster = &synod_link::affiliated(cluster);
         file_limit::raise_limit();
+
         let mut listeners = Vec::new();
         for port in ports {
             settings.host_whitelist.push(port.config.address.clone());
             listeners.push((Port::bind(&port).await?, Arc::new(port)));
         }
+
         let (first, port) = listeners.first().ok_or_else(|| io::Error::other("no address was named"))?;
         let announced = |listener: &Port, port: &PortPlan| {
             listener.bound().map_or_else(|| port.config.address.clone(), |bound| bound.to_string())
@@ -156,10 +158,12 @@ impl Server {
             settings.advertise_client_urls.push(address.clone());
         }
         let bound = first.bound().unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
+
         let membership = Arc::new(
             Membership::new(cluster, scheme(&port.config.cluster), bound, settings, probes, registry).await,
         );
-        let (logins, exporter) = (Arc::default(), Exporter::new(Arc::clone(&membership)));
+        let logins = Arc::default();
+        let exporter = Exporter::new(Arc::clone(&membership));
         let (poller, workers, threads) = Default::default();
         let open = listeners.iter().filter(|(_, port)| !port.config.only_health);
         let has_tls = open.clone().any(|(_, port)| scheme(&port.config.cluster) == "https");
@@ -175,6 +179,7 @@ impl Server {
             threads,
             draining: watch::Sender::new(()),
         };
+
         let cores = if host::is_virtual() { VIRTUAL_CORES } else { thread::available_parallelism()?.get() };
         for number in 0..cores {
             server.spawn_worker(number, Arc::clone(&logins), Arc::clone(&exporter))?;
@@ -221,7 +226,7 @@ impl Server {
             let reason = match accepted {
                 Ok(stream) if stream.is_admitted() => {
                     // The send can't fail: the workers outlive this loop.
-                    let _served = worker.send((stream, port));
+                    let _ = worker.send((stream, port));
                     continue;
                 }
                 Ok(_refused) => file_limit::TOO_MANY.into(),
@@ -230,6 +235,7 @@ impl Server {
                     error.to_string()
                 }
             };
+
             if Instant::now() >= quiet_until {
                 quiet_until = Instant::now() + LOG_INTERVAL;
                 eprintln!("synod-gateway: can't accept a connection: {reason}");
@@ -276,8 +282,10 @@ async fn run_worker(
     mut connections: mpsc::UnboundedReceiver<Accepted>,
     draining: watch::Receiver<()>,
 ) {
-    let (cluster, stopping) = (membership.cluster().clone(), watch::Sender::new(()));
+    let cluster = membership.cluster().clone();
+    let stopping = watch::Sender::new(());
     let pool = Arc::new(ClientPool::new(cluster, Options { deadline: REQUEST_TIMEOUT }, membership, logins));
+
     while let Some((socket, port)) = connections.recv().await {
         let (pool, exporter, stopping) = (Arc::clone(&pool), Arc::clone(&exporter), stopping.subscribe());
         host::spawn(async move {
@@ -286,6 +294,7 @@ async fn run_worker(
             }
         });
     }
+
     stopping.send_replace(());
     tokio::select! {
         biased;
@@ -293,6 +302,7 @@ async fn run_worker(
         // Connections with watches never end by themselves.
         _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet()) => {}
     }
+
     let mut closed = std::pin::pin!(pool.close());
     if tokio::time::timeout(CLOSE_TIMEOUT, &mut closed).await.is_err() {
         drop(draining);

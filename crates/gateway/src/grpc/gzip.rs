@@ -28,10 +28,13 @@ pub(crate) async fn decompress(
 ) -> Result<(Vec<u8>, Reservation), Status> {
     let invalid_gzip =
         |error: io::Error| Status::invalid_argument(format!("the request is no gzip: {error}"));
-    let (mut decoder, mut reservation, mut work) =
-        (MultiGzDecoder::new(Vec::new()), limiter.empty_reservation(), 0);
+
+    let mut decoder = MultiGzDecoder::new(Vec::new());
+    let mut reservation = limiter.empty_reservation();
+    let mut work = 0;
     loop {
-        let (before, step) = (decoder.get_ref().len(), &compressed[..compressed.len().min(STEP_BYTES)]);
+        let before = decoder.get_ref().len();
+        let step = &compressed[..compressed.len().min(STEP_BYTES)];
         match step {
             [] => decoder.try_finish().map_err(invalid_gzip)?,
             step => match decoder.write(step).map_err(invalid_gzip)? {
@@ -39,12 +42,14 @@ pub(crate) async fn decompress(
                 consumed => compressed = &compressed[consumed..],
             },
         }
+
         let bytes = decoder.get_ref().len();
         check_length(bytes, max_bytes)?;
         if let Some(ctx) = authorizer.take_if(|_| bytes > LARGE_MESSAGE_BYTES) {
             ctx.authorize_large_request().await?;
         }
         reservation.grow(bytes - before)?;
+
         work += STEP_BYTES + bytes - before;
         if step.is_empty() {
             limiter.charge(work);

@@ -35,7 +35,8 @@ enum Purpose {
 pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<PortPlan>> {
     let (shared, _) = rules(flags);
     let is_split = !flags.listen_client_http_urls.0.is_empty();
-    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut ports = Vec::new();
+    let mut seen = BTreeSet::new();
     for (purpose, urls) in [
         (Purpose::Clients, flags.listen_client_urls.or(DEFAULT_CLIENT_URL)),
         (Purpose::Json, flags.listen_client_http_urls.0.clone()),
@@ -48,7 +49,9 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
             if port(&address) != "0" && !seen.insert((purpose, address.clone(), is_https(&raw_url))) {
                 continue;
             }
-            let (protection, gateway_tls) = (Protection::Insecure, is_https(&raw_url).then(|| keys.into()));
+
+            let protection = Protection::Insecure;
+            let gateway_tls = is_https(&raw_url).then(|| keys.into());
             let mut rules = shared.clone();
             rules.serves_grpc = purpose == Purpose::Clients;
             rules.serves_json &= !(is_split && rules.serves_grpc);
@@ -59,6 +62,7 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
             ports.push(PortPlan { config: ListenConfig { address, cluster, only_health }, rules });
         }
     }
+
     let is_encrypted =
         ports.iter().any(|port| port.config.cluster.gateway_tls.is_some() && !port.config.only_health);
     if let Some(flag) = flags.first_in_use(&[

@@ -81,8 +81,10 @@ impl<R> AuthorityFilter<R> {
             Some(scanned) => scanned,
             none if self.bytes.starts_with(PREFACE) => none.insert(PREFACE.len()),
             None if PREFACE.starts_with(&self.bytes) => return,
+            // This isn't HTTP/2, so all bytes pass unscanned.
             none => none.insert(usize::MAX),
         };
+
         while let Some((header, rest)) =
             self.bytes.get_mut(*scanned..).and_then(|frame| frame.split_at_mut_checked(FRAME_HEADER_BYTES))
         {
@@ -129,11 +131,13 @@ impl<R: AsyncRead + Unpin> AsyncRead for AuthorityFilter<R> {
                 *scanned -= count;
                 return Poll::Ready(Ok(()));
             }
+
             let frames = std::mem::take(&mut filter.frames);
             if frames >= FRAMES_PER_TURN {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
+
             filter.bytes.reserve(buffer.remaining());
             if ready!(pin!(filter.reader.read_buf(&mut filter.bytes)).poll(context))? == 0 {
                 return Poll::Ready(Ok(()));
@@ -148,6 +152,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for AuthorityFilter<R> {
 /// Overwrites the authority in the header block that starts at `at`, unless it is valid.
 fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
     loop {
+        // HPACK's fields: indexed, literal with indexing, table size update, and other literals.
         let (bits, is_literal) = match headers.get(at)? {
             0x80.. => (7, false),
             0x40.. => (6, true),
@@ -158,6 +163,7 @@ fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
         if !is_literal {
             continue;
         }
+
         let mut is_authority = name == AUTHORITY_INDEX;
         if name == 0 {
             let (first, length) = (at, read_integer(headers, &mut at, 7)?);
@@ -165,6 +171,7 @@ fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
                 AUTHORITY_NAMES[usize::from(headers[first] >> 7)] == headers.get(at..at + length)?;
             at += length;
         }
+
         let (first, length) = (at, read_integer(headers, &mut at, 7)?);
         if is_authority {
             let text = headers.get(at..at + length)?;

@@ -24,6 +24,7 @@ pub async fn serve_bare<F: Future<Output = Response<Body>> + Send + 'static>(
     let rules = PortRules::default();
     let limiter = Limiters::new(&tuning).of(Caller::Address(socket.peer_addr()?.ip()));
     let (_never_stops, stopping) = watch::channel(());
+
     let (reader, writer) = socket.into_split();
     let was_heard = AtomicBool::new(false);
     let served = write_batched(writer, |buffer| {

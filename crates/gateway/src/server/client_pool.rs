@@ -53,6 +53,7 @@ impl ClientPool {
         let limiter = membership.limiters().of(Caller::Address(Ipv4Addr::UNSPECIFIED.into()));
         let authenticator =
             Authenticator::new(admin_client.clone(), Arc::clone(&membership), Arc::clone(&logins));
+
         let base_context = Arc::new(CallContext {
             client,
             admin_client,
@@ -84,6 +85,7 @@ impl ClientPool {
         if ["/Authenticate", "/authenticate"].iter().any(|end| request.uri().path().ends_with(end)) {
             return Ok(Arc::clone(anonymous));
         }
+
         let mut reservation = None;
         let (actor, login) = loop {
             match self.authenticator.identify(identity, request.headers()).await {
@@ -97,6 +99,7 @@ impl ClientPool {
                 identified => break identified?,
             }
         };
+
         if let Some(login) = login {
             request.extensions_mut().insert(login);
         }
@@ -109,6 +112,7 @@ impl ClientPool {
             // Running calls hold a reference to their context.
             users.retain(|_, ctx| Arc::strong_count(ctx) > 1);
         }
+
         let ctx = users.entry(actor).or_insert_with_key(|actor| {
             let client = Client::acting_for(Some(actor.clone()), self.cluster.clone(), self.options)
                 .leaving_idle_sessions();

@@ -86,6 +86,7 @@ pub(crate) async fn serve(
         // No browser connects to a file.
         Either::Right(_) => (Ipv4Addr::LOCALHOST.into(), false),
     };
+
     let anonymous = pool.anonymous(caller);
     let handshake = async {
         match socket {
@@ -96,6 +97,7 @@ pub(crate) async fn serve(
     let peer = Peer::new(caller, Arc::clone(anonymous.logins.denials()));
     let accepted = with_timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await;
     let (reader, writer) = accepted.inspect_err(|error| peer.log_refusal(error))?.0.into_inner();
+
     let connection = Arc::new(Connection {
         pool,
         exporter,
@@ -107,6 +109,7 @@ pub(crate) async fn serve(
         is_active: Arc::default(),
     });
     let reader = AuthorityFilter::new(reader, Arc::clone(&connection.is_active));
+
     // A stopping worker waits for pending responses as long as `stopping` lives.
     let served = write_batched(writer, |buffer| connection.serve_http(reader, buffer, stopping.clone()));
     let silence = async {
@@ -135,6 +138,7 @@ impl Connection {
             is_http2 = reader.is_http2() => is_http2?,
             _changed = stopping.changed() => return Ok(()),
         };
+
         let was_heard = reader.was_heard();
         let stream = tokio::io::join(reader, writer);
         if is_http2 {
@@ -150,6 +154,7 @@ impl Connection {
             )
             .await?);
         }
+
         let handle = |request| Arc::clone(self).handle(request, None);
         Ok(http1::serve(stream, stopping, handle).await?)
     }
@@ -204,6 +209,7 @@ impl Connection {
         let is_grpc = content_type.starts_with(b"application/grpc");
         // Browsers don't speak HTTP/2 without TLS, and gRPC clients send all kinds of host names.
         let is_web = !(is_grpc && request.version() == Version::HTTP_2);
+
         let PortPlan { config, rules } = &*self.port;
         if is_web && let Some(text) = origin::unlisted_host(&*request, rules) {
             return text_response(StatusCode::MISDIRECTED_REQUEST, "text/plain", text);
@@ -219,6 +225,7 @@ impl Connection {
         {
             return text_response(code, "text/plain", text);
         }
+
         if !is_grpc
             && let Some(response) =
                 Box::pin(health::probe(&self.anonymous, &self.exporter, request.uri())).await
@@ -229,6 +236,7 @@ impl Connection {
         if request.method() == Method::OPTIONS {
             return text_response(StatusCode::OK, "text/plain", String::new());
         }
+
         let is_served =
             if is_grpc { rules.serves_grpc && (rules.serves_json || !is_web) } else { rules.serves_json };
         if config.only_health || !is_served {
@@ -237,6 +245,7 @@ impl Connection {
         if !is_grpc && Box::pin(self.would_ignore_subject()).await {
             return text_response(StatusCode::BAD_REQUEST, "text/plain", IGNORED_SUBJECT.into());
         }
+
         let identity = self.identity_in(&request, !is_web);
         let json_method = match (!is_grpc).then(|| json::method(&request)).transpose() {
             Ok(method) => method,
@@ -246,6 +255,7 @@ impl Connection {
         let is_watch = method == "etcdserverpb.Watch/Watch";
         let recorder = RpcRecorder::start(method, request.headers());
         let origin = Origin::new(&self.peer, recorder.method());
+
         let ctx = match self.pool.context_for(&mut request, identity, &self.anonymous).await {
             Ok(ctx) => ctx,
             Err(error @ EtcdError::BadToken) if is_watch => {
@@ -260,12 +270,14 @@ impl Connection {
                 return if is_grpc { status.into_http() } else { json::error_response(&status) };
             }
         };
+
         if let Some(inbox) = inbox.filter(|_| !Arc::ptr_eq(&ctx, &self.anonymous)) {
             inbox.charge_to(&ctx.limiter);
         }
         if ctx.membership.poller().is_unsettled() {
             Box::pin(ctx.membership.poller().settle()).await;
         }
+
         let version = request.version();
         let mut response = match json_method {
             None => recorder.observe(router::dispatch(ctx, request, &origin).await),
@@ -274,6 +286,7 @@ impl Connection {
                 call.await.unwrap_or_else(|status| json::error_response(&status))
             }
         };
+
         match origin.progress() {
             Some(progress) if version != Version::HTTP_2 => {
                 response.extensions_mut().insert(progress.clone());

@@ -60,11 +60,13 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
             vec![path.strip_prefix("/readyz/").filter(|check| CHECKS.contains(check) || *check == ROLES)?]
         }
     };
+
     checks.retain(|check| !has_param(&format!("exclude={check}")));
     // The roles need a quorum, and those of etcd's learner a promotion.
     if !checks.contains(&CHECKS[0]) || !checks.contains(&CHECKS[3]) && ctx.membership.is_learner() {
         checks.retain(|check| *check != ROLES || uri.path() != "/readyz");
     }
+
     // A liveness probe must not wait for a role that is stuck.
     let is_liveness = uri.path().starts_with("/livez") || has_param("serializable=true");
     let condition = if is_liveness {
@@ -75,13 +77,16 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
     if uri.path() == "/health" && checks.iter().any(|check| known_failure(&condition, check).is_some()) {
         checks.retain(|check| *check != CHECKS[0]);
     }
+
     let failures = join_all(checks.iter().map(|check| failure(ctx, &condition, check))).await;
     let reason = failures.iter().find_map(Option::as_deref);
     let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+
     if uri.path() == "/health" {
         let health = json!({"health": reason.is_none().to_string(), "reason": reason.unwrap_or_default()});
         return Some(text_response(code, "application/json", health.to_string()));
     }
+
     let lines = checks.iter().zip(&failures).map(|(check, failure)| match failure {
         Some(reason) => format!("[-]{check} failed: {reason}\n"),
         None => format!("[+]{check} ok\n"),

@@ -49,12 +49,14 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
             Ok::<_, Infallible>(response.map(|inner| Tracked { inner, progress }))
         }
     });
+
     let mut http = Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     // A client that closes its side has given up: its call is cancelled.
     http.max_buf_size(BUFFER_BYTES).max_headers(MAX_HEADERS).half_close(false);
     // Otherwise hyper would copy each chunk at once, and hide the client's progress.
     http.writev(true);
+
     let mut served = pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         biased;

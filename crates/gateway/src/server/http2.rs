@@ -54,6 +54,7 @@ fn settings(held_bytes: u64, rules: &PortRules) -> Builder {
     // Twice what the quota admits: a call beyond it is refused, rather than left waiting in the
     // client.
     let max_calls = (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32;
+
     let mut builder = Builder::new();
     builder
         .initial_window_size(window)
@@ -85,6 +86,7 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
     let mut silence = pin!(until_silent(connection.ping_pong(), rules, was_heard));
     let mut stop = pin!(stopping.changed());
     let mut is_stopping = false;
+
     loop {
         tokio::select! {
             biased;
@@ -131,6 +133,7 @@ impl Kind {
 async fn until_silent(pings: Option<PingPong>, rules: &PortRules, was_heard: &AtomicBool) {
     let is_off = rules.ping_interval.is_zero() || rules.ping_timeout.is_zero();
     let (Some(mut pings), false) = (pings, is_off) else { return std::future::pending().await };
+
     loop {
         sleep(rules.ping_interval).await;
         let mut pong = pin!(pings.ping(Ping::opaque()));
@@ -163,6 +166,7 @@ async fn serve_call(
     });
     let mut response = response.await?;
     drop(handler);
+
     // A caller at its quota could keep any number of refused calls open (A8).
     if let Some(drain) = inbox.drain()
         && let Ok(reservation) = limiter.reserve(SMALL_MESSAGE_BYTES)
@@ -170,6 +174,7 @@ async fn serve_call(
         let patience = if kind == Kind::ClientStream { Duration::ZERO } else { unread::PATIENCE };
         Box::pin(unread::discard(drain.map(|()| drop(reservation)), patience)).await;
     }
+
     if let Some(length @ 1..) = response.body().size_hint().exact() {
         response = charge_text(response, length, &limiter);
     }
@@ -180,6 +185,7 @@ async fn serve_call(
     if is_complete {
         return Ok(());
     }
+
     let mut sender = BodySender { stream, body, is_paced, is_writing: false };
     poll_fn(|context| {
         inbox.fill(context);
@@ -222,6 +228,7 @@ impl BodySender {
                 self.stream.reserve_capacity(0);
                 self.is_writing = false;
             }
+
             let Poll::Ready(next) = Pin::new(&mut self.body).poll_frame(context) else {
                 return self.stream.poll_reset(context).map(was_reset);
             };
@@ -236,6 +243,7 @@ impl BodySender {
                 }
                 None => return Poll::Ready(self.stream.send_data(Bytes::new(), true)),
             }
+
             if self.is_paced {
                 self.stream.reserve_capacity(1);
                 self.is_writing = true;

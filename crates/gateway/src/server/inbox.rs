@@ -86,6 +86,7 @@ impl Inbox {
             unread.stream.take_if(|stream| poll_drain(stream, context).is_ready());
             return;
         }
+
         while unread.end.is_none()
             && let Some(stream) = &mut unread.stream
             && let Poll::Ready(next) = stream.poll_data(context)
@@ -97,6 +98,7 @@ impl Inbox {
                 None => unread.end = Some(Ok(())),
             }
         }
+
         if has_news {
             unread.charge();
             unread.reader.take().into_iter().for_each(Waker::wake);

@@ -115,6 +115,7 @@ pub(crate) async fn transcode_call(
     let service = DESCRIPTORS.get_service_by_name(service).expect("the descriptors have this name");
     let method =
         service.methods().find(|method| method.name() == name).expect("the descriptors have this name");
+
     let (mut head, body) = request.into_parts();
     let fail = |recorder: RpcRecorder, status: Status| {
         origin.log_denial(ctx.user(), &status);
@@ -125,11 +126,13 @@ pub(crate) async fn transcode_call(
         Ok(body) => body,
         Err(status) => return fail(recorder, status),
     };
+
     if let Some(needs) = head.headers.remove(&JSON_HAS_LEADER) {
         head.headers.insert(&HAS_LEADER, needs);
     }
     head.uri = format!("/{call}").parse().expect("calls are paths");
     let request = Request::from_parts(head, Body::new(Full::new(body)));
+
     if name == "Range" {
         return match transcode_range(&ctx, request, method.output()).await {
             Ok(response) => {
@@ -139,11 +142,13 @@ pub(crate) async fn transcode_call(
             Err(status) => fail(recorder, status),
         };
     }
+
     let response = recorder.observe(router::dispatch(Arc::clone(&ctx), request.into(), origin).await);
     if method.is_server_streaming() {
         let lines = transcode_stream(Arc::clone(&ctx.limiter), response, method.output());
         return Ok(stream_response(lines, matches!(name, "Watch" | "Observe")).await);
     }
+
     let (head, body) = response.into_parts();
     let body = body.collect().await?;
     let final_status =
@@ -151,6 +156,7 @@ pub(crate) async fn transcode_call(
     if let Some(status) = final_status.filter(|status| status.code() != Code::Ok) {
         return Err(status);
     }
+
     let mut bytes = BytesMut::from(&body.to_bytes()[..]);
     let message = grpc::take_frame(&mut bytes).ok_or_else(|| Status::internal("there is no answer"))?;
     let reservation = ctx.limiter.reserve(message.len()).map_err(|_| EtcdError::TimedOut)?;
@@ -175,6 +181,7 @@ async fn transcode_range(
             to_json_offloaded(&ctx.limiter, descriptor, first.encode_to_vec().into()).await?,
         )));
     };
+
     let key =
         DESCRIPTORS.get_message_by_name("etcdserverpb.KeyValue").expect("the descriptors have this name");
     let mut separator = "{\"kvs\":[";
@@ -184,6 +191,7 @@ async fn transcode_range(
             text.extend([std::mem::replace(&mut separator, ","), &to_json(&key, kv.encode_to_vec().into())?]);
         }
         if page.header.is_some() {
+            // The last page's other fields close the array of keys, and continue the same object.
             text += &to_json(&descriptor, page.encode_to_vec().into())?.replacen('{', "],", 1);
         }
         Ok::<_, Status>(Frame::data(Bytes::from(text)))
@@ -228,6 +236,7 @@ fn transcode_stream(
             if let Some(status) = final_status.take().filter(|status| status.code() != Code::Ok) {
                 return Some((Err(status), None));
             }
+
             if let Some(message) = grpc::take_frame(&mut bytes) {
                 if bytes.is_empty() {
                     // An empty buffer would keep the memory of the largest message.
@@ -237,6 +246,7 @@ fn transcode_stream(
                 let json = json.map(|result| [r#"{"result":"#, &result, "}\n"].concat().into());
                 return Some((json, Some((limiter, body, bytes, descriptor, final_status))));
             }
+
             match body.frame().await?.map(Frame::into_data) {
                 Ok(Ok(data)) => bytes.extend_from_slice(&data),
                 Ok(Err(frame)) => {

@@ -48,6 +48,7 @@ impl Port {
             }
             return Ok(port);
         }
+
         let listener = bind_tcp(address).await?;
         let mut bound = listener.address();
         if address.starts_with(':') && !address.starts_with("::") {

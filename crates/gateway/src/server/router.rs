@@ -59,6 +59,7 @@ async fn respond(
         is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive", "/Observe", "/Lock", "/Campaign"]);
     let reservation =
         ctx.limiter.reserve(if is_lasting { lasting_call_bytes(&request) } else { SMALL_MESSAGE_BYTES })?;
+
     // These calls may respond long after their token has become invalid.
     let login = if is_lasting { request.extensions().get::<Login>().cloned() } else { None };
     let is_refused = is_lasting && request.extensions().get::<RefusedToken>().is_some();
@@ -68,6 +69,7 @@ async fn respond(
             reservation.attach_to_response(grpc::streaming(watch::refuse_all(ctx, reader.streaming())))
         );
     }
+
     let response = route(Arc::clone(ctx), reader, origin, Guards { needs_leader, login }).await?;
     if is_lasting {
         return Ok(reservation.attach_to_response(response));
@@ -113,6 +115,7 @@ fn streaming_response<A: Framed>(
         } else {
             batches.try_next().await?
         };
+
         while let Some(login) = login
             && let Err(error) = login.confirm().await
         {

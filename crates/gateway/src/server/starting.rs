@@ -69,6 +69,7 @@ async fn serve(
         Socket::Memory(socket) => accept_gateway_socket(cluster, synod_link::Socket::Memory(socket)).await?,
         Socket::Unix(unix) => accept_gateway_unix_socket(cluster, unix).await?,
     };
+
     let (reader, writer) = stream.into_inner();
     let mut reader = AuthorityFilter::new(reader, Arc::default());
     let is_http2 = reader.is_http2().await?;
@@ -76,6 +77,7 @@ async fn serve(
     let service = service_fn(move |request: Request<_>| {
         std::future::ready(Ok::<_, Infallible>(respond(request.uri(), why)))
     });
+
     if is_http2 {
         return Ok(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await?);
     }

@@ -15,5 +15,6 @@ const LINGER: Duration = Duration::from_secs(30);
 
 /// Runs `drain`, and waits for it up to `patience`.
 pub(super) async fn discard(drain: impl Future<Output = ()> + Send + 'static, patience: Duration) {
-    let _or_goes_on = timeout(patience, host::spawn(timeout(LINGER, drain))).await;
+    // After the timeout, the task goes on draining by itself.
+    let _ = timeout(patience, host::spawn(timeout(LINGER, drain))).await;
 }

@@ -36,10 +36,12 @@ pub(super) async fn write_batched<F: Future>(
     let mut served = pin!(serve(buffer.clone()));
     let output = poll_fn(|context| {
         let output = served.as_mut().poll(context);
-        let _or_socket_is_full = buffer.poll_send(&mut socket, context)?;
+        // If the socket is full, it wakes this task when it has room for the rest.
+        let _ = buffer.poll_send(&mut socket, context)?;
         output.map(io::Result::Ok)
     });
     let output = output.await?;
+
     poll_fn(|context| buffer.poll_send(&mut socket, context)).await?;
     socket.shutdown().await?;
     Ok(output)

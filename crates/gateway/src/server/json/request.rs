@@ -46,7 +46,8 @@ pub(super) async fn read(
     descriptor: &MessageDescriptor,
 ) -> Result<Bytes, Status> {
     let unreadable = || Status::invalid_argument("the request can't be read, or is too large");
-    let (mut json, mut reservation) = (Vec::new(), ctx.limiter.empty_reservation());
+    let mut json = Vec::new();
+    let mut reservation = ctx.limiter.empty_reservation();
     let announced = body.size_hint().lower();
     while let Some(frame) = body.frame().await {
         let data = frame.map_err(|_| unreadable())?.into_data().unwrap_or_default();
@@ -60,13 +61,16 @@ pub(super) async fn read(
         }
         json.extend_from_slice(&data);
     }
+
     ctx.limiter.take_turn(json.len()).await;
     if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip") {
         (json, reservation) = decompress(&json, MAX_BYTES, &ctx.limiter, Some(ctx)).await?;
         // The transcoded messages are a second copy.
         reservation.grow(json.len())?;
     }
-    let (descriptor, bytes) = (descriptor.clone(), json.len());
+
+    let descriptor = descriptor.clone();
+    let bytes = json.len();
     let convert =
         move || transcode(&descriptor, &json).map(|frames| reservation.attach_to_bytes(frames.into()));
     ctx.limiter.offload(bytes, convert).await?.map_err(|error| Status::invalid_argument(error.to_string()))
