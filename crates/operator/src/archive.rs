@@ -148,18 +148,23 @@ pub async fn run(
     crate::backup::attach(client).await;
     // This changes no key, but uses a slot: a cluster without any slot has no snapshot to send.
     client.compact(Revision::ZERO).await?;
+
     let file = &synod_link::Affiliation::of_or_new(client.cluster()).attached_to(file);
     let membership = membership::discover(file, DISCOVERY_TIMEOUT)
         .await
         .map_err(|error| ArchiveError::Members(error.into()))?;
-    let (cluster, reached) =
-        (membership.cluster.into(), HistoryPosition::after_slot(Slot::ZERO, Revision::ZERO).into());
-    let (id, last_base) = (membership.id, Cell::new(None));
+    let cluster = membership.cluster.into();
+    let reached = HistoryPosition::after_slot(Slot::ZERO, Revision::ZERO).into();
+    let id = membership.id;
+    let last_base = Cell::new(None);
     let unlinked_base = Cell::new(None);
     let archiver =
         Archiver { settings, client, cluster, id, number, reached, last_base, unlinked_base, report };
-    let (mut learners, mut located_at) = (Source::new(file, Some(id)), None);
+
+    let mut learners = Source::new(file, Some(id));
+    let mut located_at = None;
     let mut stream = HistoryStream::resume(&archiver, file)?;
+
     let work = async {
         archiver.pin_history(&mut learners, &mut located_at).await?;
         tokio::try_join!(
@@ -170,6 +175,7 @@ pub async fn run(
             archiver.repeat(MAINTENANCE_INTERVAL, async || archiver.ship_files().await),
         )
     };
+
     let mut outcome = tokio::select! {
         biased;
         () = stop => Ok(()),

@@ -120,11 +120,13 @@ pub async fn key_history(
         let HistoryReply::Key { after, upto, events } = reply else { return None };
         Some((*after, *upto, events.clone()))
     };
+
     let mut waited = Duration::ZERO;
     while reached < newest {
         let contiguous = |reply: &HistoryReply| parts(reply).filter(|(after, ..)| *after == reached);
         let mut request = HistoryFetch(HistoryRequest::Key { key: key.clone(), after: reached });
         let reply = learners.fetch_from_any(&cluster, &mut request, contiguous).await;
+
         let is_deferred =
             |replies: &Replies| replies.values().any(|it| matches!(it, Ok(HistoryReply::Later)));
         if reply.as_ref().is_err_and(is_deferred) && waited < RPC_TIMEOUT {
@@ -133,6 +135,7 @@ pub async fn key_history(
             continue;
         }
         waited = Duration::ZERO;
+
         let (after, upto, events) = reply.or_else(|replies| {
             let longest = replies.values().flatten().filter_map(parts).min_by_key(|(after, ..)| *after);
             longest.ok_or_else(|| HistoryUnavailable::new(&replies, |_| None))

@@ -25,6 +25,17 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout of member discovery.
 pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How well a learner suits a transfer. The fields are compared in order, and the least is best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_silent: bool,
+    /// How far it has applied the slots that the transfer needs, unless it suspects divergence.
+    reached: Reverse<Option<Slot>>,
+    is_avoided: bool,
+    /// All are asked at once, so the nearest answers first.
+    answered_at: Option<Instant>,
+}
+
 /// The learners from which a transfer fetches.
 #[derive(Debug)]
 pub(crate) struct Source {
@@ -78,12 +89,14 @@ impl Source {
         if let Ok(membership) = membership::discover(&self.cluster, DISCOVERY_TIMEOUT).await {
             (self.cluster, self.found_id) = (membership.cluster, Some(membership.id));
         }
+
         let observers = self.cluster.observers.keys().filter(|_| self.has_observers);
         let learners: Vec<LearnerId> = self.cluster.learners.keys().chain(observers).copied().collect();
         let poller = StatusPoller::new(&self.cluster, learners, STATUS_TIMEOUT);
         let replies = poller
             .once(|mut connection| async move { Ok((connection.status().await?, Instant::now())) })
             .await;
+
         let mut ranked = Vec::new();
         self.statuses.clear();
         for (learner, reply) in replies {
@@ -92,12 +105,16 @@ impl Source {
                 Ok((Status::Acceptor(_) | Status::Proposer(_), _)) | Err(_) => (None, None),
             };
             let reached = status.as_ref().filter(|it| !it.in_doubt).map(|it| it.applied.min(min_slot));
-            ranked.push((
-                (status.is_none(), Reverse(reached), self.avoided == Some(learner), answered_at),
-                learner,
-            ));
+            let rank = Rank {
+                is_silent: status.is_none(),
+                reached: Reverse(reached),
+                is_avoided: self.avoided == Some(learner),
+                answered_at,
+            };
+            ranked.push((rank, learner));
             self.statuses.insert(learner, status);
         }
+
         ranked.sort_unstable();
         self.fetcher.set_learners(ranked.into_iter().map(|(_, learner)| learner).collect());
         self.is_outdated = false;

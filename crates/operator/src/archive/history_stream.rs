@@ -105,18 +105,23 @@ impl<'a> HistoryStream<'a> {
         if self.needs_base {
             self.begin_with_base().await?;
         }
+
         if self.has_reported_start && (is_last || self.keyless.is_due()) {
             let fetch = self.keyless.fetch(self.learners.cluster(), archiver.id, self.learners.learner());
-            let _tried = timeout(if is_last { LAST_STATE_TIMEOUT } else { Duration::MAX }, fetch).await;
+            // The last changes are archived even if this state doesn't arrive in time.
+            let _ = timeout(if is_last { LAST_STATE_TIMEOUT } else { Duration::MAX }, fetch).await;
         }
 
         // Even without a quorum, the history that learners have is worth saving.
-        let (requested_us, newest) = (now_us(), archiver.linearizable_slot().await);
+        let requested_us = now_us();
+        let newest = archiver.linearizable_slot().await;
         if let Ok(newest) = newest {
             self.continuity.check_end(newest)?;
         }
+
         let is_caught_up = |page: &Page| newest.as_ref().is_ok_and(|newest| page.head.to.spot.0 > *newest);
-        let (min_slot, mut is_behind) = (*newest.as_ref().unwrap_or(&Slot::ZERO), false);
+        let min_slot = *newest.as_ref().unwrap_or(&Slot::ZERO);
+        let mut is_behind = false;
         loop {
             let is_old = |since: Instant| since.elapsed() >= archiver.settings.finish_every;
             if self
@@ -155,6 +160,7 @@ impl<'a> HistoryStream<'a> {
             }
             page.head.to.time_us = page.head.to.time_us.min(now_us());
             is_behind = true;
+
             if is_last
                 || unlinked_base.is_some()
                 || self.base_to_ship().is_some()
@@ -163,6 +169,7 @@ impl<'a> HistoryStream<'a> {
             {
                 self.append(&page)?;
             }
+
             if unlinked_base.is_some_and(|base| base <= page.head.to.spot)
                 && archiver.unlinked_base.get() == unlinked_base
             {
@@ -172,8 +179,10 @@ impl<'a> HistoryStream<'a> {
                 break;
             }
         }
+
         self.save_state()?;
-        if !std::mem::replace(&mut self.has_reported_start, true) {
+        if !self.has_reported_start {
+            self.has_reported_start = true;
             (archiver.report)(&format!(
                 "archiving: has all up to revision {}, and follows",
                 archiver.reached.get().revision

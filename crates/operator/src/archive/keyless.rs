@@ -103,8 +103,10 @@ impl KeylessFetcher {
                 (is_supported && new.cluster() == Some(id)).then_some(new)?
             }
         };
+
         connection.push_control(&Control::AskKeylessState);
-        let (mut chunks, mut has_more) = (Vec::new(), true);
+        let mut chunks = Vec::new();
+        let mut has_more = true;
         while has_more {
             let reply = connection.receive(STATUS_TIMEOUT, |received| {
                 let Received::Control(control, _) = received else { return None };
@@ -118,6 +120,7 @@ impl KeylessFetcher {
             (chunk, has_more) = reply.await.ok()?;
             chunks.push(chunk);
         }
+
         self.connection = Some(connection);
         Some(chunks)
     }

@@ -79,10 +79,12 @@ impl Pipeline {
                 (self.due..self.depth).for_each(|_| self.connection.push(&ahead));
                 self.due = self.depth;
             }
+
             let reply = match self.early.pop_front() {
                 Some(reply) => Ok(reply),
                 None => self.receive().await,
             };
+
             self.timeouts = if matches!(reply, Err(RpcError::Silent(_))) { self.timeouts + 1 } else { 0 };
             let reply = reply?;
             self.due -= 1;
