@@ -179,6 +179,7 @@ async fn traces(
             }
         }
     }
+
     match last_error {
         Some(error) if traces.is_empty() => Err(ExplainError::Silent(error)),
         Some(_) | None => Ok((traces, silent)),
@@ -201,6 +202,7 @@ async fn process_trace(
         }
         ask.after = page.upto;
     }
+
     let mut clock_samples = Vec::new();
     for _ in 0..CLOCK_SAMPLES {
         let requested_us = stopwatch.elapsed_us();
@@ -221,6 +223,7 @@ fn steps(slot: Slot, traces: &[ProcessTrace], replied_us: Option<u64>, quorum: u
     if let (Some(reply), None) = (replies.next(), replies.next()) {
         reply.arrived = replied_us.map(|us| Timestamp { clock: own, us });
     }
+
     let mut clocks = clocks(&matched_messages, traces);
     order_votes_before_chosen(&matched_messages, &mut clocks, quorum);
     to_steps(&matched_messages, &clocks.corrections())
@@ -235,6 +238,7 @@ fn clocks(matched_messages: &[MatchedMessage], traces: &[ProcessTrace]) -> Clock
             clocks.order(*sent, *arrived);
         }
     }
+
     for (clock, process_trace) in traces.iter().enumerate() {
         for ClockSample { requested_us, remote_us, replied_us } in &process_trace.clock_samples {
             let remote = Timestamp { clock, us: *remote_us };
@@ -280,6 +284,7 @@ fn match_event(
         TraceEventKind::Received(summary) => (peer, node, narrow(summary), false),
         TraceEventKind::Connected | TraceEventKind::Disconnected => return,
     };
+
     let known = matched_messages.iter().position(|it| (it.from, it.to, it.brief) == (from, to, summary));
     let at = known.unwrap_or_else(|| {
         matched_messages.push(MatchedMessage {
@@ -292,6 +297,7 @@ fn match_event(
         });
         matched_messages.len() - 1
     });
+
     let timestamp = Timestamp { clock, us: event.at_us };
     let matched = &mut matched_messages[at];
     if !is_sent {
@@ -358,6 +364,7 @@ fn to_steps(matched_messages: &[MatchedMessage], corrections: &[i64]) -> Vec<Ste
     };
     let start = matched_messages.iter().filter_map(begin).min().unwrap_or(0);
     let since = |us: i64| (us - start) as u64;
+
     let mut steps = Vec::new();
     for matched in matched_messages {
         let MatchedMessage { from, to, brief: summary, sync_us, .. } = *matched;
@@ -377,6 +384,7 @@ fn to_steps(matched_messages: &[MatchedMessage], corrections: &[i64]) -> Vec<Ste
             arrived_us,
         });
     }
+
     steps.sort_by_key(Step::span_us);
     steps
 }

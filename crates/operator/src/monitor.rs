@@ -56,7 +56,8 @@ impl Monitor {
         let cluster = synod_link::affiliated(&cluster);
         let samples = Mutex::new(Samples::new(cluster.clone()));
         let shared = Arc::new(Shared { cluster, began: Instant::now(), samples });
-        let (mut tasks, handler) = (JoinSet::new(), Arc::clone(&shared));
+        let mut tasks = JoinSet::new();
+        let handler = Arc::clone(&shared);
         tasks.spawn(host::inherit(async move {
             StatusPoller::members_and_observers(&handler.cluster, POLL_TIMEOUT).continuously(&*handler).await;
         }));

@@ -179,9 +179,11 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     let profiles =
         replies.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?.profile.as_ref()?)));
     let taken = belonging::taken_addresses(cluster, &Vec::from_iter(profiles));
+
     let addresses = cluster.nodes().chain(cluster.observers()).map(|(_, address)| address.to_string());
     let (mut answers, mut others, mut mismatches) = (Vec::new(), Vec::new(), 0);
-    let (mut reports, mut silent) = (BTreeMap::new(), Vec::new());
+    let mut reports = BTreeMap::new();
+    let mut silent = Vec::new();
     let mut belonging = Belonging::default();
     for ((node, answer), address) in replies.into_iter().zip(addresses) {
         mismatches += usize::from(answer.as_ref().is_err_and(RpcError::is_mismatch));
@@ -198,6 +200,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
         others.push(other);
         answers.push((node, address, status));
     }
+
     // The slots of another cluster say nothing about this one's disks.
     let (mut answers, strangers): (Vec<_>, Vec<_>) =
         answers.into_iter().partition(|(node, ..)| !belonging.is_foreign(*node));
@@ -205,6 +208,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     let has_answered = |node| answers.iter().any(|(asked, _, answer)| *asked == node && answer.is_ok());
     redial::await_links(cluster, &mut reports, |node| has_answered(node) && belonging.is_member(node)).await;
     let unreached = unreached_by_leader(&answers, &reports);
+
     answers.extend(strangers);
     let order = Vec::from_iter(cluster.nodes().chain(cluster.observers()).map(|(node, _)| node));
     answers.sort_by_key(|(node, ..)| order.iter().position(|listed| listed == node));
@@ -212,6 +216,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     if let Some(change) = UnfinishedChange::of(&disks.rosters, &disks.voters) {
         change.amend(&mut status);
     }
+
     status.certificates = crate::certificates::expiry_times(cluster);
     status.mismatch = mismatches * 2 > status.processes.len();
     for (process, other) in status.processes.iter_mut().zip(others) {
@@ -227,6 +232,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
                 Some(format!("another process at {address} says that it is {id} too: stop one of them"));
         }
     }
+
     let is_usable = |node: NodeId| {
         let id = node.to_string();
         match (node, status.processes.iter().find(|it| it.id == id).and_then(|it| it.state.as_ref())) {
@@ -238,6 +244,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
             _ => status.learners.holders.contains(&id),
         }
     };
+
     belonging.drop_explained(&mut reports);
     let diagnosis = Diagnosis::new(cluster, &reports, &silent, is_usable);
     (status, diagnosis)

@@ -85,6 +85,7 @@ impl LastMinute {
         let slot_messages: Vec<Vec<MatchedMessage>> =
             slots.iter().map(|slot| matched_messages(*slot, &filter_by_slot(*slot, traces))).collect();
         all.extend(slot_messages.iter().flatten());
+
         let mut clocks = clocks(&all, traces);
         slot_messages.iter().for_each(|work| order_votes_before_chosen(work, &mut clocks, self.votes));
         let corrections = clocks.corrections();
@@ -101,6 +102,7 @@ impl LastMinute {
                 && (self.gone.iter().any(is_gone) || would_have_recorded(to, &summary, sent_us, traces, at));
             self.messages.push(RecordedMessage { from, to, brief: summary, sent_us, arrived_us, is_lost });
         }
+
         self.messages.sort_by_key(|message| (message.sent_us, message.arrived_us));
         self.drop_older_messages();
         self

@@ -51,11 +51,13 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
             }));
         }
     }
+
     for Interval { since, until } in stalled(samples) {
         let time = duration(until.unwrap_or(now).saturating_sub(since));
         let description = format!("Nothing was chosen for {time}, though commands waited");
         events.push(Event { at: since, nodes: Vec::new(), description });
     }
+
     events.sort_by_key(|event| std::cmp::Reverse(event.at));
     let happened =
         merge_simultaneous(events).into_iter().take(MAX_EVENTS).map(|Event { at, nodes, description }| {
@@ -63,7 +65,8 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
             // A leader's event has words of its own.
             let is_alike = |role| nodes.contains(&role) || matches!(role, NodeId::Proposer(_));
             for node in &nodes {
-                let server = server_of(&samples.cluster, *node, is_alike).filter(|_| nodes.len() > 1);
+                let server =
+                    if nodes.len() > 1 { server_of(&samples.cluster, *node, is_alike) } else { None };
                 let name = server.unwrap_or_else(|| node.to_string());
                 if !names.contains(&name) {
                     names.push(name);

@@ -222,7 +222,8 @@ impl ProcessSamples {
     /// Estimates the milliseconds until the process has caught up, at its recent rate.
     pub(super) fn catch_up_eta_ms(&self) -> Option<u64> {
         let ((began, first_lag), (now, left)) = (self.lag_samples.front()?, self.lag_samples.back()?);
-        let (gained, took) = (first_lag.checked_sub(*left)?, now - began);
+        let gained = first_lag.checked_sub(*left)?;
+        let took = now - began;
         (gained > 0 && took >= 1_000).then(|| left.saturating_mul(took) / gained)
     }
 }

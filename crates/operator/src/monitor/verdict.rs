@@ -121,6 +121,7 @@ fn working(samples: &Samples, status: &ClusterStatus) -> Verdict {
     let roles = [acceptors(samples, status), learners(samples, status), proposers(samples)];
     let reduced = || roles.iter().filter(|role| role.more < role.best);
     let worst = reduced().min_by_key(|role| role.more).unwrap_or(&roles[0]);
+
     let cluster = &samples.cluster;
     let are_servers = cluster.nodes().all(|(node, _)| server_of(cluster, node, |_| true).is_some());
     // A server takes all its roles with it.
@@ -134,6 +135,7 @@ fn working(samples: &Samples, status: &ClusterStatus) -> Verdict {
         (1, role) => format!("Working. 1 more {role} may fail."),
         (more, role) => format!("Working. {more} more {role}s may fail."),
     };
+
     if worst.more == worst.best {
         let AcceptorTolerance { count, needed, .. } = status.acceptors;
         return of(
@@ -142,6 +144,7 @@ fn working(samples: &Samples, status: &ClusterStatus) -> Verdict {
             format!("All {count} acceptors have everything, and {needed} are needed."),
         );
     }
+
     let others = reduced().filter(|role| role.role != worst.role).flat_map(|role| &role.reasons);
     let mut said = BTreeSet::from_iter(&worst.reasons);
     let others: String =

@@ -80,9 +80,11 @@ impl Diagnosis {
             between: peer.and_then(|peer| between(node, peer)),
             text,
         };
+
         let is_sound =
             |node| reports.get(&node).is_some_and(|it| it.symptoms.iter().all(|it| it.peer().is_some()));
-        let (mut slow, mut links) = (Vec::new(), BTreeSet::new());
+        let mut slow = Vec::new();
+        let mut links = BTreeSet::new();
         for (&node, report) in reports {
             for symptom in &report.symptoms {
                 let text = match (symptom.peer(), symptom) {
@@ -106,6 +108,7 @@ impl Diagnosis {
                 slow.push(finding(symptom.kind(), node, symptom.peer(), text));
             }
         }
+
         slow.extend(silent.iter().map(|&node| {
             let server = server_of(cluster, node, |role| silent.contains(&role));
             let part = if server.is_some() || matches!(node, NodeId::Proposer(_)) {
@@ -119,6 +122,7 @@ impl Diagnosis {
             );
             finding("silent", node, None, text)
         }));
+
         let syncs = reports.iter().filter_map(|(node, report)| Some((node.to_string(), report.sync_us?)));
         let reaches = |node, peer| {
             reports.get(&node).is_none_or(|it| !it.symptoms.contains(&Symptom::Unreachable(peer)))
@@ -146,6 +150,7 @@ impl Diagnosis {
 impl Display for Diagnosis {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.sites.iter().try_for_each(|sites| writeln!(f, "sites      {sites}"))?;
+
         // The links between two sites fail together, so they share a line.
         let mut lines: Vec<(&Finding, Vec<String>)> = Vec::new();
         // So do the roles of a server.
@@ -161,11 +166,14 @@ impl Display for Diagnosis {
                 None => lines.push((it, Vec::new())),
             }
         }
+
         lines.iter().try_for_each(|(Finding { kind, text, between, .. }, others)| {
             write!(f, "{:<10} {text}", if *kind == "unreachable" { "cut" } else { "slow" })?;
-            match between.as_ref().filter(|_| !others.is_empty()) {
-                Some([one, other]) => writeln!(f, "; also between {one} and {other}: {}", others.join(", ")),
-                None => writeln!(f),
+            match between {
+                Some([one, other]) if !others.is_empty() => {
+                    writeln!(f, "; also between {one} and {other}: {}", others.join(", "))
+                }
+                Some(_) | None => writeln!(f),
             }
         })
     }

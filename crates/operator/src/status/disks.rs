@@ -39,11 +39,13 @@ pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> Disks {
     for (node, _, answer) in answers {
         let (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) = (*node, answer) else { continue };
         let Some(own) = heads.get(&id) else { continue };
-        let (mut rosters, mut known) = (Rosters::default(), DiskPositions::default());
+        let mut rosters = Rosters::default();
+        let mut known = DiskPositions::default();
         for (_, head) in heads.iter().filter(|(other, _)| clusters.get(other) == clusters.get(&id)) {
             rosters.merge(&head.rosters);
             known.merge(&head.positions);
         }
+
         let sign = if rosters.now.disks.get(&id).is_some_and(|member| *member != own.disk.id) {
             format!(
                 "its disk isn't a member yet; {} needs a quorum of the others",
@@ -59,6 +61,7 @@ pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> Disks {
         } else {
             continue;
         };
+
         status.formation = Formation::Empty;
         signs.insert(id.to_string(), sign);
     }
@@ -123,6 +126,7 @@ fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<String,
     if statuses().any(|(_, status)| is_newer(status)) {
         return BTreeMap::new();
     }
+
     let signs = statuses().filter_map(|(node, status)| {
         let slot = match status {
             Status::Acceptor(status) => status.held,

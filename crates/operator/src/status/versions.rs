@@ -99,6 +99,7 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
     let status = connection.status().await?;
     let health = connection.counters().await?.health;
     let (report, stall) = connection.versions_and_stall().await?;
+
     let mut progress = None;
     if let Status::Learner(learner) = &status
         && report.as_ref().is_some_and(|report| report.supported >= ClusterVersion::V4)
@@ -107,6 +108,7 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
         let loading = || Loading { keys: learner.keys, advice: how_to_finish(freshness.lineage) };
         progress = Some((freshness.applied, freshness.stage.is_some_and(Stage::is_loading).then(loading)));
     }
+
     let obstacle = match status {
         _ if report.as_ref().is_none_or(|it| it.supported < ClusterVersion::NEWEST) => Some("older release"),
         _ if health.is_read_only => Some("read-only disk"),
@@ -158,8 +160,9 @@ async fn versions_and_stalls(
     let all = StatusPoller::members_and_observers(cluster, STATUS_TIMEOUT);
     let learners = StatusPoller::new(cluster, cluster.learners.keys().copied(), STATUS_TIMEOUT);
     let (answers, cards) = tokio::join!(all.once(query_release), learners.once(query_gateway_cards));
-    let (mut cluster_version, mut upgrade_blocked_by, mut releases) =
-        (None, BTreeMap::new(), BTreeMap::new());
+    let mut cluster_version = None;
+    let mut upgrade_blocked_by = BTreeMap::new();
+    let mut releases = BTreeMap::new();
     let mut stalls = BTreeMap::new();
     let mut learners = Vec::new();
     for (node, answer) in answers {
@@ -178,6 +181,7 @@ async fn versions_and_stalls(
         };
         upgrade_blocked_by.extend(obstacle.map(|why| (node.to_string(), why.to_string())));
     }
+
     for card in cards
         .into_iter()
         .filter_map(|(_, cards)| cards.ok())
@@ -189,12 +193,14 @@ async fn versions_and_stalls(
         releases
             .extend(card.client_urls.first().map(|url| (format!("gateway {}", shown(url)), shown(release))));
     }
+
     let first_missing = cluster_version.unwrap_or(ClusterVersion::V2).number().saturating_add(1);
     let missing = (first_missing..=ClusterVersion::NEWEST.number()).filter_map(ClusterVersion::new);
     let awaiting_upgrade: Vec<_> = missing.flat_map(ClusterVersion::adds).copied().collect();
     if awaiting_upgrade.is_empty() {
         upgrade_blocked_by.clear();
     }
+
     let newest_cluster_version = ClusterVersion::NEWEST;
     let versions =
         Versions { cluster_version, newest_cluster_version, awaiting_upgrade, upgrade_blocked_by, releases };
@@ -229,6 +235,7 @@ impl Display for Versions {
             "releases   {}",
             group_by_text(&self.releases, |names, release| format!("{release}: {names}"))
         )?;
+
         let numbers =
             BTreeSet::from_iter(self.releases.values().map(|release| release.split([' ', '+']).next()));
         if numbers.len() > 2 {
@@ -238,6 +245,7 @@ impl Display for Versions {
                 numbers.len()
             )?;
         }
+
         match self.cluster_version {
             Some(version) => writeln!(f, "version    cluster version {version}")?,
             None => writeln!(f, "version    no process has recorded a cluster version yet")?,
@@ -262,6 +270,7 @@ impl Overview {
         let mut defects = Vec::from_iter(leader.is_none().then(|| "no leader answers".into()));
         defects.extend(self.loading.as_ref().map(|_| "the cluster is being loaded".into()));
         defects.extend(acceptors.waiting.iter().cloned());
+
         for Process { id, trouble, state, .. } in processes {
             let is_observer = match state {
                 Some(State::Learner { observer, .. }) => *observer,
@@ -283,6 +292,7 @@ impl Overview {
                 defects.push(format!("{id}: {why}"));
             }
         }
+
         let announced =
             self.diagnosis.unhealthy.iter().filter(|(name, _)| processes.iter().all(|it| it.id != **name));
         defects.extend(announced.map(|(name, why)| format!("{name}: {why}")));
@@ -293,9 +303,10 @@ impl Overview {
 impl Display for Overview {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let mut states = self.status.processes.iter().filter_map(|process| process.state.as_ref());
-        let warning = match states.any(|state| matches!(state, State::Learner { in_doubt: true, .. })) {
-            true => "warning    the states of learners differ: run `synod admin divergence`\n",
-            false => "",
+        let warning = if states.any(|state| matches!(state, State::Learner { in_doubt: true, .. })) {
+            "warning    the states of learners differ: run `synod admin divergence`\n"
+        } else {
+            ""
         };
         let line = |(learner, stall): (_, &StallReport)| format!("stalled    {learner}: {}\n", stall.reason);
         let stalls: String = self.stalls.iter().map(line).collect();
@@ -304,6 +315,7 @@ impl Display for Overview {
                 "loading    a backup is being restored, so the cluster serves no client: {keys} keys so far\n           if that has broken off: {advice}\n"
             )
         });
+
         // Without a leader, all of them would only repeat that.
         let mut unhealthy = String::new();
         if self.status.leader.is_some() && !self.diagnosis.unhealthy.is_empty() {
@@ -312,6 +324,7 @@ impl Display for Overview {
                 group_by_text(&self.diagnosis.unhealthy, |names, why| format!("{names}: {why}"))
             );
         }
+
         self.status.write_with(
             f,
             &self.diagnosis,
