@@ -92,10 +92,12 @@ pub async fn trust(cluster: &Cluster, right: LearnerId) -> Result<Vec<LearnerId>
             }
         }
     }
+
     let mut wrong: Vec<_> = found.pairs().filter(|pair| pair.contains(&right)).flatten().collect();
     wrong.retain(|id| *id != right);
     wrong.sort_unstable();
     wrong.dedup();
+
     // The differing learners are halted first, so that two states are never served at once.
     for id in &wrong {
         let serves = found.learners.get(id).is_some_and(|it| it.as_ref().is_ok_and(|it| !it.status.in_doubt));
@@ -108,6 +110,7 @@ pub async fn trust(cluster: &Cluster, right: LearnerId) -> Result<Vec<LearnerId>
             Ok(_) | Err(_) => {}
         }
     }
+
     match query_all(cluster, &Control::Trust(right)).await.remove(&right) {
         Some(Err(why)) => Err(DivergenceError::NoAnswer(right, why)),
         Some(Ok(_)) | None => Ok(wrong),
@@ -199,6 +202,7 @@ async fn compare_keys(cluster: &Cluster, learners: [LearnerId; 2]) -> Result<Key
             (None, Some(_)) => Ordering::Greater,
             (Some(left), Some(right)) => left.key.cmp(&right.key),
         };
+
         let pair = [(&mut left, order.is_le()), (&mut right, order.is_ge())]
             .map(|(side, has_key)| if has_key { side.page.pop_front() } else { None });
         if pair[0] != pair[1] {
@@ -245,12 +249,14 @@ impl Display for Divergence {
                 .try_for_each(|(peer, slot)| write!(f, "; differs from {peer} at slot {slot} or before"))?;
             writeln!(f, "{}", if status.in_doubt { "; serves no client" } else { "" })?;
         }
+
         if self.learners.values().all(Result::is_err) {
             return Ok(());
         }
         if !self.is_suspected() {
             return writeln!(f, "no learner that answers suspects divergence");
         }
+
         if let Some(keys) = &self.keys {
             write!(f, "\n{keys}")?;
         }
@@ -276,6 +282,7 @@ impl Display for KeyComparison {
                 "{left} and {right} have the same keys: they differ in sessions, leases, users or older changes"
             );
         }
+
         writeln!(
             f,
             "keys that differ between {left} and {right}: {} (one that is being written may differ too)",

@@ -82,7 +82,9 @@ pub async fn move_leader(
     if let Some(unknown) = to.filter(|to| !cluster.proposers.contains_key(to)) {
         return Err(MoveError::NoMember(unknown));
     }
-    let (deadline, mut first) = (Instant::now() + timeout, None);
+
+    let deadline = Instant::now() + timeout;
+    let mut first = None;
     let mut failure = MoveError::NoLeader(timeout);
     loop {
         let is_last_poll = Instant::now() >= deadline;
@@ -97,6 +99,7 @@ pub async fn move_leader(
             } else if is_last_poll && matches!(failure, MoveError::Kept(..)) {
                 return Err(failure);
             }
+
             let request = Control::MoveLeader(to);
             let reply = connection.control(&request, |reply| match reply {
                 Control::LeaderMoved(reply) => Some(reply),
@@ -115,6 +118,7 @@ pub async fn move_leader(
                 .await
                 .map_or(MoveError::NoLeader(timeout), MoveError::OutOfReach));
         }
+
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -160,11 +160,13 @@ async fn collect_reports(
     mut replies: impl Stream<Item = Option<(NodeId, HealthReport)>> + Unpin,
     needed: usize,
 ) -> BTreeMap<NodeId, HealthReport> {
-    let (began, mut reports) = (Instant::now(), BTreeMap::new());
+    let began = Instant::now();
+    let mut reports = BTreeMap::new();
     while count_acceptors(&reports, |report| report.are_edits_durable) < needed {
         let Some(reply) = replies.next().await else { return reports };
         reports.extend(reply);
     }
+
     let deadline = Instant::now() + began.elapsed() + GRACE;
     while let Ok(Some(reply)) = timeout_at(deadline, replies.next()).await {
         reports.extend(reply);

@@ -73,8 +73,8 @@ impl<'a> StatusPoller<'a> {
         handler: &impl PollHandler,
     ) {
         let mut clusters = std::pin::pin!(clusters);
-        let (mut polled, mut polls) =
-            (BTreeMap::<(NodeId, String), AbortHandle>::new(), FuturesUnordered::new());
+        let mut polled = BTreeMap::<(NodeId, String), AbortHandle>::new();
+        let mut polls = FuturesUnordered::new();
         loop {
             let cluster = tokio::select! {
                 biased;
@@ -82,6 +82,7 @@ impl<'a> StatusPoller<'a> {
                 Some(_aborted) = polls.next() => continue,
                 else => return,
             };
+
             let members = cluster.nodes().filter(|(node, _)| is_polled(*node));
             let members = BTreeSet::from_iter(members.map(|(node, address)| (node, address.to_string())));
             for ((node, _), poll) in polled.iter().filter(|(member, _)| !members.contains(*member)) {
@@ -89,6 +90,7 @@ impl<'a> StatusPoller<'a> {
                 handler.on_error(*node, RpcError::Closed);
             }
             polled.retain(|member, _| members.contains(member));
+
             for (node, address) in members {
                 polled.entry((node, address)).or_insert_with(|| {
                     let cluster = cluster.clone();
@@ -140,7 +142,8 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
     where
         F: Future<Output = Result<T, RpcError>>,
     {
-        let (request, mut polls) = (&request, Vec::new());
+        let request = &request;
+        let mut polls = Vec::new();
         for &node in &self.nodes {
             polls.push(async move {
                 match rpc::connect(self.cluster, node.into(), self.timeout).await {
@@ -224,7 +227,8 @@ pub(crate) async fn wait_until_listening(
     timeout: Duration,
     mut report: impl FnMut(NodeId),
 ) {
-    let (deadline, mut reported) = (Instant::now() + timeout, BTreeSet::new());
+    let deadline = Instant::now() + timeout;
+    let mut reported = BTreeSet::new();
     let all_listen = |replies: Vec<(NodeId, Result<Status, RpcError>)>| {
         let mut all_listen = true;
         for (node, reply) in replies {

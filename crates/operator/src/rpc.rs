@@ -392,6 +392,7 @@ impl Connection {
         if let Some(why) = self.affiliation.as_ref().and_then(|own| own.objection_to(&self.profile()?)) {
             return Err(RpcError::Link(io::Error::other(why).into()));
         }
+
         let link = &mut self.link;
         loop {
             let reply_or_progress = async {

@@ -51,6 +51,7 @@ pub async fn upgrade(
     if !versions.upgrade_blocked_by.is_empty() {
         return Err(UpgradeError::Blocked(versions.blockers()));
     }
+
     let version =
         versions.cluster_version.map_or(ClusterVersion::NEWEST, |known| known.max(ClusterVersion::NEWEST));
     let client = Client::connect(cluster.clone(), Options { deadline: timeout });
@@ -74,9 +75,10 @@ pub async fn upgrade(
         fence(cluster, version).await?;
         report("the acceptors refuse older releases");
     }
+
     let confirmed = confirm(&client, version, timeout).await;
     // A session that stays open expires by itself.
-    let _closed = client.close().await;
+    let _ = client.close().await;
     confirmed?;
     report(&format!("the log has reached cluster version {version}"));
     wait_until_durable(cluster, members, version, timeout).await?;
