@@ -31,6 +31,7 @@ impl Addressee {
         loop {
             let bytes = socket.peek_more(known, MAX_PEEKED_BYTES).await?;
             match Addressee::parse(&bytes) {
+                // Peek again, unless the stream has ended or the limit is reached.
                 None if (known + 1..MAX_PEEKED_BYTES).contains(&bytes.len()) => known = bytes.len(),
                 found => return Ok(found.unwrap_or_default()),
             }
@@ -53,6 +54,8 @@ impl Addressee {
             let holder = wire::addressee_of_greeting(rest.get(..length)?).map(holder);
             return Some(Addressee { holder, is_web: false });
         }
+
+        // Read as a length, the header of a TLS record exceeds that of any greeting.
         let mut tls = Acceptor::default();
         while !bytes.is_empty() && tls.read_tls(&mut bytes).is_ok() {}
         let Ok(accepted) = tls.accept().transpose()? else { return Some(Addressee::default()) };

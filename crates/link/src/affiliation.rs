@@ -153,6 +153,7 @@ impl Affiliation {
 
     /// Waits until the cluster is known. Cancel-safe.
     pub(crate) async fn bound(&self) {
+        // Subscribe before the check, so that no change is missed in between.
         let changed = self.changed.notified();
         if self.id().is_none() {
             changed.await;
@@ -167,6 +168,7 @@ impl Affiliation {
             state.own = Some(Profile { name, ..cluster.clone() });
             self.on_change();
         }
+
         drop(state);
         self.learn(cluster);
     }
@@ -222,12 +224,14 @@ impl Affiliation {
                 .choose(Some(&self.name), &self.file.addresses(), |_| !self.is_of_server())?
                 .cloned());
         };
+
         sightings.profile(own.id).inspect(|reported| _ = own.merge(reported));
         let addresses: BTreeSet<&str> = if state.is_translated || !own.rosters.now.is_known() {
             self.file.addresses()
         } else {
             own.addresses()
         };
+
         let successor = sightings.successor_of(&own, &addresses);
         let next = match &self.origin {
             Origin::Server => None,
@@ -238,11 +242,8 @@ impl Affiliation {
                 let as_in_file = Profile { name: Some(self.name.clone()), ..own.clone() };
                 let is_renamed = !own.may_be_called(Some(&self.name));
                 let original = sightings.replacement_of(&as_in_file, &self.file.addresses());
-                successor.or_else(|| sightings.replacement_of(&own, &addresses)).or(if is_renamed {
-                    original
-                } else {
-                    None
-                })
+                let original = if is_renamed { original } else { None };
+                successor.or_else(|| sightings.replacement_of(&own, &addresses)).or(original)
             }
         };
         Ok(Some(next.cloned().unwrap_or(own)))
@@ -255,6 +256,7 @@ impl Affiliation {
         let meant = self.meant_in(&state, sightings);
         state.doubt = meant.as_ref().err().cloned();
         let Ok(Some(mut new)) = meant else { return };
+
         match &state.own {
             Some(own) if *own == new => return,
             Some(own) if own.id != new.id => {
@@ -289,6 +291,7 @@ impl Affiliation {
                     new.rosters.now.is_known() && new.addresses().is_disjoint(&self.file.addresses());
             }
         }
+
         new.name.get_or_insert_with(|| self.name.clone());
         state.own = Some(new);
         self.on_change();

@@ -91,7 +91,7 @@ struct Framing {
 impl Framing {
     /// A read has ended within a frame. Returns whether to report progress.
     #[cold]
-    fn is_report_due(&mut self) -> bool {
+    fn take_due_report(&mut self) -> bool {
         let now = Instant::now();
         let is_due = self.report_at.take_if(|at| *at <= now).is_some();
         self.report_at.get_or_insert(now + PROGRESS_INTERVAL);
@@ -111,7 +111,7 @@ impl Decoder for Framing {
         }
         Ok(match self.codec.decode(buffer)? {
             Some(body) => Some(Some(body)),
-            None => self.is_report_due().then_some(None),
+            None => self.take_due_report().then_some(None),
         })
     }
 }
@@ -155,7 +155,8 @@ impl FrameReader {
     /// Records what the peer's greeting has shown of its release and its cluster.
     pub(crate) fn set_peer(&mut self, release: Release, protocol: u32, introduction: Option<Introduction>) {
         self.introduction = introduction.map(Box::new);
-        (self.release, self.protocol) = (release, protocol);
+        self.release = release;
+        self.protocol = protocol;
     }
 
     /// What the peer has said of its cluster. Clients and older releases say nothing.
@@ -208,6 +209,7 @@ impl FrameReader {
             };
             let bytes = body.len();
             crate::traffic::count(&crate::traffic::RECEIVED, bytes);
+
             if is_role_message(&body) {
                 if let Some(message) = wire::decode_message(body.freeze(), self.release)? {
                     return Ok(Received::Frame(Frame::Message(message, bytes)));
@@ -231,6 +233,7 @@ impl FrameReader {
                     .map(|trace| trace.map(Frame::Aside).map(Received::Frame)),
             },
         };
+
         if self.release == Release::Neighbour {
             Ok(decoded.and_then(Result::ok))
         } else {

@@ -40,6 +40,7 @@ pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result
     let (Some(affiliation), Some(theirs)) = (Affiliation::of(cluster), link.profile()) else {
         return Ok(link);
     };
+
     if affiliation.is_of_server() {
         // The objection below reports a timeout.
         let _ = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), affiliation.bound()).await;
@@ -59,6 +60,7 @@ pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result
             host::spawn(survey.run_unless_recent(began)).await.map_err(io::Error::other)?;
         }
     }
+
     let Some(why) = affiliation.objection_to(&theirs) else { return Ok(link) };
     affiliation.log_stranger(cluster.address(hello.to).unwrap_or_default(), &theirs);
     Err(io::Error::other(why).into())
@@ -109,12 +111,14 @@ impl Survey {
             let reply = with_timeout(timeout, ask_rosters(cluster, from, to, &address)).await;
             (node, address, reply)
         };
+
         // No node is known to be at an endpoint, so it stands under a client's id.
         let endpoint = affiliation.endpoint().map(|address| (ClientId(0).into(), address));
         let known = cluster.nodes().chain(affiliation.file().nodes()).chain(endpoint);
         let mut asked = BTreeSet::from_iter(known.map(|(node, address)| (node, address.to_string())));
         let mut silent = affiliation.file().addresses();
         let mut replies: FuturesUnordered<_> = asked.iter().cloned().map(ask).collect();
+
         loop {
             if let Ok(Some(meant)) = affiliation.meant(&sightings) {
                 if sightings.has_quorum(&meant) {
@@ -123,6 +127,7 @@ impl Survey {
                             && sightings.has_most_of(&meant, &affiliation.file().addresses())
                     };
                     let is_reported = sightings.profile(meant.id).is_some_and(|it| it.rosters.now.is_known());
+                    // Stop early only if the answers leave no doubt about the cluster.
                     if is_reported
                         && !sightings.are_mixed()
                         && affiliation.id().map_or_else(fits_file, |id| id == meant.id)
@@ -131,9 +136,12 @@ impl Survey {
                     }
                     end.get_or_insert_with(|| last_call(began));
                 }
+
+                // The roster may name addresses that the file doesn't have.
                 let members = meant.rosters.now.nodes().map(|(node, address)| (*node, address.clone()));
                 replies.extend(members.filter(|place| asked.insert(place.clone())).map(ask));
             }
+
             let reply = match end {
                 Some(end) => timeout_at(end, replies.next()).await.unwrap_or_default(),
                 None => replies.next().await,
@@ -142,6 +150,7 @@ impl Survey {
             if !matches!(reply, Err(LinkError::NoHello(_))) {
                 silent.remove(address.as_str());
             }
+
             if let Ok((_, Some(other))) = reply {
                 // One that may have replaced the caller's cluster can have its quorum elsewhere.
                 let may_replace =
@@ -153,6 +162,7 @@ impl Survey {
                 sightings.record(node, &address, Some(other));
             }
         }
+
         affiliation.conclude(&sightings, &silent);
         sightings.profile(affiliation.id()?).filter(|own| own.rosters.now.is_known()).map(Profile::members)
     }

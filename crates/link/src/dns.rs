@@ -70,6 +70,7 @@ async fn resolve_with(
         entry.waiting.push(sender);
         (is_first, !entry.addresses.is_empty())
     };
+
     if is_first {
         // A detached thread: a runtime would wait for its blocking threads when it shuts down.
         let own = address.to_string();
@@ -77,8 +78,10 @@ async fn resolve_with(
             store_answer(address, Err(error));
         }
     }
+
     if is_known {
-        let _late_or_failed = timeout(HEAD_START, receiver).await;
+        // If the lookup is late or fails, the last answer is used.
+        let _ = timeout(HEAD_START, receiver).await;
     } else if let Ok(Err(why)) = receiver.await {
         return Err(io::Error::new(ErrorKind::NotFound, why));
     }

@@ -73,6 +73,7 @@ pub(crate) async fn send_first_frame(
     if let Greeting::AskRosters { .. } = greeting {
         link.reader.set_max_frame_bytes(wire::CAP_MEMBERS);
     }
+
     match (introduction, to) {
         (Some(introduction), _) => link.outbox.push_introduced(greeting, introduction),
         (None, Some(to)) => link.outbox.push_greeting_to(to, greeting),
@@ -233,10 +234,12 @@ pub async fn accept_socket(
     let is_http = stream.starts_with(HTTP_PREFIX).await?;
     let tls = if is_http { None } else { credentials(cluster, &holder(own))? };
     let session = tls.as_ref().map(Credentials::server_session).transpose()?;
+
     stream.set_send_timeout()?;
     let caller = stream.peer_address()?;
     let dialed = stream.local_address()?.ip();
     let (incoming, outgoing) = open(cluster, stream, session).await?;
+
     let external = tls.filter(Credentials::is_external);
     if is_http || incoming.is_http() {
         let operator = ClientId(0).into();
@@ -247,6 +250,7 @@ pub async fn accept_socket(
         }
         return Ok(Accepted::Web(tokio::io::join(incoming, outgoing)));
     }
+
     let mut pending = PendingLink::new((incoming, outgoing));
     pending.evidence.dialed = Some(dialed);
     let (greeting, pending) = pending.authenticate(cluster, own, caller, external).await?;
@@ -349,10 +353,11 @@ impl PendingLink {
         // A TLS alert, or the start of a TLS handshake.
         if body.is_err() && matches!(self.reader.buffered(), [0x15 | 0x16, 3, ..]) {
             // Any greeting shows the other side that this one doesn't encrypt.
-            let _best_effort = self.greet(&Greeting::Made(Vec::new())).await;
+            let _ = self.greet(&Greeting::Made(Vec::new())).await;
             let why = "the other side encrypts, and this one doesn't: both need the same `tls` in their cluster file";
             return Err(LinkError::Io(Mismatch(why.into()).into()));
         }
+
         let body = body?;
         let (greeting, release) = wire::decode_greeting(&body)?;
         self.reader.set_peer(
@@ -360,6 +365,7 @@ impl PendingLink {
             wire::protocol_of_greeting(&body).ok_or(WireError::NotSynod)?,
             wire::introduction_of_greeting(&body),
         );
+
         self.trailer = wire::trailer_of_greeting(&body);
         if let Some(Trailer::Key(key)) = self.trailer {
             self.evidence.key = Some(key);
@@ -385,19 +391,23 @@ impl PendingLink {
             // As any user may, a host that was removed or never added may ask who the members are.
             named.is_some() || matches!(greeting, Greeting::AskRosters { .. })
         };
+
         if let Some(from) = greeting.from()
             && let Some(certificate) = pending.reader.incoming().certificate()
             && !proves(&certificate, from)
         {
-            if let (NodeId::Client(_), false) = (from, is_external)
+            if matches!(from, NodeId::Client(_))
+                && !is_external
                 && let Some(user) = tls::user(&certificate, &cluster.name)
             {
                 pending.user = Some(user);
                 return Ok((greeting, pending));
             }
+
             let refused = HandshakeRefusal::Certificate { refused_by: own, from };
             pending.greet(&Greeting::Refused(refused)).await?;
-            if let (true, Greeting::Hello(hello)) = (is_external, greeting)
+            if is_external
+                && let Greeting::Hello(hello) = greeting
                 && tls::has_name(&certificate, &caller.ip().to_canonical().to_string())
             {
                 return Err(
@@ -406,6 +416,7 @@ impl PendingLink {
             }
             return Err(LinkError::OtherName(from));
         }
+
         Ok((greeting, pending))
     }
 

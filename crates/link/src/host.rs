@@ -64,13 +64,16 @@ pub fn virtualize(seed: u64) {
             let _world = WORLD.try_with(RefCell::take);
         }
     }
+
     let runtime = Handle::current();
     if let Some(known) = with_world(|world| world.runtime.clone()) {
         assert!(is_current(&known), "a thread has one virtual runtime at a time: drop the earlier one first");
         return;
     }
+
     let is_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
     assert!(is_one_thread, "virtual hosts need a runtime with one thread, as #[tokio::test] has by default");
+
     let mut random = StdRng::seed_from_u64(seed);
     let network = Network::new(random.random());
     let current = Host { address: FIRST_ADDRESS.into(), network: network.clone(), tasks: Arc::default() };
@@ -82,6 +85,8 @@ pub fn virtualize(seed: u64) {
         isolated: BTreeMap::new(),
         current,
     }));
+
+    // The runtime drops this task when it ends, and the world with it.
     let ends_world = EndsWorld;
     tokio::spawn(async move {
         let _ends_world = ends_world;
@@ -242,15 +247,18 @@ impl Host {
                 let _left = self.0.take().and_then(switch_to);
             }
         }
+
         fn switch_to(host: Host) -> Option<Host> {
             with_world(|world| std::mem::replace(&mut world.current, host))
         }
+
         let _returns = Returns(switch_to(self.clone()));
         work()
     }
 
     fn adopt<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> task::Hosted<F::Output> {
-        let (host, mut future) = (self.clone(), Box::pin(future));
+        let host = self.clone();
+        let mut future = Box::pin(future);
         self.tasks.add(std::future::poll_fn(move |context| host.enter(|| future.as_mut().poll(context))))
     }
 

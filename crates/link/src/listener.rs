@@ -41,12 +41,14 @@ impl Listener {
         let name = dns::resolve_literal(address).is_none().then(|| address.to_string());
         let mut listener =
             Listener { name, resolved_at: Instant::now(), sockets: Vec::new(), accepts: 0, in_memory: None };
+
         if host::is_virtual() {
             let host = Host::current();
             listener.in_memory =
                 Some(MemoryListener::bind(host.network(), host.address(), virtual_address(address)?)?);
             return Ok(listener);
         }
+
         let mut failed = io::Error::from(ErrorKind::AddrNotAvailable);
         for found in dns::resolve(address).await? {
             match listener.add(found).await {
@@ -58,6 +60,7 @@ impl Listener {
         if listener.sockets.is_empty() {
             return Err(failed);
         }
+
         if listener.name.is_some() && listener.sockets.iter().all(|(own, _)| own.ip().is_loopback()) {
             let own = listener.address();
             warn!(

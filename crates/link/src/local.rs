@@ -62,6 +62,7 @@ pub fn local_learner(cluster: &Cluster) -> Option<LearnerId> {
 /// Connects to `node` at `address`, if that is in this process.
 pub(crate) fn connect(node: NodeId, address: &str) -> io::Result<Option<Socket>> {
     let Some(port) = port_of(node, address) else { return Ok(None) };
+
     let (own, other) = UnixStream::pair()?;
     own.set_nonblocking(true)?;
     other.set_nonblocking(true)?;

@@ -116,6 +116,7 @@ impl Pipe {
         if !self.has_reader {
             return self.fail(Errno::PIPE);
         }
+
         self.has_ended = packet.is_empty();
         self.arrived.unsplit(packet);
         self.reader.take().into_iter().for_each(Waker::wake);
@@ -169,6 +170,7 @@ impl State {
                 pipe.receive(packet);
             }
         }
+
         let mut next = None::<Instant>;
         for hosts in std::mem::take(&mut self.active) {
             if let Some(at) = self.send(hosts, now) {
@@ -190,17 +192,21 @@ impl State {
             self.fail_between(hosts, Errno::TIMEDOUT);
             return None;
         }
+
         loop {
+            // The pipes take turns.
             let id = *route.senders.range(route.last_pipe + 1..).next().or(route.senders.first())?;
             let mut sent_at = route.busy_until.map_or(now, |at| at.max(now));
             if sent_at >= now + TICK {
                 return Some((sent_at - TICK).max(now + TICK));
             }
+
             route.last_pipe = id;
             let Some(pipe) = self.pipes.get_mut(&id).filter(|pipe| pipe.error.is_none()) else {
                 route.senders.remove(&id);
                 continue;
             };
+
             let mut bytes = pipe.unsent.len();
             if let Some(rate) = bytes_per_s {
                 bytes = bytes.min(PACKET_BYTES);
@@ -208,9 +214,12 @@ impl State {
                 route.busy_until = Some(sent_at);
             }
             let packet = pipe.unsent.split_to(bytes);
+            // A pipe that is shut down stays a sender until its empty last packet is out.
             if packet.is_empty() || (pipe.unsent.is_empty() && !pipe.is_shut_down) {
                 route.senders.remove(&id);
             }
+
+            // Some packets are a tick late, but none overtakes an earlier one of its pipe.
             let ticks = 1 + u32::from(self.random.random_ratio(1, 8));
             let arrival = sent_at + delay + TICK * ticks;
             let arrival = pipe.in_flight.back().map_or(arrival, |(earlier, _)| arrival.max(*earlier));
@@ -270,6 +279,7 @@ impl Network {
         let Conditions { is_cut: was_cut, bytes_per_s, .. } = route.conditions;
         change(&mut route.conditions);
         route.conditions.delay = route.conditions.delay.min(MAX_DELAY);
+
         if route.conditions.bytes_per_s != bytes_per_s {
             route.busy_until = None;
         }

@@ -51,6 +51,7 @@ pub async fn describe_cluster_observed(
         let Some(known) = known.filter(|known| known.rosters.now.is_known()) else { return Ok(None) };
         let cluster = blank.with_rosters(&known.rosters, None);
         on_roster(&cluster);
+
         // If the roster spells the address differently, any member may answer.
         let is_listed = cluster.nodes().any(|(_, listed)| listed == address);
         let members = cluster.nodes().filter(|(_, listed)| !is_listed || *listed == address);
@@ -118,11 +119,13 @@ async fn with_settings(
             }
             dialed => dialed?,
         };
+
     match link.profile() {
         Some(theirs) if theirs.id == own.id => {}
         Some(theirs) => return Err(io::Error::other(theirs.instead_of(own)).into()),
         None => return Err(LinkError::Refused(HandshakeRefusal::NotReady { refused_by: to })),
     }
+
     link.outbox.push_control(&Control::AskClientSettings);
     link.outbox.drain().await?;
     loop {

@@ -65,6 +65,7 @@ impl Socket {
                 return poll_fn(|context| socket.read.poll_more(context, known).map_ok(first)).await;
             }
         };
+
         loop {
             let has_ended = stream.ready(Interest::READABLE).await?.is_read_closed();
             // `WouldBlock` clears the readiness, so the next round waits for new bytes.

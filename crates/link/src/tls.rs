@@ -213,6 +213,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     let provider = crypto::fastest_of(&all_algorithms);
     let trust = authority.map(|authority| Trust::read(authority, &provider)).transpose()?;
     let trust = trust.map(|trust| trust.accepting_any(file.with_file_name(ANY_AUTHORITY_FILE).exists()));
+
     let chain = certificates(file)?;
     let key = PrivateKeyDer::from_pem_slice(
         &fs::read(file).map_err(|error| CredentialsError::unreadable(file, error))?,
@@ -224,17 +225,20 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
             format!("every user of this host can read its key; protect it (chmod 600 {})", file.display());
         return Err(refuse(file, why));
     }
+
     let tls13 = [&TLS13];
     let verifier: Arc<dyn ClientCertVerifier> = match &trust {
         Some(trust) => trust.clone(),
         None => WebPkiClientVerifier::no_client_auth(),
     };
+
     // Report here what peers would refuse, since the error is clearer on this side.
     let is_holders = |name: &str| has_name(&chain[0], name) || user_under(&chain[0], name).is_some();
     if let Some(name) = name.filter(|name| !is_holders(name)) {
         return Err(refuse(file, format!("it isn't the certificate of {name}")));
     }
     let expiry = name.map(|_| expiry(&*verifier, &chain)).transpose().map_err(own)?;
+
     // Some of etcd's clients know only TLS 1.2, or only NIST's curves.
     let is_gateway = file.file_stem() == Some(GATEWAY.as_ref());
     let server_provider = if is_gateway { all_algorithms } else { Arc::clone(&provider) };
@@ -251,6 +255,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     if is_gateway {
         server.alpn_protocols.insert(0, b"h2".into());
     }
+
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&tls13)
         .map_err(own)?
@@ -261,6 +266,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         client.dangerous().set_certificate_verifier(trust);
     }
     client.resumption = Resumption::disabled();
+
     let source = Arc::new(Source { file: file.into(), name: name.map(Into::into) });
     Ok(Credentials {
         client: Arc::new(client),
@@ -322,6 +328,7 @@ pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError>
     if ExternalCertificates::read(directory)?.is_some() {
         return Ok("any".into());
     }
+
     let path = directory.join(holder(ClientId(0).into())).with_extension("pem");
     let chain = certificates(&path)?;
     let name = |name: &str| {
@@ -390,6 +397,7 @@ impl Credentials {
         if let Some(verifier) = &self.by_host {
             Arc::make_mut(&mut config).dangerous().set_certificate_verifier(Arc::new(verifier.at(address)));
         }
+
         let session = ClientConnection::new(config, name);
         session
             .map(|session| (session.into(), self.clone()))

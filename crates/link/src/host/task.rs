@@ -44,7 +44,8 @@ struct Task {
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
         let mut waker = lock(&self.waker).clone();
-        let _thread_may_end = WOKEN.try_with(|woken| {
+        // The thread may be ending. The waker is then left, and is woken below.
+        let _ = WOKEN.try_with(|woken| {
             if let Some(woken) = &mut *woken.borrow_mut() {
                 woken.extend(waker.take().map(|waker| (self.id, waker)));
             }
@@ -76,7 +77,8 @@ impl Tasks {
 
     fn insert(&self, future: BoxFuture<'static, ()>) -> Arc<Task> {
         LAST_ID.set(LAST_ID.get() + 1);
-        let (id, future) = (LAST_ID.get(), Mutex::new(Some(future)));
+        let id = LAST_ID.get();
+        let future = Mutex::new(Some(future));
         let task = Arc::new(Task { id, future, waker: Mutex::default(), abort: Mutex::default() });
         lock(&self.all).insert(id, Arc::clone(&task));
         task
@@ -91,15 +93,18 @@ impl Tasks {
                 WOKEN.take().into_iter().flatten().for_each(|(_, waker)| waker.wake());
             }
         }
+
         *lock(&task.waker) = Some(context.waker().clone());
         if self.is_paused.load(Relaxed) {
             return;
         }
         let Some(mut future) = lock(&task.future).take() else { return };
+
         WOKEN.set(Some(BTreeMap::new()));
         let _polling = Polling(self);
         let is_pending =
             future.as_mut().poll(&mut Context::from_waker(&Arc::clone(task).into())).is_pending();
+
         // A task may crash its own host.
         if is_pending && lock(&self.all).contains_key(&task.id) {
             *lock(&task.future) = Some(future);
@@ -108,7 +113,9 @@ impl Tasks {
 
     fn end(&self, task: &Task) {
         lock(&self.all).remove(&task.id);
-        let (future, abort) = (lock(&task.future).take(), lock(&task.abort).take());
+        // Both locks are released before the future's destructors run.
+        let future = lock(&task.future).take();
+        let abort = lock(&task.abort).take();
         drop(future);
         abort.iter().for_each(AbortHandle::abort);
         *lock(&task.waker) = None;

@@ -86,6 +86,7 @@ impl MemoryListener {
         if state.listeners.contains_key(&address) {
             return Err(Errno::ADDRINUSE.into());
         }
+
         let (queue, connections) = unbounded_channel();
         state.listeners.insert(address, (host, queue));
         Ok(MemoryListener { network: network.clone(), address, connections })
@@ -122,6 +123,7 @@ impl MemorySocket {
             }
             sleep(CONNECT_RETRY).await;
         }
+
         let mut state = network.state();
         let (other, queue) = state.listeners.get(&to).cloned().ok_or(Errno::CONNREFUSED)?;
         let from = SocketAddr::new(host, state.pick_port());
@@ -130,6 +132,8 @@ impl MemorySocket {
         state.pipes.insert(outbound, Pipe::new((host, other)));
         state.pipes.insert(outbound ^ 1, Pipe::new((other, host)));
         drop(state);
+
+        // Dropping a socket locks the state, so none is made while the lock is held.
         let end = |pipe, address, peer| MemorySocket {
             peer,
             read: ReadHalf { network: network.clone(), pipe: pipe ^ 1, buffer: BytesMut::new() },
@@ -152,6 +156,7 @@ impl ReadHalf {
                 pipe.reader = Some(context.waker().clone());
                 return pipe.error.map_or(Poll::Pending, |error| Poll::Ready(Err(error.into())));
             }
+
             pipe.unread_bytes -= pipe.arrived.len();
             buffer.unsplit(std::mem::take(&mut pipe.arrived));
             pipe.writers.drain(..).for_each(Waker::wake);
@@ -208,12 +213,15 @@ impl WriteHalf {
         if before == WINDOW_BYTES {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         for slice in slices {
             let taken = slice.len().min(WINDOW_BYTES - pipe.unread_bytes);
             pipe.unsent.extend_from_slice(&slice[..taken]);
             pipe.unread_bytes += taken;
         }
-        let (hosts, written) = (pipe.hosts, pipe.unread_bytes - before);
+
+        let hosts = pipe.hosts;
+        let written = pipe.unread_bytes - before;
         if written > 0 {
             state.activate(hosts).senders.insert(self.pipe);
         }
@@ -227,6 +235,7 @@ impl WriteHalf {
         if pipe.error.is_some() || pipe.unread_bytes < WINDOW_BYTES {
             return Poll::Ready(());
         }
+
         if !pipe.writers.iter().any(|known| known.will_wake(context.waker())) {
             pipe.writers.push(context.waker().clone());
         }

@@ -120,6 +120,7 @@ impl ExternalCertificates {
     pub(super) fn load(&self, source: Source) -> Result<Credentials, CredentialsError> {
         let refuse = |why: String| CredentialsError::new(&self.identity[0], why);
         let (provider, versions) = self.algorithms().map_err(refuse)?;
+
         // Only a gateway's certificate has no name that members verify.
         let is_gateway = source.name.is_none();
         let (verifier, by_host) = match &self.authority {
@@ -129,6 +130,7 @@ impl ExternalCertificates {
             None if is_gateway => (WebPkiClientVerifier::no_client_auth(), None),
             None => return Err(refuse("members need an authority to verify each other".into())),
         };
+
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
             .map_err(|error| refuse(describe(&error)))?
@@ -137,6 +139,7 @@ impl ExternalCertificates {
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.alpn_protocols = if is_gateway { vec![b"h2".into(), HTTP.into()] } else { vec![HTTP.into()] };
+
         // It trusts nobody, until a session sets the verifier for its host.
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
@@ -147,6 +150,7 @@ impl ExternalCertificates {
                 &provider,
             )?);
         client.resumption = Resumption::disabled();
+
         let expiry = Fields::of(&certificates(&self.identity[0])?[0])
             .map(|own| UnixTime::since_unix_epoch(Duration::from_secs(own.not_after)));
         Ok(Credentials {
@@ -169,6 +173,7 @@ impl ExternalCertificates {
             let is_listed = self.cipher_suites.iter().any(|name| is_called(suite.suite(), name));
             !self.refuses_tls12 && (is_listed || self.cipher_suites.is_empty())
         });
+
         let mut versions = vec![&TLS13, &TLS12];
         versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
         if versions.is_empty() {
@@ -192,11 +197,13 @@ impl ExternalCertificates {
             common_names: self.allowed_common_names.clone(),
             hosts: self.allowed_hosts.clone(),
         };
+
         // Where servers have other certificates than clients, the allowed names are the clients'.
         let on_servers = match self.client_identity {
             Some(_) => Restrictions { revoked_serials: serials, ..Restrictions::default() },
             None => on_clients.clone(),
         };
+
         let clients = RestrictedClients::new(trust.clone(), on_clients);
         Ok((Arc::new(clients), ServerAt::new(trust, on_servers)))
     }
@@ -217,6 +224,7 @@ fn identity(
     let text = fs::read(key).map_err(|error| CredentialsError::unreadable(key, error))?;
     let secret = PrivateKeyDer::from_pem_slice(&text)
         .map_err(|_| CredentialsError::new(key, "it has no private key".into()))?;
+
     let both = CertifiedKey::from_der(chain, secret, provider).map_err(|error| {
         CredentialsError::new(
             certificate,

@@ -70,6 +70,7 @@ fn common_name(subject: &AnyRef<'_>) -> Option<String> {
         [kind, value] if kind.value() == rfc4519::COMMON_NAME.as_bytes() => Some(value),
         _ => None,
     })?;
+
     let text = match (value.tag(), value.value().as_chunks()) {
         (Tag::Utf8String | Tag::PrintableString | Tag::Ia5String, _) => {
             String::from_utf8(value.value().into()).ok()?
@@ -87,19 +88,23 @@ impl Fields {
     /// `None` if the certificate is malformed.
     pub(super) fn of(certificate: &[u8]) -> Option<Fields> {
         let all = items(items(&AnyRef::from_der(certificate).ok()?)?.first()?)?;
+        // Version 1 has no version field, and begins with the serial number.
         let is_version_1 = all.first()?.tag() == Tag::Integer;
         let [serial, _algorithm, _issuer, validity, subject, _key, optional @ ..] =
             &all[usize::from(!is_version_1)..]
         else {
             return None;
         };
+
         let extensions: Vec<Extension> = match optional.last() {
             Some(tagged) if tagged.tag().is_constructed() => Vec::from_der(tagged.value()).ok()?,
             Some(_) | None => Vec::new(),
         };
+        // No extension may occur twice (RFC 5280, 4.2).
         if BTreeSet::from_iter(extensions.iter().map(|one| one.extn_id)).len() < extensions.len() {
             return None;
         }
+
         let [not_before, not_after] = items(validity)?[..] else { return None };
         let is_host =
             |name: &GeneralName| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_));

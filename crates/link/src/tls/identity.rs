@@ -34,6 +34,7 @@ impl ClientIdentity {
         {
             return ClientIdentity::User(user);
         }
+
         let operator = certified_name(&holder(ClientId(0).into()), &cluster.name);
         match (certificate, &cluster.gateway_tls) {
             (None, Some(_)) => ClientIdentity::NoCertificate,
@@ -64,6 +65,7 @@ fn is_of_own_authority(chain: &[CertificateDer<'_>], cluster: &Cluster) -> bool 
     {
         return true;
     }
+
     let issuer =
         |one: &CertificateDer<'_>| EndEntityCert::try_from(one).ok().map(|one| one.issuer().to_vec());
     certificates(&directory.join(GATEWAY).with_extension("pem")).is_ok_and(|own| {

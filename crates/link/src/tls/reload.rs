@@ -57,6 +57,7 @@ impl Source {
             return load_if_changed(known, external.files().chain([&*own]), || external.load(self.clone()))
                 .map_err(|error| CredentialsError { is_external: true, ..error });
         }
+
         // A gateway's clients need no certificate if it has never seen a CA file. One that
         // disappears may be in the middle of being replaced.
         let authority = self.file.with_file_name(CA_FILE);
@@ -64,6 +65,7 @@ impl Source {
             && known.is_none_or(|known| !known.credentials.verifier.client_auth_mandatory());
         let is_anonymous = was_anonymous && matches!(authority.try_exists(), Ok(false));
         let authority = (!is_anonymous).then_some(&*authority);
+
         let files = [&*self.file].into_iter().chain(authority);
         load_if_changed(known, files, || load(&self.file, authority, self.name.as_deref()))
     }
@@ -154,11 +156,13 @@ impl Watched {
         {
             return true;
         }
+
         self.credentials = credentials.clone();
         let is_trusted = |(own, rest)| credentials.verifier.verify_client_cert(own, rest, self.since).is_ok();
         let is_valid = self.chain.split_first().is_some_and(is_trusted);
         if !is_valid && let Some(half) = self.socket.upgrade() {
-            let _closed_already = half.shut_down(Shutdown::Both);
+            // The peer may have closed it already.
+            let _ = half.shut_down(Shutdown::Both);
         }
         is_valid
     }

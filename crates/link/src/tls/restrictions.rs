@@ -47,8 +47,10 @@ pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, Credenti
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
     let mut lists = lists.map_err(|_| unreadable())?;
     if lists.is_empty() {
+        // Without a PEM section, the file is taken for DER.
         lists.push(bytes.into());
     }
+
     let serials: Option<Vec<_>> = lists.iter().map(|list| serials_in(list)).collect();
     Ok(serials.ok_or_else(unreadable)?.into_iter().flatten().collect())
 }
@@ -56,6 +58,7 @@ pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, Credenti
 /// Reads a list of version 1 or 2 (RFC 5280, 5.1). The parsers of our libraries lack the first.
 fn serials_in(list: &[u8]) -> Option<Vec<Vec<u8>>> {
     let fields = items(items(&AnyRef::from_der(list).ok()?)?.first()?)?;
+    // Some fields are optional. The entries are the first sequence after the time of issue.
     let issued =
         fields.iter().position(|field| matches!(field.tag(), Tag::UtcTime | Tag::GeneralizedTime))?;
     let Some(entries) = fields[issued..].iter().find(|field| field.tag() == Tag::Sequence) else {
@@ -79,6 +82,7 @@ impl Restrictions {
         if is_revoked(own) || intermediates.iter().any(is_revoked) {
             return Err(CertificateError::Revoked.into());
         }
+
         if !self.common_names.is_empty() && common_name(own).is_none_or(|it| !self.common_names.contains(&it))
         {
             return Err(refusal("the certificate has none of the allowed common names".into()));

@@ -72,6 +72,7 @@ impl Trust {
         if anchors.is_empty() {
             return Err(CredentialsError::new(path, "none of its certificates can be decoded".into()));
         }
+
         Ok(Trust {
             subjects: anchors.iter().map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect(),
             certificates,
@@ -101,15 +102,18 @@ impl Trust {
         if let Some(defect) = fields.defect(side) {
             return Err(refusal(format!("the certificate {defect}")));
         }
+
         if now.as_secs() < fields.not_before {
             return Err(CertificateError::NotValidYet.into());
         }
         if now.as_secs() > fields.not_after {
             return Err(CertificateError::Expired.into());
         }
+
         if self.accepts_any || self.certificates.contains(own) {
             return Ok(());
         }
+
         // After a path that fails, webpki tries the next one.
         let objection = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
@@ -118,6 +122,7 @@ impl Trust {
                 webpki::Error::UnknownIssuer
             })
         };
+
         let usage = if side == Side::Client { KeyUsage::client_auth() } else { KeyUsage::server_auth() };
         let own = EndEntityCert::try_from(own).map_err(translate)?;
         own.verify_for_usage(
@@ -137,6 +142,7 @@ impl Trust {
         // A renewed authority has an equal anchor, but other dates.
         let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let root = self.certificates[index.ok_or("the certificate's authority is unknown")?].clone();
+
         for (below, signer) in path.intermediate_certificates().map(|one| one.der()).chain([root]).enumerate()
         {
             let fields = Fields::of(&signer).ok_or("the certificate's authority is malformed")?;
