@@ -78,6 +78,7 @@ impl<R: Role> Process<R> {
         if let Some(members) = role.remembered_members() {
             network.learn_members(now, members);
         }
+
         Process {
             role,
             network,
@@ -257,12 +258,14 @@ impl<R: Role> Process<R> {
         let mut halt = batch.take_halt();
         let (released, control) = batch.release_all(disk)?;
         let now = clock();
+
         let network = &mut self.network;
         network.set_durable_identity(self.role.standing());
         if network.rosters_differ(self.role.rosters(), self.role.others()) {
             halt = halt
                 .or(network.on_rosters_changed(now, self.role.rosters(), self.role.others()).map(Box::new));
         }
+
         for command in released.timers {
             let is_routine = matches!(command, TimerCommand::Set(timer, _) if self.role.is_routine(timer));
             let grid = if is_routine { self.grid } else { None };
@@ -271,6 +274,7 @@ impl<R: Role> Process<R> {
         if synced_from.is_some() {
             self.idle_at = now + network.idle_delay();
         }
+
         if let Some(version) = self.role.cluster_version().filter(|it| Some(*it) > network.cluster_version())
         {
             network.raise_cluster_version(version);
@@ -278,6 +282,7 @@ impl<R: Role> Process<R> {
         if let Some(control) = control {
             self.release_control(now, *control);
         }
+
         let halt = halt.map(|halt| self.on_halt(halt));
         Ok(StepOutput { messages: released.messages, halt, synced_from, at: now })
     }

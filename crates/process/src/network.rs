@@ -279,6 +279,7 @@ impl Network {
             Purpose::Callback(_) => self.hello_timeout() / 2,
             Purpose::Link(_) | Purpose::Stop | Purpose::Members => self.hello_timeout(),
         };
+
         let connection =
             self.handshakes.start(Handshake { to, address: address.clone(), purpose }, now, timeout);
         self.commands.push_back(HostCommand::Call { connection, to, address, greeting: greeting.into() });
@@ -291,6 +292,7 @@ impl Network {
         else {
             return;
         };
+
         match &reply {
             Ok(Greeting::Hello(hello)) => {
                 self.neighbours.record(to, &address, hello.standing.cluster.map(Profile::new))
@@ -300,6 +302,7 @@ impl Network {
             // Only an introduction says whose refusal this is.
             Ok(_) => {}
         }
+
         match purpose {
             Purpose::Link(known) => {
                 self.on_hello_reply(now, to, connection, known, reply);
@@ -412,6 +415,7 @@ impl Network {
         if !self.peers.remove(peer) {
             return;
         }
+
         debug!(%peer, %why, "connection closed");
         self.adoption.on_disconnect(peer);
         self.commands.push_back(HostCommand::HangUp(peer));
@@ -520,6 +524,7 @@ impl Network {
             self.wake_by(now);
             return is_ours;
         }
+
         self.adoption.learn_members(reported);
         Profile::of(reported).into_iter().for_each(|cluster| self.neighbours.describe(cluster));
         if self.meant_cluster().zip(reported.cluster).is_none_or(|(meant, found)| meant == found) {
@@ -527,6 +532,7 @@ impl Network {
             self.membership.set_candidates(&self.file, &newest.now);
             self.follow_members(now);
         }
+
         // Acceptors that were no quorum of an older roster may be a quorum of this one.
         self.try_adopt(now, reported.cluster);
         false
@@ -550,12 +556,15 @@ impl Network {
     ) -> Option<Halt> {
         let node = self.node;
         let cluster = self.file.with_rosters(rosters, other.map(|other| &**other));
-        let (in_force, before) = (&self.membership.rosters().now, self.membership.cluster());
+
+        let in_force = &self.membership.rosters().now;
+        let before = self.membership.cluster();
         for (peer, dial) in self.dials.iter_mut().filter(|(peer, _)| in_force.contains(**peer)) {
             if cluster.address(*peer) != before.address(*peer) {
                 dial.redirect(cluster.address(*peer).map(Into::into));
             }
         }
+
         // The first roster is the cluster file's, which clients have.
         let is_news = rosters.now.number > in_force.number.max(1);
         let is_removed = self.membership.update(node, cluster, rosters, other);
@@ -563,6 +572,7 @@ impl Network {
         if is_news {
             self.announce_members();
         }
+
         is_removed.then(|| {
             HaltCause::Removed.because(format!(
                 "M10: {node} was removed from the cluster, and isn't needed any more; don't start it again; if it has a data directory, that \
@@ -608,6 +618,7 @@ impl Network {
         let round = self.membership.start_discovery_round(now);
         self.wake_by(self.membership.discovery_due_at());
         let Some(is_suspected_stale) = round else { return };
+
         let asked: Vec<NodeId> = if is_suspected_stale || self.is_isolated() {
             self.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.node).collect()
         } else {
@@ -651,6 +662,7 @@ impl Network {
         let Ok(Greeting::Rosters(reported)) = reply else {
             return self.on_members_fetched(now, to, address, Err(failure_reason(reply)));
         };
+
         let own = self.own_cluster();
         let met = own
             .zip(Profile::of(&reported))
@@ -665,6 +677,7 @@ impl Network {
             }
             _ => {}
         }
+
         self.on_members_fetched(now, to, address, Ok(took));
     }
 
@@ -679,10 +692,12 @@ impl Network {
         if !is_newer || roster.is_member((own, disk)) {
             return false;
         }
+
         let unconfirmed = self.membership.confirm_removal(from, roster);
         if roster.quorums.count() - unconfirmed.len() >= roster.quorums.phase2() {
             return false;
         }
+
         for node in unconfirmed.into_iter().map(NodeId::from) {
             let known = self.membership.addresses(&self.file, node);
             for address in known.into_iter().chain(roster.addresses.get(&node).cloned()) {
@@ -707,6 +722,7 @@ impl Network {
         if !self.version.raise(version) {
             return;
         }
+
         info!(%version, "the cluster version is at least this");
         self.notifications.push_back(Notification::ClusterVersion(version));
         let peers: Vec<NodeId> = self.peers.nodes().collect();

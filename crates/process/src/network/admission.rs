@@ -83,7 +83,8 @@ impl Network {
 
     /// Whether this caller may connect, provided that its id is authentic.
     fn check_admission(&self, hello: &Hello) -> Result<(), HandshakeRefusal> {
-        let (refused_by, from) = (self.node, hello.from);
+        let refused_by = self.node;
+        let from = hello.from;
         handshake::check(&self.hello(from), hello)?;
         let dials = self.cluster().dials(from, self.node);
         let is_served = match from {
@@ -151,6 +152,7 @@ impl Network {
             debug!(node = %from, error = failure_reason(reply), "callback failed");
             None
         };
+
         let refused_by = self.node;
         for connection in connections {
             match self.callbacks.verify(connection, &address, confirmed.as_deref()) {
@@ -167,6 +169,7 @@ impl Network {
                 None => {}
             }
         }
+
         let next_at = self.callbacks.finish(now, from, address);
         self.wake_by(next_at);
     }
@@ -178,10 +181,13 @@ impl Network {
         if request.to != node {
             return Vec::new();
         }
+
         let is_own = |attempt: &&DialAttempt| self.handshakes.has_dialed(attempt.number, request.from);
         let (own, others): (Vec<&DialAttempt>, Vec<_>) = request.calls.iter().partition(is_own);
         // Shortly after the start, the attempt may be of an earlier incarnation of this process.
-        if let Some(other) = others.first().filter(|_| now > self.started_at + self.hello_timeout()) {
+        if let Some(other) = others.first()
+            && now > self.started_at + self.hello_timeout()
+        {
             self.handshakes.record_duplicate(now, other.address);
             if let Some(total) = self.complaints.namesake.record(now) {
                 let here = self.cluster().address(node).unwrap_or_default();
@@ -191,6 +197,7 @@ impl Network {
                 );
             }
         }
+
         own.iter().map(|attempt| attempt.number).collect()
     }
 
@@ -225,6 +232,7 @@ impl Network {
                 "refused a caller"
             );
         }
+
         let is_unknown = matches!(
             why,
             HandshakeRefusal::NotServed { .. }
@@ -237,6 +245,7 @@ impl Network {
             // its cluster may have been recovered from this one.
             self.look_around(now);
         }
+
         let greeting = Greeting::Refused(why).into();
         self.commands.push_back(HostCommand::Reply { connection: *connection, greeting });
     }

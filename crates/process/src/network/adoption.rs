@@ -94,8 +94,9 @@ impl Adoption {
 
     /// A peer names a session. Returns whether it may: without a cluster, no session exists yet.
     pub(super) fn on_session(&mut self, peer: NodeId) -> bool {
-        self.early_clients.get_mut(&peer).map(|has_named| *has_named = true).is_none()
-            || self.adopted.is_none()
+        let Some(has_named) = self.early_clients.get_mut(&peer) else { return true };
+        *has_named = true;
+        self.adopted.is_none()
     }
 
     /// The early clients that have named a session.
@@ -145,6 +146,7 @@ impl Adoption {
             let seen = self.seen.entry(disk).or_default();
             seen.highest =
                 known.all().filter(|at| at.id == disk).map(|at| at.position).fold(seen.highest, u64::max);
+
             let starts = self.starts.remove(&acceptor.into()).unwrap_or_default();
             let earlier =
                 seen.rolled_back.iter().find(|(copy, _)| starts.may_continue(copy)).map(|(_, to)| *to);
@@ -159,9 +161,12 @@ impl Adoption {
             }
             seen.highest = position;
         }
+
+        // This hello replaces what the acceptor has claimed before.
         for (_, acceptors) in self.candidates.values_mut() {
             acceptors.remove(&acceptor);
         }
+
         let (Some(cluster), Some(disk)) = (cluster, disk) else { return Verdict::NotFormed };
         match self.adopted {
             Some(ours) if ours == cluster => Verdict::Member,
@@ -186,6 +191,7 @@ impl Adoption {
         if !(is_led || rosters.is_phase1(&voters)) || self.barred.contains(&cluster) {
             return Verdict::Waiting;
         }
+
         let rosters = rosters.clone();
         self.adopted = Some(cluster);
         self.candidates.clear();

@@ -94,8 +94,10 @@ impl Callbacks {
 
     /// Removes the oldest caller if too many wait.
     pub(super) fn pop_excess(&mut self) -> Option<ConnectionId> {
-        let is_full = self.waiting.len() > MAX_WAITING;
-        self.waiting.first_entry().filter(|_| is_full).map(|oldest| oldest.remove_entry().0)
+        if self.waiting.len() <= MAX_WAITING {
+            return None;
+        }
+        self.waiting.pop_first().map(|(oldest, _)| oldest)
     }
 
     /// Removes the oldest caller if it has timed out.
@@ -113,6 +115,7 @@ impl Callbacks {
             if now < *next_at {
                 return true;
             }
+
             let waits = |one: &&Waiting| one.caller.hello.from == *to && one.addresses.contains(address);
             let attempt = |Waiting { caller, .. }: &Waiting| {
                 (caller.connection, DialAttempt { number: caller.hello.call, address: caller.address })
@@ -122,6 +125,7 @@ impl Callbacks {
             if connections.is_empty() {
                 return false;
             }
+
             due.push(DueCallback { to: *to, address: address.clone(), connections, attempts });
             *next_at = Duration::MAX;
             true
@@ -144,7 +148,9 @@ impl Callbacks {
     ) -> Option<(Caller, Verification)> {
         let mut one = self.waiting.remove(&connection)?;
         one.addresses.retain(|other| other != address);
+        // Any reply counts as a denial, unless it confirms the attempt below.
         one.is_denied |= confirmed.is_some();
+
         if confirmed.is_some_and(|confirmed| confirmed.contains(&one.caller.hello.call)) {
             Some((one.caller, Verification::Confirmed))
         } else if !one.addresses.is_empty() {

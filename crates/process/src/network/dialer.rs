@@ -150,10 +150,15 @@ impl Network {
         let dial = self.dial_of(to);
         let preferred = dial.next_address.take().unwrap_or_else(|| dial.address.clone());
         let address = addresses.remove(addresses.iter().position(|known| *known == preferred).unwrap_or(0));
-        (dial.state, dial.address) = (State::Handshaking, address.clone());
+        dial.state = State::Handshaking;
+        dial.address = address.clone();
+
+        // A reply without an introduction must not inherit the starts of an earlier one.
         self.adoption.expect_starts(to, Starts::default());
-        let (hello, known) = (self.outbound_hello(to), self.adoption.positions_before_dial(positions));
+        let hello = self.outbound_hello(to);
+        let known = self.adoption.positions_before_dial(positions);
         self.greet(now, to, address, Greeting::Hello(hello), Purpose::Link(known));
+
         addresses.into_iter().for_each(|other| self.fetch_members(now, to, other));
     }
 
@@ -181,6 +186,7 @@ impl Network {
                 return self.fail(now, to, connection, DialError::Severe(why));
             }
         }
+
         let error = match reply {
             Ok(Greeting::Hello(theirs)) => {
                 // This hello has no cluster id, since `verify_peer` compares the clusters.
@@ -219,6 +225,7 @@ impl Network {
         let hello_timeout = self.hello_timeout();
         let is_stranger = self.stranger_at(to, &address).is_some();
         let Some(dial) = self.dials.get_mut(&to) else { return };
+
         match (&dial.state, result) {
             (State::FetchingRoster { connection, identity, known }, result) if address == dial.address => {
                 let (connection, identity, known) = (*connection, *identity, known.clone());
@@ -258,6 +265,7 @@ impl Network {
                 return self.fail(now, to, connection, DialError::Routine(why));
             }
         };
+
         let address = self.dials[&to].address.clone();
         let why = match (verdict, identity.cluster) {
             (Verdict::RolledBack { disk, from, to: reported }, Some(cluster)) => {
@@ -308,6 +316,7 @@ impl Network {
         if self.neighbours.is_renamed(cluster) {
             warn!(name = %self.neighbours.name(), "that cluster has another name than this cluster file: correct the file");
         }
+
         if self.neighbours.stored().is_some_and(|stored| stored != cluster) {
             for client in Vec::from_iter(self.peers.nodes()) {
                 self.disconnect(now, client, "it was told of another cluster");
@@ -316,6 +325,7 @@ impl Network {
         for client in self.adoption.early_sessions() {
             self.disconnect(now, client, EARLY_SESSION);
         }
+
         self.notifications.extend([Notification::Rosters(rosters), Notification::Cluster(cluster)]);
         for to in self.dials.keys().copied().collect::<Vec<_>>() {
             if let State::AwaitingAdoption { connection, theirs } = self.dials[&to].state {
@@ -335,11 +345,14 @@ impl Network {
             );
             return self.fail(now, to, connection, DialError::Severe(why));
         }
+
         self.open(now, to, connection);
         self.membership.on_reached(to, &self.dials[&to].address);
         let dial = self.dial_of(to);
         info!(peer = %to, address = %dial.address, "connected");
-        (dial.state, dial.logged_error, dial.next_address) = (State::Open { since: now }, None, None);
+        dial.state = State::Open { since: now };
+        dial.logged_error = None;
+        dial.next_address = None;
         dial.shortened_hellos = 0;
         dial.failing_since = None;
     }
@@ -395,12 +408,15 @@ impl Network {
 
     /// Schedules the next attempt to dial `to`.
     pub(super) fn back_off(&mut self, now: Duration, to: NodeId) {
-        let (tuning, failures) = (&self.file.tuning, self.dials[&to].failures);
+        let tuning = &self.file.tuning;
+        let failures = self.dials[&to].failures;
         let [min, max] = [tuning.reconnect_min_ms, tuning.reconnect_max_ms].map(Duration::from_millis);
         // Jitter adds up to a quarter, and the delay must stay within its maximum.
         let until = now + Backoff::new(min, max.max(min)).jittered(failures, &mut self.random) * 4 / 5;
+
         let dial = self.dial_of(to);
-        (dial.state, dial.failures) = (State::BackingOff { until }, failures.saturating_add(1));
+        dial.state = State::BackingOff { until };
+        dial.failures = failures.saturating_add(1);
         self.wake_by(until);
     }
 
@@ -419,7 +435,7 @@ impl Network {
     #[doc(hidden)]
     pub fn tie_to_server(&mut self, name: ClusterName, cluster: Option<Profile>) {
         // An acceptor is what its own disk says.
-        let cluster = cluster.filter(|_| !matches!(self.node, NodeId::Acceptor(_)));
+        let cluster = if matches!(self.node, NodeId::Acceptor(_)) { None } else { cluster };
         self.neighbours.tie_to_server(name, cluster.as_ref().map(|cluster| cluster.id));
         if let Some(cluster) = cluster.filter(|cluster| cluster.rosters.now.is_known()) {
             self.learn_members(self.started_at, &cluster.members());
@@ -491,6 +507,7 @@ impl Network {
         if let Some(Verdict::Adopted(cluster, rosters)) = cluster.map(|id| self.adoption.try_adopt(id)) {
             return self.on_adopted(now, cluster, rosters);
         }
+
         for to in Vec::from_iter(self.dials.keys().copied()) {
             let dial = &self.dials[&to];
             if let State::AwaitingAdoption { connection, .. } = dial.state

@@ -95,7 +95,10 @@ impl Membership {
             }
         }
         self.former_addresses.retain(|node, _| rosters.now.contains(*node));
-        (self.cluster, self.rosters, self.other) = (cluster, rosters.clone(), other.cloned());
+
+        self.cluster = cluster;
+        self.rosters = rosters.clone();
+        self.other = other.cloned();
         self.was_member |= rosters.now.contains(own);
         self.was_member && !self.all().any(|roster| roster.contains(own))
     }
@@ -116,6 +119,7 @@ impl Membership {
         let current = [file.address(node), self.cluster.address(node), in_force];
         let expected = self.expected.get(&node).map(String::as_str);
         let former = self.former_addresses.get(&node).into_iter().flatten().map(String::as_str);
+
         let mut addresses = Vec::new();
         for address in current.into_iter().flatten().chain(expected).chain(former) {
             if !addresses.iter().any(|known| known == address) {

@@ -84,12 +84,14 @@ impl Neighbours {
         if let Some(id) = self.stored() {
             return Ok(Some(id));
         }
+
         let addresses = file.addresses();
         let choose = |must_list: bool| {
             self.sightings.choose(Some(&self.name), &addresses, |cluster| {
                 !must_list || cluster.rosters.now.contains(self.node)
             })
         };
+        // A cluster that lists this process is preferred.
         let chosen = if let Ok(Some(listing)) = choose(true) { Some(listing) } else { choose(false)? };
         Ok(chosen.map(|cluster| cluster.id))
     }
@@ -99,6 +101,7 @@ impl Neighbours {
         let Some(cluster) = self.sightings.profile(id) else { return false };
         let roster = &cluster.rosters.now;
         let fits_file = self.sightings.has_most_of(cluster, &file.addresses());
+
         match self.tie {
             Tie::Server(own) => id == own,
             // It was started as that cluster's member, so its directory is wrong. The role says so.
@@ -126,6 +129,7 @@ impl Neighbours {
                     Ok(None) => !self.sightings.are_mixed() && !self.is_renamed(id),
                     Err(_) => false,
                 };
+
                 // A learner catches up before it becomes a member. A proposer can wait for that.
                 let is_needed = roster.contains(self.node) || matches!(self.node, NodeId::Learner(_));
                 is_meant && is_needed

@@ -86,7 +86,8 @@ impl Peers {
         self.nodes.insert(connection, node);
         if let Some(keepalive) = self.keepalives.get_mut(&node) {
             keepalive.on_connected();
-            (self.poll_at, self.have_changed) = (self.poll_at.min(now), true);
+            self.poll_at = self.poll_at.min(now);
+            self.have_changed = true;
         }
     }
 
@@ -108,7 +109,9 @@ impl Peers {
             |node| before.remove(&node).unwrap_or_else(|| Keepalive::new(own, node).at_least(timeout));
         self.keepalives =
             cluster.nodes().chain(cluster.observers()).map(|(node, _)| (node, keepalive(node))).collect();
-        (self.poll_at, self.have_changed) = (self.poll_at.min(now), true);
+
+        self.poll_at = self.poll_at.min(now);
+        self.have_changed = true;
     }
 
     pub(super) fn coalesce_pings(&mut self, grid: Grid) {
@@ -135,6 +138,7 @@ impl Peers {
             self.poll_at = now + STALL_GRACE;
             return silent;
         }
+
         self.poll_at = Duration::MAX;
         for (node, keepalive) in
             self.keepalives.iter_mut().filter(|(node, _)| self.connections.contains_key(node))
@@ -149,6 +153,7 @@ impl Peers {
             }
             self.poll_at = next_poll(keepalive, self.grid).max(now).min(self.poll_at);
         }
+
         self.transfers.retain(|peer, ends_at| {
             if *ends_at <= now {
                 transfer_ended(*peer);
@@ -186,6 +191,7 @@ impl Peers {
             self.queued_trips.remove(&peer);
             self.queued_trips.extend(self.queued_at.remove(&peer).map(|at| (peer, now.saturating_sub(at))));
         }
+
         if let Some((peer, pinged_at)) =
             self.node_of(connection).and_then(|it| self.pinged_at.remove_entry(&it))
         {
@@ -193,6 +199,7 @@ impl Peers {
             let shortest = self.shortest_trips.entry(peer).or_insert(took);
             *shortest = took.min(*shortest + USUAL_DRIFT);
         }
+
         let Some(keepalive) = self.node_of(connection).and_then(|peer| self.keepalives.get_mut(&peer)) else {
             return false;
         };
@@ -204,11 +211,14 @@ impl Peers {
     }
 
     pub(super) fn round_trip_time(&self, node: NodeId) -> Option<Duration> {
-        self.keepalives.get(&node).filter(|_| self.is_connected(node))?.round_trip_time()
+        if !self.is_connected(node) {
+            return None;
+        }
+        self.keepalives.get(&node)?.round_trip_time()
     }
 
     pub(super) fn shortest_round_trip(&self, node: NodeId) -> Option<Duration> {
-        self.shortest_trips.get(&node).copied().filter(|_| self.is_connected(node))
+        if self.is_connected(node) { self.shortest_trips.get(&node).copied() } else { None }
     }
 
     /// For how long a ping to `node` has been unanswered.
