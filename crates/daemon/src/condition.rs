@@ -81,6 +81,7 @@ impl Examiner {
             Ok(_) => "it hears no leader",
             Err(why) => why,
         };
+
         let elections =
             Duration::from_millis(GRACE_ELECTION_TIMEOUTS * network.cluster().tuning.election_timeout_ms);
         self.counted_at.is_none_or(|at| now > at + MIN_GRACE.max(elections)).then_some(why)
@@ -98,6 +99,7 @@ impl Examiner {
         let vote = self.check_vote(now, role, network);
         let quorums = &network.cluster().quorums;
         let reached = quorums.acceptors().filter(|id| network.is_connected((*id).into())).count();
+
         let own = match &status {
             Status::Learner(status) if status.in_doubt => Some(Corrupt.because(
                 "it suspects divergence: its state differs from a peer's; `synod admin divergence` says what to do",
@@ -116,6 +118,7 @@ impl Examiner {
             Status::Learner(_) if role.is_unsaved() => Some(NotReady.because("the state that it has fetched isn't on its disk yet")),
             Status::Proposer(_) | Status::Learner(_) => None,
         };
+
         let is_cut_off = !matches!(status, Status::Acceptor(_)) && reached < quorums.phase1();
         RoleReport {
             status,

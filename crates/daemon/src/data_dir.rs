@@ -172,8 +172,8 @@ pub(crate) fn is_read_only(directory: &Path) -> bool {
 /// next holder that no older release ran in between.
 fn write_lock_holder(lock: &Path, node: NodeId) {
     let lines = format!("{node}\n{}\n", synod_console::RELEASE);
-    let _tried =
-        File::options().append(true).open(lock).and_then(|mut file| file.write_all(lines.as_bytes()));
+    // The lock holds without these lines, so a full disk needn't prevent the start.
+    let _ = File::options().append(true).open(lock).and_then(|mut file| file.write_all(lines.as_bytes()));
 }
 
 /// The node that last held this lock file, if the file names it.

@@ -100,10 +100,12 @@ where
         let (inputs, inbox) = mpsc::unbounded_channel();
         let had_cluster = role.stored_cluster().is_some();
         let mut process = Process::new(node, cluster.clone(), role, host::random(), Duration::ZERO);
+
         let server = Affiliation::of(&cluster).filter(|affiliation| affiliation.is_of_server());
         if let Some(server) = &server {
             process.network.tie_to_server(server.name().clone(), server.own());
         }
+
         EventLoop {
             process,
             server,
@@ -153,7 +155,9 @@ where
     /// Writes new edits of the placement to the data directory. Returns whether it has them all.
     /// After a failure, the next tick tries again.
     fn keep_placement(&mut self) -> bool {
-        let (Some(data), (_, edits)) = (&self.data, self.process.network.placement()) else { return true };
+        let Some(data) = &self.data else { return true };
+
+        let (_, edits) = self.process.network.placement();
         if *edits != self.recorded_edits && placement::write(&data.directory(), edits).is_ok() {
             self.recorded_edits = edits.clone();
         }
@@ -162,7 +166,8 @@ where
 
     /// Starts the threads that measure how promptly this loop runs.
     pub(crate) fn start_watchdog(&mut self) {
-        let (inputs, lock) = (self.inputs().clone(), self.data.as_ref().map(DataDir::lock));
+        let inputs = self.inputs().clone();
+        let lock = self.data.as_ref().map(DataDir::lock);
         self.watchdog =
             Watchdog::start(self.process.network.node, lock, move |tick| inputs.chore(Chore::Tick(tick)));
     }
@@ -216,9 +221,11 @@ where
                 Err(_) => {}
             }
         }
+
         let is_durable = self.disk.keep_cluster_version(&mut self.process.role, version);
         let is_durable =
             is_durable.map_err(|error| self.storage_failure("record the cluster version", &error))?;
+
         self.version_retry_at =
             (!is_durable || self.recorded_version < self.version).then_some(now + VERSION_RETRY);
         Ok(())
@@ -229,7 +236,9 @@ where
         self.process.coalesce_timers(host::unix_time().saturating_sub(self.recorder.start().elapsed()));
         self.step(Some(Input::Event(HostEvent::Start.into())))?;
         listener.attach(self.transport.inputs().clone());
-        let (mut timer, mut timer_at) = (std::pin::pin!(sleep_until(self.recorder.start())), Duration::MAX);
+
+        let mut timer = std::pin::pin!(sleep_until(self.recorder.start()));
+        let mut timer_at = Duration::MAX;
         while self.stop.is_none() || self.process.role.delays_stop() {
             // Keep a timer that fires early enough, so that deadlines which keep moving out cost
             // nothing.
@@ -246,6 +255,7 @@ where
                 timer_at = wake_at;
                 timer.as_mut().reset(self.recorder.start() + wake_at);
             }
+
             let first = tokio::select! {
                 biased;
                 input = self.inbox.recv() => input,
@@ -253,6 +263,7 @@ where
             };
             self.step(first)?;
         }
+
         drop((listener, std::mem::take(&mut self.watchdog)));
         info!(why = self.stop, "stops");
         self.transport.drain(Instant::now() + self.drain_timeout).await;
@@ -274,6 +285,7 @@ where
             now = done.at;
             self.send(done)?;
         }
+
         if self.process.wake_at() <= now {
             self.recorder.begin(now);
             match self.process.wake(now, &mut self.disk, || start.elapsed()) {
@@ -282,6 +294,7 @@ where
                 Err(error) => return Err(self.storage_failure("make its records durable", &error)),
             }
         }
+
         self.transport.flush();
         self.process
             .maintain(now, &mut self.disk)
@@ -292,6 +305,7 @@ where
         if let Some(data) = &mut self.data {
             data.check(start + now)?;
         }
+
         if !self.chores.is_empty() {
             std::mem::take(&mut self.chores).into_iter().try_for_each(|chore| self.run_chore(now, chore))?;
             self.transport.flush();
@@ -310,7 +324,9 @@ where
             (self.yield_core)();
         }
         self.process.role.on_clock(&|| host::unix_time().as_micros() as u64);
-        let (start, mut batch) = (self.recorder.start(), Effects::default());
+
+        let start = self.recorder.start();
+        let mut batch = Effects::default();
         for _ in 0..BATCH_EVENTS {
             let Some(input) = first.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             let event = match input {
@@ -368,6 +384,7 @@ where
             };
             self.process.handle_event(now, event, &mut batch);
         }
+
         self.process.role.end_of_batch(&mut batch);
         self.process.release(batch, &mut self.disk, || start.elapsed())
     }
@@ -380,6 +397,7 @@ where
         if self.recorded_version > self.version {
             self.replace_leftover_version(done.at)?;
         }
+
         self.execute_commands();
         self.recorder.release(done.at, done.synced_from);
         for (to, message) in &done.messages {
@@ -389,6 +407,7 @@ where
                 self.readiness.on_unsent(*to, message);
             }
         }
+
         self.process.halt().map_or(Ok(()), |halt| Err(halt.clone()))
     }
 
@@ -407,6 +426,7 @@ where
             // What the directories said at the start has been weighed in `server_cluster`.
             if self.had_cluster { server.learn(&own) } else { server.bind(&own) }
         }
+
         loop {
             let Some(order) = self.process.commands().next() else { break };
             if let HostCommand::Open { node, .. } | HostCommand::HangUp(node) = order {
@@ -415,12 +435,14 @@ where
             self.transport.execute(order, |dialed| {
                 let network = &self.process.network;
                 let mut own = Introduction { starts: self.starts.clone(), ..network.introduction(dialed) };
+                // An acceptor dials no quorum, so its reply says whether it hears a leader.
                 if let (None, Some(vote)) = (dialed, self.process.role.votes_for()) {
                     own.has_quorum = vote.is_ok_and(|leader| network.is_connected(leader));
                 }
                 own
             });
         }
+
         if let Some(controls) = self.process.controls() {
             controls.iter().for_each(|(to, control)| self.send_control(*to, control));
         }
@@ -457,14 +479,19 @@ where
                 if let Some(stall) = self.process.role.stall_report() {
                     self.send_control(node, &Control::Stall(stall));
                 }
+
                 let report =
                     VersionReport::new(synod_console::RELEASE, self.version, self.version_retry_at.is_none());
                 self.send_control(node, &Control::Versions(report));
             }
             Chore::ReportSettings((node, _), _credit) => {
                 let Cluster { name, limits, tuning, .. } = self.transport.cluster();
-                let (name, limits, session_ttl_ms) = (name.clone(), *limits, tuning.session_ttl_ms);
-                self.send_control(node, &Control::ClientSettings { name, limits, session_ttl_ms });
+                let settings = Control::ClientSettings {
+                    name: name.clone(),
+                    limits: *limits,
+                    session_ttl_ms: tuning.session_ttl_ms,
+                };
+                self.send_control(node, &settings);
             }
             Chore::ReportHealth((node, _), _credit) => {
                 let mut report = HealthReport::default();
@@ -473,8 +500,10 @@ where
                 report.are_edits_durable = self.keep_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);
+
                 let (placement, edits) = self.process.network.placement();
-                (report.placement, report.edits) = (placement.clone(), edits.clone());
+                report.placement = placement.clone();
+                report.edits = edits.clone();
                 self.send_control(node, &Control::Health(report.into()));
             }
             Chore::Tick(tick) => {
@@ -485,6 +514,7 @@ where
                     synced,
                     self.watchdog.take_probe(),
                 );
+
                 self.examiner.check_vote(now, &self.process.role, &self.process.network);
                 self.monitor.log_changes(now, &self.process.network);
                 self.keep_placement();
@@ -524,10 +554,15 @@ where
     /// Runs a batch with one request of a client that has no connection, in place of its earlier
     /// requests.
     fn read_as(&mut self, client: NodeId, request: &Message) -> Result<(), Halt> {
-        let (role, start, mut batch) = (&mut self.process.role, self.recorder.start(), Effects::default());
+        let role = &mut self.process.role;
+        let start = self.recorder.start();
+
+        let mut batch = Effects::default();
+        // The end of a link cancels the client's earlier requests.
         role.on_link(client, false, &mut batch);
         role.on_message(client, as_received(request), &mut batch).expect("every client may ask this");
         role.end_of_batch(&mut batch);
+
         let done = self.process.release(batch, &mut self.disk, || start.elapsed());
         let done = done.map_err(|error| self.storage_failure("make its records durable", &error))?;
         self.send(done)
@@ -557,17 +592,20 @@ where
 
     /// Asks the role for its status with a message, as any client does.
     fn status(&mut self) -> Result<Status, Halt> {
-        let (own, mut effects) = (self.process.network.node, Effects::default());
+        let own = self.process.network.node;
+        let mut effects = Effects::default();
         let request = as_received(&Message::ask_status(own, 0));
         self.process
             .role
             .on_message(ClientId(0).into(), request, &mut effects)
             .expect("every client may ask this");
+
         // All but the status is left out: this client has no connection, and its request changes
         // nothing.
         let released = effects.release_all(&mut self.disk);
         let (released, _control) =
             released.map_err(|error| self.storage_failure("answer for its status", &error))?;
+
         let status = released.messages.into_iter().find_map(|(_, message)| match message {
             Message::Client(ToClient::Status { status, .. }) => Some(status),
             _ => None,
@@ -578,6 +616,7 @@ where
     fn metrics_snapshot(&mut self) -> Result<MetricsSnapshot, Halt> {
         let status = self.status()?;
         let own = self.process.network.node;
+
         let (network, cluster) = (&self.process.network, self.process.network.cluster());
         let peers =
             cluster.nodes().filter(|(node, _)| cluster.dials(own, *node) || cluster.dials(*node, own));
@@ -586,10 +625,13 @@ where
             is_up: network.is_connected(node),
             round_trip: network.round_trip_time(node),
         };
+
         let site_losses = self.process.role.usable_members().map(|usable| {
-            let ((file, edits), members) = (network.placement(), cluster.nodes().map(|(node, _)| node));
+            let (file, edits) = network.placement();
+            let members = cluster.nodes().map(|(node, _)| node);
             file.with(edits).site_losses(members, &cluster.quorums, |node| usable.contains(&node))
         });
+
         Ok(MetricsSnapshot {
             site_losses: site_losses.unwrap_or_default(),
             symptoms: self.monitor.symptoms(self.recorder.start().elapsed(), network),
@@ -624,6 +666,7 @@ where
 fn as_received<M: Payload>(message: &Message) -> M {
     let mut frame = Vec::new();
     wire::encode_frame(message, &mut frame, &mut |_| {});
+    // The first four bytes are the frame's length.
     wire::decode_frame(Bytes::from(frame).slice(4..)).expect("these bytes are a message")
 }
 

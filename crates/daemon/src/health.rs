@@ -69,6 +69,7 @@ impl HealthMonitor {
         let mean = new.sum_us().checked_div(new.count()).map(Duration::from_micros);
         self.syncs.retain(|(at, _)| now < *at + WINDOW);
         self.syncs.extend(mean.or(probe).map(|took| (now, took)));
+
         // A tick waits for the sync that is under way, and for that of its own batch.
         let longest = Duration::from_micros(new.quantile_us(1.0).unwrap_or(0));
         self.lags.push_front(lag.saturating_sub(2 * longest).max(cpu_wait));
@@ -99,6 +100,7 @@ impl HealthMonitor {
         if let Some(took) = latest.or(median).filter(|took| **took > explained) {
             return Some(Symptom::SlowDisk { sync_ms: took.as_millis() as u64 });
         }
+
         let capped = self.lags.iter().map(|lag| MAX_LAG.min(*lag)).sum::<Duration>() / LAG_TICKS;
         let lag_ms = (self.lags.iter().sum::<Duration>() / LAG_TICKS).as_millis() as u64;
         (capped >= SLOW_LAG).then_some(Symptom::SlowProcess { lag_ms })
@@ -106,23 +108,29 @@ impl HealthMonitor {
 
     /// Everything that is slow or unreachable at this moment.
     pub(crate) fn symptoms(&self, now: Duration, network: &Network) -> Vec<Symptom> {
-        let (own, cluster) = (self.own_symptom(), network.cluster());
+        let own = self.own_symptom();
+        let cluster = network.cluster();
         let peers = cluster.nodes().map(|(peer, _)| peer);
         let peers =
             peers.filter(|peer| cluster.dials(network.node, *peer) || cluster.dials(*peer, network.node));
+
         let links = peers.filter_map(|peer| {
             let trip = network.round_trip_time(peer).unwrap_or_default();
             if !network.is_connected(peer) || network.unanswered_for(now, peer) > SILENCE + 2 * trip {
                 return Some(Symptom::Unreachable(peer));
             }
+
             // One large message may take a while, but a long queue shows a link that is too narrow.
             let queued = Some(network.queueing_delay(now, peer)).filter(|delay| *delay > SILENCE);
-            let (trip, usual) = (trip.max(queued.unwrap_or_default()), network.shortest_round_trip(peer)?);
+            let trip = trip.max(queued.unwrap_or_default());
+            let usual = network.shortest_round_trip(peer)?;
+
             // A slow process reads every pong late.
             let is_slow = own.is_none() && trip > 2 * usual.min(MAX_USUAL_TRIP) + SLOW_TRIP;
             let (round_trip_ms, usual_ms) = (trip.as_millis() as u64, usual.as_millis() as u64);
             is_slow.then_some(Symptom::SlowPeer { peer, round_trip_ms, usual_ms })
         });
+
         own.into_iter().chain(links).collect()
     }
 
@@ -134,6 +142,7 @@ impl HealthMonitor {
                 warn!("{symptom}");
             }
         }
+
         self.logged.retain(|(kind, peer), seen_at| {
             let is_over = now >= *seen_at + WINDOW;
             match peer {

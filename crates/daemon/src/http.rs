@@ -30,12 +30,13 @@ pub(crate) async fn serve(
     is_barred: bool,
     probes: &Probes,
 ) {
-    let (is_encrypted, is_open) =
-        (stream.reader().is_encrypted(), cluster.protection == Protection::Insecure);
+    let is_encrypted = stream.reader().is_encrypted();
+    let is_open = cluster.protection == Protection::Insecure;
     // A caller on this host that dials the host's real address also calls from that address.
     let is_own = stream.writer().local_address().is_ok_and(|own| own.ip() == address.ip());
     let is_local = !is_encrypted && (address.ip().to_canonical().is_loopback() || is_own && !is_open);
     let is_trusted = is_encrypted || is_local || is_open;
+
     let service = service_fn(|request| async move {
         let (code, text) = match request.uri().path() {
             "/metrics" if is_barred => {
@@ -51,8 +52,9 @@ pub(crate) async fn serve(
         let response = Response::builder().status(code).header(CONTENT_TYPE, MetricsPage::CONTENT_TYPE);
         Ok::<_, Infallible>(response.body(text).expect("these headers are right"))
     });
+
     // The client may disconnect at any time.
-    let _left = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
+    let _ = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
 }
 
 /// Whether the request names a foreign host, as a browser page does after DNS rebinding.

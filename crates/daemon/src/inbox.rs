@@ -98,7 +98,7 @@ impl<M> InboxSender<M> {
 
     pub(crate) fn send(&self, input: Input<M>) {
         // Without an event loop the process is about to exit, and nothing needs the input.
-        let _ending = self.0.send(input);
+        let _ = self.0.send(input);
     }
 
     pub(crate) fn chore(&self, chore: Chore) {
@@ -170,8 +170,8 @@ impl InboxHandle {
 
     /// Waits while the event loop runs.
     pub(crate) async fn ended(&self) {
-        let _has_sender =
-            self.route.subscribe().wait_for(|route| !matches!(route, Route::Open(..))).await.is_ok();
+        // The wait can't fail, since this handle holds a sender.
+        let _ = self.route.subscribe().wait_for(|route| !matches!(route, Route::Open(..))).await;
     }
 
     /// Queues a chore. Without an event loop, it is dropped.

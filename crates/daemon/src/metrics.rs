@@ -219,6 +219,7 @@ impl Page {
         for part in ["disk", "process"] {
             self.0.labelled([("part", part)], f64::from(symptoms.iter().any(|it| it.kind() == part)));
         }
+
         self.0.gauge(
             "synod_peer_slow",
             "Whether this peer is connected, and answers far later than usual or not at all",
@@ -227,6 +228,7 @@ impl Page {
             let is_slow = *is_up && symptoms.iter().any(|it| it.peer() == Some(*node));
             self.0.labelled([("peer", node)], f64::from(is_slow));
         }
+
         self.0.gauge(
             "synod_site_may_be_lost",
             "While it leads: whether the cluster would serve on without this site",
@@ -238,14 +240,17 @@ impl Page {
 
     /// The metrics that all roles have.
     fn common(&mut self, snapshot: &MetricsSnapshot) {
-        let (node, counts) = (snapshot.node.to_string(), &snapshot.complaints);
+        let node = snapshot.node.to_string();
+        let counts = &snapshot.complaints;
         let labels =
             [("node", &node), ("cluster", &snapshot.cluster.name), ("version", &snapshot.health.version)];
         self.0.gauge("synod_info", "What runs here").labelled(labels, 1.0);
         self.0
             .gauge("synod_release_info", "The release of this program, and its commit")
             .labelled([("release", synod_console::RELEASE)], 1.0);
-        let (known, newest) = (snapshot.cluster_version, ClusterVersion::NEWEST);
+
+        let known = snapshot.cluster_version;
+        let newest = ClusterVersion::NEWEST;
         self.gauge(
             "cluster_version",
             "The cluster version; 0 until it has learned one",
@@ -261,6 +266,7 @@ impl Page {
             "Whether features of this release wait for `synod admin upgrade`",
             u8::from(known.is_some_and(|known| known < newest)),
         );
+
         self.durations(
             "turn_seconds",
             "How long everybody else waited while messages were handled",
@@ -271,6 +277,7 @@ impl Page {
             self.0.labelled([("kind", "acceptor")], acceptors.to_f64());
             self.0.labelled([("kind", "learner")], learners.to_f64());
         }
+
         self.gauge("connections", "Connections with processes and clients", snapshot.connections);
         self.0.gauge("synod_peer_up", "Whether this process of the cluster is connected");
         for PeerStatus { node, is_up, .. } in &snapshot.peers {
@@ -282,6 +289,7 @@ impl Page {
                 self.0.labelled([("peer", node)], round_trip.as_secs_f64());
             }
         }
+
         self.counter(
             "callers_refused_total",
             "Callers that were refused, or left before their hello",
@@ -304,6 +312,7 @@ impl Page {
         );
         self.counter("sent_bytes_total", "Bytes sent", snapshot.sent_bytes);
         self.counter("received_bytes_total", "Bytes of messages received", snapshot.received_bytes);
+
         if let Some(until) = snapshot.health.certified_until {
             self.gauge(
                 "certificate_end_seconds",
@@ -311,6 +320,7 @@ impl Page {
                 until,
             );
         }
+
         if let (Some(directory), Some(free_bytes)) = (&snapshot.directory, snapshot.health.free_bytes) {
             self.durations(
                 "sync_seconds",

@@ -84,6 +84,7 @@ impl Probes {
     /// The condition of all roles.
     pub async fn condition(&self) -> Condition {
         let reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
+
         let mut condition = Condition::default();
         if let Some((node, trouble)) = self.noticed.borrow().clone() {
             condition.add(node, trouble);
@@ -105,6 +106,7 @@ impl Probes {
             TroubleKind::Unreliable => self.is_server,
             TroubleKind::NoSpace => false,
         };
+
         let mut condition = self.condition().await;
         if condition.reasons(counts).is_empty() {
             for learner in self.roles.iter().filter(|role| matches!(role.node(), NodeId::Learner(_))) {
@@ -114,6 +116,7 @@ impl Probes {
                 }
             }
         }
+
         let reasons = condition.reasons(counts);
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
     }
@@ -123,6 +126,7 @@ impl Probes {
         let gateway = OptionFuture::from(self.gateway.get().map(|metrics| metrics()));
         let snapshots = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Scrape)));
         let (snapshots, condition, gateway) = tokio::join!(snapshots, self.condition(), gateway);
+
         let mut page = MetricsPage::default();
         page.process(self.started.elapsed());
         for (role, snapshot) in self.roles.iter().zip(snapshots) {
@@ -131,6 +135,7 @@ impl Probes {
                 page.merge(metrics::render(&snapshot), None);
                 continue;
             }
+
             let mut part = snapshot.as_ref().map(metrics::render).unwrap_or_default();
             part.gauge("synod_role_up", "Whether this role of a server runs and answers")
                 .value(snapshot.is_ok().into());
@@ -141,6 +146,7 @@ impl Probes {
             .value(condition.is_healthy(role.node()).into());
             page.merge(part, Some(&role.node().to_string()));
         }
+
         page.merge(gateway.unwrap_or_default(), None);
         Ok(page.encode())
     }
@@ -153,9 +159,11 @@ impl Probes {
         if let Some(why) = role.why_closed() {
             return Err(Silence::Closed(why));
         }
+
         let (sender, receiver) = oneshot::channel();
         role.chore(chore(sender));
         let reply = timeout(if self.is_server { ROLE_TIMEOUT } else { Duration::MAX }, receiver).await;
+        // Without an event loop the chore is dropped, and the sender with it.
         reply.map_err(|_| Silence::Busy)?.map_err(|_| Silence::Loading)
     }
 }

@@ -45,6 +45,7 @@ impl ReadinessRead {
         if self.began_at.is_some_and(|at| now < at + READ_TIMEOUT) {
             return None;
         }
+
         self.began_at = Some(now);
         Some((self.client, Message::Learner(ToLearner::Look(RangeQuery::read_barrier(0)))))
     }
@@ -52,11 +53,13 @@ impl ReadinessRead {
     /// The role has sent a message that no connection took. It may be the reply to the read.
     #[cold]
     pub(crate) fn on_unsent(&mut self, to: NodeId, message: &Message) {
-        if let (true, Message::Client(ToClient::Seen(reply))) = (to == self.client, message) {
+        if to == self.client
+            && let Message::Client(ToClient::Seen(reply)) = message
+        {
             self.began_at = None;
             for probe in self.probes.drain(..) {
                 // The probe may have timed out.
-                let _gone = probe.send(match reply.sight {
+                let _ = probe.send(match reply.sight {
                     QueryResult::Part(_) => Ok(()),
                     QueryResult::Refused(Refusal::Restoring) => Err(LOADING),
                     _ => Err(NO_READ),

@@ -98,9 +98,11 @@ impl RoleSet {
                 });
             }
         }
+
         fit_connections_to_fd_limit(&mut cluster, slots.len().max(1));
         let probes = Probes::of_server(slots.values().map(|slot| slot.inbox.clone()).collect());
         let reception = Reception::new(cluster.clone(), hosts.into(), probes);
+
         let remote = ports.into_iter().map(|RolePort { port, roles }| {
             let roles = roles.keys().map(|node| slots[node].inbox.clone()).collect();
             AbortOnDrop::spawn(listen(Arc::clone(&reception), roles, port, MAX_HANDSHAKES))
@@ -109,11 +111,13 @@ impl RoleSet {
             .into_iter()
             .map(|(role, port)| AbortOnDrop::spawn(Arc::clone(&reception).receive_local(role, port)));
         let listeners = remote.chain(local).collect();
+
         let (report_failure, failures) = mpsc::unbounded_channel();
         let directories = slots.keys().filter(|node| !matches!(node, NodeId::Proposer(_))).count();
         let own_cluster = Affiliation::of(&cluster)
             .filter(|it| it.is_of_server())
             .map(|it| ServerCluster::new(it, directories).into());
+
         RoleSet {
             own_cluster,
             acceptor_directory: OnceLock::new(),
@@ -158,6 +162,7 @@ impl RoleSet {
     ) {
         let Slot { inbox, address, stop } = &self.slots[&node];
         inbox.set_route(Route::Loading);
+
         let mut cluster = self.cluster.clone();
         // A proposer may start long after its server, and a learner after a long stop. If all known
         // members have left by then, an announced acceptor can name the new ones.
@@ -166,6 +171,7 @@ impl RoleSet {
                 cluster.acceptors.entry(*id).or_insert_with(|| address.clone());
             }
         }
+
         let setup = Setup::embedded(node, cluster, self.settings.clone(), address.to_string());
         let listener = Listener::of_server(*address, inbox.clone());
         let stop = Arc::clone(stop);
@@ -174,17 +180,21 @@ impl RoleSet {
         if is_acceptor {
             self.acceptor_directory.get_or_init(|| directory.clone());
         }
+
         let run = async move {
             let service = match verdict::read(&directory) {
                 Some(halt) if is_acceptor => Err(halt),
                 Some(_) | None => open(setup, &directory),
             };
+
+            // A failure is reported too, or the other roles would wait for this directory.
             let stored = service.as_ref().ok().and_then(|service| service.stored.clone());
             own_cluster.iter().for_each(|own| own.report(node, stored.clone()));
             let service = service?;
             if let Some(own) = own_cluster {
                 own.admit(node, stored).await?;
             }
+
             info!(address = %listener.address(), "runs");
             match service.serve_on(listener, stop.notified()).await {
                 Err(halt) if is_acceptor && halt.cause.is_of_data() => Err(verdict::record(&directory, halt)),
@@ -273,6 +283,7 @@ impl RoleSet {
             join_all(ended).await;
         }
         join_all(self.listeners.into_iter().map(AbortOnDrop::end)).await;
+
         let mut failures = self.failures.into_inner();
         let mut all = std::iter::from_fn(|| failures.try_recv().ok())
             .map(|(_, halt)| Failure::of_halt(&halt, deployment));

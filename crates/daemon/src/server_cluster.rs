@@ -50,10 +50,12 @@ impl ServerCluster {
         if matches!(node, NodeId::Acceptor(_)) {
             return Ok(());
         }
+
         if self.affiliation.id().is_none() {
             // Both ways in which this ends are errors by their types.
             let _ = timeout(MAX_WAIT, self.weighed.acquire()).await;
         }
+
         match stored.zip(self.affiliation.own()) {
             Some((stored, own)) if stored.id != own.id => Err(Failure::data(format!(
                 "S12: this learner's data directory belongs to cluster {stored}, but its server to {own}: nothing was changed; \
@@ -79,6 +81,7 @@ async fn weigh(
         };
         found.extend(report.flatten());
     }
+
     match found.iter().find(|other| other.id != found[0].id) {
         Some(other) => error!(
             "this server's data directories belong to different clusters, {} and {other}: check its mounts",

@@ -170,6 +170,7 @@ impl Setup {
             NodeId::Learner(id) => id.0,
             NodeId::Client(_) => panic!("a client is no daemon"),
         };
+
         Setup {
             node,
             id,
@@ -250,6 +251,7 @@ impl Setup {
             event_loop.resume_placement(self.settings.placement);
             event_loop.start_watchdog();
             event_loop.resume_cluster_version(self.version, self.recorded_version);
+
             let inputs = event_loop.inputs().clone();
             (Box::pin(event_loop.run(listener)), Arc::new(move |why| inputs.send(Input::Stop(why))))
         });
@@ -264,6 +266,7 @@ impl Setup {
             .map_or_else(|| LoadingPhase::begin(self.endpoint()), Ok)
             .map_err(Failure::fatal)?
             .finish();
+
         let result = runtime.block_on(async {
             let listener = match listener {
                 Some(listener) => listener,
@@ -273,11 +276,13 @@ impl Setup {
             let (running, stop) = (service.start)(listener);
             shutdown::watch(self.lifeline, &stop)?;
             self.announce(address);
+
             // Run the loop as a task, not as block_on's future. A reader that wakes a task puts it
             // at the end of the scheduler's queue, behind the readers woken by the same poll, and
             // without a system call. See `event_loop`.
             tokio::spawn(running).await.map_err(Failure::fatal)?.map_err(Failure::from)
         });
+
         synod_link::host::shut_down(runtime);
         result
     }

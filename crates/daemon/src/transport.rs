@@ -136,6 +136,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
             }
             is_supported
         };
+
         self.open.retain(|peer, socket| is_supported(*peer, socket));
         // A connection that isn't open yet is checked when it opens.
     }
@@ -157,6 +158,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
     /// Puts a control message into its peer's outbox. False if it is dropped, as any may be.
     pub(crate) fn send_control(&mut self, to: NodeId, control: &Control) -> bool {
         let Some(socket) = self.open.get_mut(&to) else { return false };
+
         // Later messages rely on the cluster version, so it is never dropped. It is small and rare.
         let has_space = socket.outbox.queued_bytes() as u64 <= self.cluster.tuning.peer_queue_bytes;
         let is_sent = has_space || matches!(control, Control::ClusterVersion(_));
@@ -174,6 +176,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
         let from = (hello.from, connection);
         let budget_bytes = self.cluster.tuning.inbound_bytes;
         let protocol = reader.protocol();
+
         let _reader =
             AbortOnDrop::spawn(connection::read(from, user, reader, budget_bytes, self.inputs.clone()));
         self.pending.insert(
@@ -186,7 +189,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
     pub(crate) fn execute(&mut self, order: HostCommand, introduce: impl Fn(Option<&str>) -> Introduction) {
         match order {
             HostCommand::Call { connection, to, address, greeting } => {
-                let (cluster, inputs) = (Arc::clone(&self.cluster), self.inputs.clone());
+                let cluster = Arc::clone(&self.cluster);
+                let inputs = self.inputs.clone();
                 let introduction = matches!(*greeting, Greeting::Hello(_)).then(|| introduce(Some(&address)));
                 let _task = AbortOnDrop::spawn(connection::dial(
                     cluster,

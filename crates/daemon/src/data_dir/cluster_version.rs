@@ -36,6 +36,7 @@ pub fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError>
     if bytes == UNKNOWN {
         return Ok(None);
     }
+
     // The text is checked as a whole, so that a flipped bit can't raise the version.
     let version = str::from_utf8(&bytes).ok().and_then(|text| text.split(' ').next()?.parse().ok());
     match version.and_then(ClusterVersion::new).filter(|version| text(*version).as_bytes() == bytes) {
@@ -59,7 +60,7 @@ pub fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError>
 /// Creates the file before this release writes anything that looks like an older release's data.
 pub(crate) fn mark(directory: &Path, version: Option<ClusterVersion>) {
     // After a failure, the lock file still shows which release has held the directory.
-    let _tried = match version {
+    let _ = match version {
         Some(version) => write(directory, version),
         None => replace_file(directory, CLUSTER_VERSION_FILE, UNKNOWN),
     };

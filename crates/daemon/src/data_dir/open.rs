@@ -38,28 +38,34 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         let version = cluster_version::read(path)?;
         let directory = Directory::open(path)?;
         let data = DataDir::adopt(node, path.join(LOCK))?;
+
         // The lock file that showed this version is rewritten now, and recovery may fail.
         if known_version > version {
             cluster_version::mark(path, known_version);
         }
+
         let with_path = |ClassifiedError { meaning, text }| {
             ClassifiedError::new(meaning, format!("{}: {text}", path.display()))
         };
         Ok((data, version, read(directory).map_err(|error| with_path(error.into()))?))
     };
+
     let classify = |failure: &ClassifiedError| {
         if failure.meaning == ErrorClass::Passing {
             let refusal =
                 HandshakeRefusal::WaitsForDisk { refused_by: node, is_read_only: is_read_only(path) };
+            // No event loop watches the lifeline yet.
             if disk_waits().insert(node, refusal).is_none() && lifeline {
                 synod_console::on_end_of_input(exit_if_waiting);
             }
         }
         failure.meaning
     };
+
     let opened = retry_transient(Duration::MAX, classify, &mut attempt);
     disk_waits().remove(&node);
     let (data, version, recovered) = opened?;
+
     if version.is_none() && known_version.is_none() && matches!(node, NodeId::Learner(_)) {
         cluster_version::mark(path, None);
     }

@@ -18,6 +18,7 @@ pub(crate) fn add(directory: &Path) -> io::Result<Starts> {
     let mut starts =
         Starts(text.lines().map(str::parse).collect::<Result<_, _>>().map_err(io::Error::other)?);
     starts.push(host::random());
+
     let lines = String::from_iter(starts.0.iter().map(|id| format!("{id}\n")));
     replace_file(directory, FILE, lines.as_bytes()).map(|()| starts)
 }

@@ -32,6 +32,7 @@ impl ControlRing {
         let Some(summary) = control.summary() else { return };
         // All clients count as one, since each connection has a random id.
         let peer = if let NodeId::Client(_) = peer { ClientId(0).into() } else { peer };
+
         let mut recent =
             self.0.iter().rev().take_while(|run| now_us.saturating_sub(run.last_us) < RUN_GAP_US);
         let from_end =

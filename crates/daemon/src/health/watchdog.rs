@@ -38,7 +38,8 @@ pub(crate) struct Tick {
 impl Tick {
     /// Asks for the next tick to come soon.
     pub(crate) fn repeat_soon(self) {
-        let _watchdog_may_have_ended = self.handled.send(());
+        // The watchdog may have ended.
+        let _ = self.handled.send(());
     }
 }
 
@@ -63,7 +64,9 @@ impl Watchdog {
         send: impl Fn(Tick) + Send + 'static,
     ) -> Watchdog {
         let watchdog = Watchdog::default();
-        let (alive, span) = (Arc::downgrade(&watchdog.0), Span::current());
+        let alive = Arc::downgrade(&watchdog.0);
+        let span = Span::current();
+
         if host::is_virtual() {
             // Nothing is slow there, but the loop has work to do at each tick.
             host::spawn(async move {
@@ -74,12 +77,14 @@ impl Watchdog {
             });
             return watchdog;
         }
+
         let tick = move || span.in_scope(|| send_ticks(node, &alive, send));
-        let _optional = thread::Builder::new().name("watchdog".into()).spawn(tick);
+        // A thread that can't start costs only diagnostics.
+        let _ = thread::Builder::new().name("watchdog".into()).spawn(tick);
+
         if let (NodeId::Learner(_), Some(lock)) = (node, lock) {
             let state = Arc::downgrade(&watchdog.0);
-            let _optional =
-                thread::Builder::new().name("disk-probe".into()).spawn(move || probe(&lock, &state));
+            let _ = thread::Builder::new().name("disk-probe".into()).spawn(move || probe(&lock, &state));
         }
         watchdog
     }
@@ -99,20 +104,25 @@ impl Watchdog {
 }
 
 fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
-    let (mut was_blocked, mut interval) = (false, CALM_TICK);
+    let mut was_blocked = false;
+    let mut interval = CALM_TICK;
     while alive.strong_count() > 0 {
         // A fixed pause could keep step with a CPU quota, and never be late.
         let pause = interval.mul_f64(0.5 + host::random::<f64>());
-        let (due, (handled, outcome)) = (Instant::now() + pause, mpsc::channel());
+        let due = Instant::now() + pause;
+        let (handled, outcome) = mpsc::channel();
         thread::sleep(pause);
         send(Tick { due, overslept: due.elapsed(), handled });
+
         let mut ticks = 0;
         while alive.strong_count() > 0 {
             let outcome = outcome.recv_timeout(TICK);
             if outcome != Err(RecvTimeoutError::Timeout) {
+                // `Tick::repeat_soon` sends, and a tick that is only dropped disconnects.
                 interval = if outcome.is_ok() { TICK } else { CALM_TICK };
                 break;
             }
+
             ticks += 1;
             if ticks == BLOCKED_TICKS && !was_blocked {
                 let cause = match node {
@@ -132,13 +142,16 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
 fn probe(lock: &std::path::Path, state: &Weak<Mutex<Probe>>) {
     let Ok(file) = File::open(lock) else { return };
     let set = |probe| state.upgrade().map(|it| *it.lock().unwrap_or_else(PoisonError::into_inner) = probe);
+
     loop {
         thread::sleep(PROBE_INTERVAL);
         let began = Instant::now();
         if set(Probe::Began(began)).is_none() {
             return;
         }
-        let _only_timed = file.sync_data();
+
+        // Only the duration counts.
+        let _ = file.sync_data();
         set(Probe::Took(began.elapsed()));
     }
 }

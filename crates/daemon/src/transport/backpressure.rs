@@ -25,9 +25,12 @@ impl<M: Payload + Send + 'static> Transport<M> {
             |node: &NodeId| self.open.get(node).map_or(0, |socket| socket.outbox.queued_bytes() as u64);
         self.slow_clients.extend(matches!(to, NodeId::Client(_)).then_some(to));
         self.slow_clients.retain(|node| queued(node) > max_bytes / SLOW_DIVISOR);
-        let (queued_bytes, total_bytes) = (queued(&to), self.slow_clients.iter().map(queued).sum::<u64>());
+
+        let queued_bytes = queued(&to);
+        let total_bytes = self.slow_clients.iter().map(queued).sum::<u64>();
         let is_crowded = self.slow_clients.len() > 1 && total_bytes / 4 > max_bytes;
-        let slowest = self.slow_clients.iter().copied().max_by_key(queued).filter(|_| is_crowded);
+        let slowest = if is_crowded { self.slow_clients.iter().copied().max_by_key(queued) } else { None };
+
         // A watcher takes silence for "nothing has changed". So it gets a small Busy reply, and
         // asks again. If even those pile up, it is disconnected.
         let busy = if queued_bytes > max_bytes { self.busy_reply_for(message) } else { None };
@@ -37,6 +40,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
         {
             self.inputs.ended(socket.connection, "reads too slowly");
         }
+
         let Some(socket) = self.open.get_mut(&to).filter(|_| queued_bytes <= max_bytes || busy.is_some())
         else {
             if let Some(total) = self.dropped.record(now) {
@@ -44,6 +48,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
             }
             return false;
         };
+
         socket.outbox.push(busy.as_ref().unwrap_or(message));
         socket.mark_dirty(to, &mut self.dirty);
         true

@@ -65,6 +65,7 @@ pub(crate) async fn dial<M>(
     if let (Greeting::Stop(..), Err(error)) = (&*greeting, &called) {
         warn!(peer = %to, %error, "cannot send the stop order; retrying");
     }
+
     match async { called?.read_greeting().await }.await {
         Ok((reply, link)) => inputs.send(Input::Greeted(connection, None, reply.into(), link.into())),
         Err(error) => inputs.ended(connection, error),
@@ -92,14 +93,18 @@ pub(crate) async fn read<M: Payload>(
             }
         }
     };
+
     if let Some(message) = user.clone().and_then(M::introduction) {
         inputs.send(Input::Event(HostEvent::Message { connection, message }.into()));
     }
+
     loop {
         let frame = match reader.receive::<M>().await {
             Ok(Received::Frame(frame)) => Ok(frame),
             Ok(Received::Control(control, bytes)) => {
-                if let Some(user) = user.as_ref().filter(|_| !control.is_for_any_user()) {
+                if let Some(user) = &user
+                    && !control.is_for_any_user()
+                {
                     inputs.chore(Chore::Forbidden(user.clone()));
                     return inputs.ended(connection, "asked for what no user may");
                 }
@@ -113,6 +118,7 @@ pub(crate) async fn read<M: Payload>(
             Ok(_) => continue,
             Err(error) => Err(error),
         };
+
         match frame {
             Ok(Frame::Message(mut message, bytes)) => {
                 let credit = acquire(bytes).await;

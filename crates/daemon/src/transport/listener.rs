@@ -136,9 +136,11 @@ pub(crate) async fn listen(
 ) {
     let inputs = &roles[0];
     let admits = if reception.is_server() { file_limit::admits_beside_gateway } else { file_limit::admits };
-    let (mut handshakes, mut failed, start) =
-        (VecDeque::<AbortOnDrop>::new(), RateLimitedCounter::default(), Instant::now());
+    let mut handshakes = VecDeque::<AbortOnDrop>::new();
+    let mut failed = RateLimitedCounter::default();
+    let start = Instant::now();
     let max = max.min(file_limit::connection_limit().div_ceil(8) as usize);
+
     loop {
         let caller = match listener.accept_socket().await {
             Ok(caller) => caller,
@@ -154,6 +156,7 @@ pub(crate) async fn listen(
             inputs.chore(Chore::Refused(file_limit::TOO_MANY.into()));
             continue;
         }
+
         if handshakes.len() >= max {
             // Let handshakes finish whose hello has already arrived.
             tokio::task::yield_now().await;
@@ -163,6 +166,7 @@ pub(crate) async fn listen(
             handshakes.pop_front();
             inputs.chore(Chore::Refused("too many pending handshakes: closed the oldest".into()));
         }
+
         handshakes.push_back(AbortOnDrop::spawn(Arc::clone(&reception).receive(Arc::clone(&roles), caller)));
     }
 }

@@ -66,7 +66,8 @@ impl Reception {
     fn on_hello(&self, hello: &Hello, introduction: Option<&Introduction>) {
         let has_cluster = hello.standing.cluster.or(introduction.and_then(|it| it.cluster)).is_some();
         if has_cluster && !matches!(hello.from, NodeId::Client(_)) {
-            let _may_have_no_subscriber = self.hellos.send((hello.clone(), introduction.cloned()));
+            // There may be no subscriber.
+            let _ = self.hellos.send((hello.clone(), introduction.cloned()));
         }
     }
 
@@ -96,6 +97,7 @@ impl Reception {
                     return self.hand_over(role, socket.detach()?, from).await;
                 }
             }
+
             let accepted = synod_link::accept_socket(&self.cluster(), role.node(), socket).await?;
             self.deliver(role, accepted, from).await
         };
@@ -123,6 +125,7 @@ impl Reception {
     ) -> Result<(), LinkError> {
         let waits_for_disk = disk_waits().contains_key(&role.node());
         let spawner = if waits_for_disk { None } else { role.loaded().await };
+
         // A stuck thread drops no aborted task. So the socket is owned here until its task runs.
         let socket = Arc::new(Mutex::new(Some(socket)));
         let offered = Arc::downgrade(&socket);
@@ -135,6 +138,7 @@ impl Reception {
                 Box::pin(synod_link::accept_detached(&reception.cluster(), role.node(), socket)).await?;
             Box::pin(reception.deliver(&role, accepted, from)).await
         };
+
         let Some(spawner) = spawner else { return rest.await };
         let mut task = JoinSet::new();
         spawner.spawn_in(&mut task, rest);
@@ -154,11 +158,13 @@ impl Reception {
                 if let Greeting::Hello(hello) = &greeting {
                     self.on_hello(hello, caller.introduction());
                 }
+
                 let waiting = disk_waits().get(&node).cloned();
                 if waiting.is_some() || role.loaded().await.is_none() {
                     let why = waiting.unwrap_or(HandshakeRefusal::NotServed { refused_by: node, from: node });
                     return caller.reply(&Greeting::Refused(why)).await;
                 }
+
                 match (self.gate.get(), &greeting) {
                     (Some(gate), Greeting::Hello(hello)) => {
                         let evidence = caller.evidence().clone();
@@ -180,6 +186,7 @@ impl Reception {
                     }
                     _ => {}
                 }
+
                 role.send(Inbound::Greeted(role.next_connection(), from, greeting.into(), caller));
             }
             Accepted::Web(stream) => {
