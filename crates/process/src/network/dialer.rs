@@ -517,7 +517,7 @@ impl Network {
                 if self.membership.addresses(&self.file, to).len() > 1 {
                     self.fail(now, to, connection, DialError::Severe(why));
                 } else {
-                    self.log_failure(to, DialError::Severe(why));
+                    self.log_failure(now, to, DialError::Severe(why));
                 }
             }
         }
