@@ -1,13 +1,7 @@
 //! The report for the operator: what was found, up to where everything is certain, what was perhaps
 //! never acknowledged, and what may be missing.
-//!
-//! A saved backup has its report beside it, in a file whose first line names the backup's checksum.
-//! So a recovery in two steps knows as much as one in a single step. The backup itself names the
-//! old cluster, and is marked as rescued, so that nothing in it counts as certain without that
-//! file.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -15,22 +9,16 @@ use synod_operator::restore::later_bump_advice;
 use synod_operator::text::escape;
 use synod_protocol::command::{Command, Operation, Outcome, Reply, commands};
 use synod_protocol::txn::{Action, FlatTxn};
-use synod_protocol::{
-    AcceptorId, ClusterId, Lineage, Location, NodeId, PlacementEdits, Predecessors, Revision, Slot, Value,
-    wire,
-};
+use synod_protocol::{AcceptorId, Lineage, Location, NodeId, PlacementEdits, Revision, Slot, Value, wire};
 
+use crate::conclusion::{Conclusion, Kind};
 use crate::error::RecoveryError;
 use crate::generations::{Generation, REVISION_BUMP, Stranger};
-use crate::survivors::{Earlier, LEFT_OUT, PassedOver, Survivors};
+use crate::survivors::{LEFT_OUT, PassedOver, Survivors};
 use crate::votes::{Choice, known_positions};
 
 /// The lines of a list of commands that are shown unless all are wanted.
 const SHOWN_COMMANDS: usize = 10;
-/// The labels of the lines that describe the result, and not the survivors.
-const RESULT_LABELS: [&str; 2] = ["certain ", "earlier "];
-/// The words before the certain point.
-const CERTAIN_UP_TO: &str = "everything up to ";
 const NOTHING_MISSING: &str = "nothing: a quorum of the acceptors has survived";
 
 /// A position in the old cluster's history.
@@ -78,7 +66,7 @@ pub(crate) struct Findings {
     /// The lines about the later clusters that the operator has left out.
     pub(crate) given_up: String,
     /// The findings of the earlier recovery that saved the base.
-    pub(crate) earlier: Option<String>,
+    pub(crate) earlier: Option<Conclusion>,
     pub(crate) choice: Choice,
     /// The last slot that is certain.
     pub(crate) certain: Point,
@@ -87,7 +75,7 @@ pub(crate) struct Findings {
     pub(crate) keys: u64,
 }
 
-fn line(label: &str, text: impl std::fmt::Display) -> String {
+pub(crate) fn line(label: &str, text: impl std::fmt::Display) -> String {
     format!("{label:<11}{text}\n")
 }
 
@@ -220,9 +208,13 @@ pub(crate) fn describe_unlinked(name: &str) -> String {
     line("unlinked", format!("{name}: no votes lead from it to the base, so only their keys were compared"))
 }
 
-/// The lines about the chosen slots after `last` whose values no survivor has, if there are any.
-/// `floors` are those of the running acceptors.
-pub(crate) fn describe_gap(last: Slot, choice: &Choice, floors: &[(AcceptorId, Slot)]) -> Option<String> {
+/// The line about the chosen slots after `last` whose values no survivor has, if there are any.
+/// Advice follows, which may be empty. `floors` are those of the running acceptors.
+pub(crate) fn describe_gap(
+    last: Slot,
+    choice: &Choice,
+    floors: &[(AcceptorId, Slot)],
+) -> Option<[String; 2]> {
     let end = choice.stranded.first().map_or(choice.chosen, |(slot, _)| choice.chosen.min(slot.previous()));
     (end > last).then(|| {
         let gap = slots(last.next(), end);
@@ -230,85 +222,128 @@ pub(crate) fn describe_gap(last: Slot, choice: &Choice, floors: &[(AcceptorId, S
         let running = floors.iter().filter(|(_, floor)| *floor > last.next());
         let running = Vec::from_iter(running.map(|(id, floor)| format!("{id} from slot {floor} on")));
         if running.is_empty() {
-            return text;
+            return [text, String::new()];
         }
         let advice = "Their journals may reach further back: stop them, and run this again with their data directories.";
-        text + &line("", format!("Running acceptors send their votes only from their floor: {}. {advice}", running.join(", ")))
+        [text, line("", format!("Running acceptors send their votes only from their floor: {}. {advice}", running.join(", ")))]
     })
 }
 
 impl Findings {
     /// The report. Its lists of commands are cut short unless `is_full`.
     pub(crate) fn text(&self, is_full: bool) -> String {
-        let text = self.own_text(is_full);
-        let result = text.rfind("\nresult ").filter(|_| !self.given_up.is_empty());
-        let Some((before, result)) = result.map(|at| text.split_at(at + 1)) else { return text };
-        before.replace(&line("missing", NOTHING_MISSING), "") + &self.given_up + result
-    }
-
-    /// The report, as far as it concerns the recovered cluster.
-    fn own_text(&self, is_full: bool) -> String {
-        let Findings { base: (name, base), choice, certain, last, .. } = self;
-        let mut text = self.survivors.clone() + &line("base", name);
+        let mut text = self.survivors.clone() + &line("base", &self.base.0);
         if self.is_unidentified {
             text += &line("", "This backup doesn't name its cluster: make sure that it is the right one.");
         }
         if self.skip > REVISION_BUMP {
             text += &line("skips", format!("{} revisions", self.skip));
         }
-        text += &line("later", later_bump_advice(Revision(last.revision.0.saturating_add(self.skip))));
-        let keys = line("result", format!("{} keys at {last}", self.keys));
-        match &self.earlier {
-            Some(earlier) if choice.values.is_empty() && choice.chosen <= *base => return text + earlier,
-            Some(earlier) => text += &earlier.lines().map(|old| line("earlier", old)).collect::<String>(),
-            None => {
-                let all = format!("{CERTAIN_UP_TO}{certain}");
-                text += &line("certain", self.doubt.map_or(all, |why| format!("nothing: {why}")));
-            }
+        text += &line("later", later_bump_advice(Revision(self.last.revision.0.saturating_add(self.skip))));
+
+        let conclusion = self.conclusion(is_full);
+        text.extend(conclusion.passages.iter().map(|passage| passage.text.as_str()));
+        text + &conclusion.result
+    }
+
+    /// What a later recovery needs to know of the result.
+    pub(crate) fn conclusion_to_save(&self) -> Conclusion {
+        let mut conclusion = self.conclusion(false);
+        conclusion.passages.retain(|passage| passage.kind != Kind::Detail);
+        conclusion
+    }
+
+    fn conclusion(&self, is_full: bool) -> Conclusion {
+        let adds_nothing = self.choice.values.is_empty() && self.choice.chosen <= self.base.1;
+        let mut conclusion = match &self.earlier {
+            Some(earlier) if adds_nothing => earlier.clone(),
+            Some(_) | None => self.own_conclusion(is_full),
+        };
+
+        // The old cluster's quorum can't vouch for the writes of a later cluster.
+        if !self.given_up.is_empty() {
+            conclusion.passages.retain(|passage| passage.kind != Kind::NothingMissing);
+            conclusion.add(Kind::Finding, self.given_up.clone());
         }
+        conclusion
+    }
+
+    /// The conclusion, as far as it concerns the recovered cluster.
+    fn own_conclusion(&self, is_full: bool) -> Conclusion {
+        let Findings { base: (_, base), choice, certain, last, .. } = self;
+        let result = line("result", format!("{} keys at {last}", self.keys));
+        let mut conclusion = Conclusion { certain: Slot::ZERO, passages: Vec::new(), result };
+
+        if let Some(earlier) = &self.earlier {
+            let quote = |text: &str| String::from_iter(text.lines().map(|old| line("earlier", old)));
+            conclusion.certain = earlier.certain;
+            for passage in &earlier.passages {
+                conclusion.add(passage.kind, quote(&passage.text));
+            }
+            conclusion.add(Kind::Finding, quote(&earlier.result));
+        } else if let Some(why) = self.doubt {
+            conclusion.add(Kind::Finding, line("certain", format!("nothing: {why}")));
+        } else {
+            conclusion.certain = certain.slot;
+            conclusion.add(Kind::Finding, line("certain", format!("everything up to {certain}")));
+        }
+
         let voted = base.plus(choice.values.len() as u64);
         let uncertain = (base.0 + 1..).map(Slot).zip(&choice.values).filter(|(slot, _)| *slot > certain.slot);
-        text += &if self.doubt.is_some() {
-            line("uncertain", format!("the base, and all else up to {last}"))
-                + &list_commands(uncertain, is_full)
-        } else if voted == certain.slot {
-            line("uncertain", if self.earlier.is_some() { "nothing more" } else { "nothing" })
-        } else {
-            let how = if last.slot == voted { "applied" } else { "left out" };
-            let why = self.replay_doubt.unwrap_or("perhaps never acknowledged");
-            line("uncertain", format!("{}, {how}: {why}", slots(certain.slot.next(), voted)))
-                + &list_commands(uncertain, is_full)
-        };
+        conclusion.add(Kind::Finding, line("uncertain", self.describe_uncertain(voted)));
+        conclusion.add(Kind::Detail, list_commands(uncertain, is_full));
+
         if !self.refused.is_empty() {
             let count = self.refused.len();
-            text += &line(
-                "refused",
-                format!("{count} calls were refused here, but may have succeeded in the old cluster"),
-            );
-            text += &list_lines(self.refused.iter().cloned(), is_full);
+            let text = format!("{count} calls were refused here, but may have succeeded in the old cluster");
+            conclusion.add(Kind::Finding, line("refused", text));
+            conclusion.add(Kind::Detail, list_lines(self.refused.iter().cloned(), is_full));
         }
-        text += &describe_gap(voted, choice, &self.floors).unwrap_or_default();
+
+        if let Some([gap, advice]) = describe_gap(voted, choice, &self.floors) {
+            conclusion.add(Kind::Finding, gap);
+            conclusion.add(Kind::Detail, advice);
+        }
         if let Some(((first, _), (end, _))) = choice.stranded.first().zip(choice.stranded.last()) {
-            text +=
-                &line("left out", format!("the votes in {}, since they follow a gap", slots(*first, *end)));
-            text += &list_commands(choice.stranded.iter().map(|(slot, value)| (*slot, value)), is_full);
+            let text = format!("the votes in {}, since they follow a gap", slots(*first, *end));
+            let stranded = choice.stranded.iter().map(|(slot, value)| (*slot, value));
+            conclusion.add(Kind::Finding, line("left out", text));
+            conclusion.add(Kind::Detail, list_commands(stranded, is_full));
         }
-        text += &if choice.chosen > last.slot {
-            line(
-                "missing",
-                format!("the writes after {last}; slots up to {} at least were chosen", choice.chosen),
-            )
-        } else if choice.is_complete && last.slot == voted {
-            line("missing", NOTHING_MISSING)
-        } else if self.replay_doubt.is_some() && last.slot > *base {
-            line(
-                "missing",
-                format!("perhaps writes after {certain}, since what the later votes did can't be verified"),
-            )
+
+        match self.describe_missing(voted) {
+            Some(missing) => conclusion.add(Kind::Finding, line("missing", missing)),
+            None => conclusion.add(Kind::NothingMissing, line("missing", NOTHING_MISSING)),
+        }
+        conclusion.add(Kind::Finding, self.placement.clone());
+        conclusion
+    }
+
+    /// What is uncertain, where the votes lead up to slot `voted`.
+    fn describe_uncertain(&self, voted: Slot) -> String {
+        if self.doubt.is_some() {
+            format!("the base, and all else up to {}", self.last)
+        } else if voted == self.certain.slot {
+            String::from(if self.earlier.is_some() { "nothing more" } else { "nothing" })
         } else {
-            line("missing", format!("perhaps writes after {certain}, if only lost processes had them"))
-        };
-        text + &self.placement + &keys
+            let how = if self.last.slot == voted { "applied" } else { "left out" };
+            let why = self.replay_doubt.unwrap_or("perhaps never acknowledged");
+            format!("{}, {how}: {why}", slots(self.certain.slot.next(), voted))
+        }
+    }
+
+    /// What may be missing, if anything.
+    fn describe_missing(&self, voted: Slot) -> Option<String> {
+        let Findings { base: (_, base), choice, certain, last, .. } = self;
+        if choice.chosen > last.slot {
+            Some(format!("the writes after {last}; slots up to {} at least were chosen", choice.chosen))
+        } else if choice.is_complete && last.slot == voted {
+            None
+        } else if self.replay_doubt.is_some() && last.slot > *base {
+            Some(format!("perhaps writes after {certain}, since what the later votes did can't be verified"))
+        } else {
+            Some(format!("perhaps writes after {certain}, if only lost processes had them"))
+        }
     }
 }
 
@@ -363,8 +398,11 @@ fn describe(command: Command<'_>) -> Option<String> {
                 Action::Delete(keys) => Some(format!("delete from {}", escape(keys.first))),
                 Action::Read(_) | Action::Txn => None,
             });
-            Some(format!("transaction: {}", Vec::from_iter(writes).join(", ")))
-                .filter(|text| !text.ends_with(": "))?
+            let writes = Vec::from_iter(writes);
+            if writes.is_empty() {
+                return None;
+            }
+            format!("transaction: {}", writes.join(", "))
         }
         Operation::Grant { lease, .. } => format!("grant lease {lease}"),
         Operation::Revoke { lease } => format!("revoke lease {lease}"),
@@ -378,53 +416,4 @@ fn describe(command: Command<'_>) -> Option<String> {
         | Operation::RestoreLease { .. }
         | Operation::RestoreAttached { .. } => return None,
     })
-}
-
-/// The file with the report on a saved backup.
-pub(crate) fn report_path(backup: &Path) -> PathBuf {
-    let mut name = backup.as_os_str().to_owned();
-    name.push(".report");
-    name.into()
-}
-
-/// The first line of that file.
-pub(crate) fn saved_heading(checksum: u64) -> String {
-    line("backup", format!("checksum {checksum:016x}"))
-}
-
-/// Its second line, if the old cluster was itself recovered.
-pub(crate) fn saved_predecessors(all: &Predecessors) -> String {
-    if all.is_empty() { String::new() } else { line("follows", all) }
-}
-
-/// The checksum in the report beside a backup, and the clusters of that line.
-pub fn read_predecessors(backup: &Path) -> Option<(u64, Predecessors)> {
-    let text = std::fs::read_to_string(report_path(backup)).ok()?;
-    let mut lines = text.lines();
-    let checksum = u64::from_str_radix(lines.next()?.rsplit(' ').next()?, 16).ok()?;
-    Some((checksum, Predecessors::parse(lines.next()?.strip_prefix("follows ").unwrap_or_default())))
-}
-
-/// The old cluster and the lines about the result, if a recovery has saved this backup.
-pub(crate) fn read_saved(backup: &Path, checksum: u64) -> Option<(Option<ClusterId>, Earlier)> {
-    let text = std::fs::read_to_string(report_path(backup)).ok()?;
-    let lines = text.strip_prefix(&saved_heading(checksum))?.lines();
-    let cluster =
-        lines.clone().find_map(|line| u128::from_str_radix(line.strip_prefix("cluster ")?.trim(), 16).ok());
-    let result = lines.skip_while(|line| !RESULT_LABELS.iter().any(|label| line.starts_with(label)));
-    // The lists of commands are indented, and may be long.
-    let result = result.filter(|line| !line.starts_with(' '));
-    let text: String = result.flat_map(|line| [line, "\n"]).collect();
-    // Release 0.1.1 says that nothing is missing even if it has replayed votes on an archive.
-    let text = if text.contains("an archive has no sessions") {
-        text.replace(NOTHING_MISSING, "perhaps writes that the replay on the archive has refused")
-    } else {
-        text
-    };
-    let point = text.split_once(CERTAIN_UP_TO).and_then(|(_, point)| point.split_once("(slot "));
-    let certain = point.and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
-    // The last line of a report that isn't cut short is the result.
-    let text = Some(text).filter(|text| text.lines().last().is_some_and(|last| last.starts_with("result ")));
-    let certain = certain.filter(|_| text.is_some());
-    Some((cluster.map(ClusterId), Earlier { text, certain: Slot(certain.unwrap_or(0)) }))
 }

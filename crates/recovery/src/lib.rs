@@ -13,16 +13,19 @@
 //! | `base`, `ancestry` | which state is the best base, and whether two are of one history; pure |
 //! | `survivors`, `rebuild` | check the survivors, load the base, and apply the votes to it |
 //! | `findings` | the report for the operator |
+//! | `conclusion`, `report_file` | the facts that are saved beside a backup, and their format |
 //! | `rescue` | saves the result, or restores it into a new cluster |
 
 mod ancestry;
 mod base;
+mod conclusion;
 mod error;
 mod findings;
 mod generations;
 mod journal;
 mod paths;
 mod rebuild;
+mod report_file;
 mod rescue;
 mod running;
 mod survivors;
@@ -35,10 +38,10 @@ use synod_protocol::Cluster;
 pub use ancestry::{Ancestry, compare_states};
 pub use base::{Base, choose_base};
 pub use error::RecoveryError;
-#[doc(hidden)]
-pub use findings::read_predecessors;
 pub use generations::REVISION_BUMP;
 pub use journal::read_journal;
+#[doc(hidden)]
+pub use report_file::read_predecessors;
 pub use rescue::Rescue;
 use survivors::Survivors;
 pub use votes::{AcceptorVotes, Choice, choose};

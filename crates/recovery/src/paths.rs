@@ -16,9 +16,10 @@ use synod_store::{StateMachine, Storage};
 
 use crate::error::RecoveryError;
 use crate::generations::{ClusterName, Generation, Stranger};
+use crate::journal;
+use crate::report_file::{self, Facts, FactsError};
 use crate::survivors::{Candidate, Earlier, LEFT_OUT, Source, Survivors};
 use crate::votes::loaded_revision;
-use crate::{findings, journal};
 
 /// The files by which a learner marks a state that may be wrong (S7).
 const DIVERGENCE_MARKS: [&str; 2] = ["declared-wrong", "suspected-divergence"];
@@ -270,15 +271,33 @@ fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std:
     Ok(Candidate { generation, origin, quota_bytes, ..state })
 }
 
+/// The facts beside a backup. Damage doesn't stop a recovery, since there may be no other copy.
+fn read_facts(survivors: &mut Survivors, backup: &Path) -> Result<Option<Facts>, RecoveryError> {
+    let report = report_file::path_of(backup);
+    match report_file::read(backup) {
+        Ok(facts) => Ok(facts),
+        Err(error @ FactsError::Newer(_)) if !survivors.leaves_out_path(backup) => {
+            Err(RecoveryError::File(report, std::io::Error::other(error)))
+        }
+        Err(error) => {
+            survivors.skip(&report.display().to_string(), error);
+            Ok(None)
+        }
+    }
+}
+
 fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let file = File::open(path).map_err(|error| RecoveryError::File(path.into(), error))?;
     let mut state = match verify_backup(file, format!("the backup {name}")) {
         Ok(state) => state,
         Err(error) => return Ok(Err(error.to_string())),
     };
+
+    let facts = read_facts(survivors, path)?.filter(|facts| facts.checksum == state.generation.checksums[0]);
     // Release 0.1.1 names the whole cluster only in the report.
-    let (cluster, earlier) = findings::read_saved(path, state.generation.checksums[0]).unzip();
-    state.generation.cluster = cluster.flatten().map(ClusterName::from).or(state.generation.cluster);
+    let cluster = facts.as_ref().and_then(|facts| facts.cluster);
+    state.generation.cluster = cluster.map(ClusterName::from).or(state.generation.cluster);
+
     if survivors.leaves_out_path(path) {
         let Candidate { name, generation, .. } = state;
         survivors.strangers.push(Stranger {
@@ -290,12 +309,14 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
         });
         return Ok(Ok(()));
     }
-    if let Some((checksum, saved)) = findings::read_predecessors(path)
-        && checksum == state.generation.checksums[0]
-    {
-        survivors.predecessors.extend(cluster.flatten().map(|cluster| (cluster, saved)));
-    }
-    let earlier = earlier.or(state.origin.is_rescued.then_some(Earlier { text: None, certain: Slot::ZERO }));
+
+    let earlier = match facts {
+        Some(Facts { predecessors, conclusion, .. }) => {
+            survivors.predecessors.extend(cluster.map(|cluster| (cluster, predecessors)));
+            Some(Earlier { conclusion })
+        }
+        None => state.origin.is_rescued.then_some(Earlier { conclusion: None }),
+    };
     let is_identified = state.generation.cluster.is_some();
     survivors.states.push(Candidate { time_us: written_us(path), is_identified, earlier, ..state });
     Ok(Ok(()))

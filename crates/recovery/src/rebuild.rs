@@ -126,8 +126,10 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
     let gap =
         findings::describe_gap(Slot::ZERO, &choose(Slot::ZERO, &survivors.acceptors), &survivors.floors);
     let strangers = survivors.strangers.iter().map(|it| findings::describe_stranger(it, None));
-    let text =
-        found + &findings::list_unused(&survivors) + &String::from_iter(strangers) + &gap.unwrap_or_default();
+    let text = found
+        + &findings::list_unused(&survivors)
+        + &String::from_iter(strangers)
+        + &gap.unwrap_or_default().concat();
     Err(RecoveryError::NoState(text.trim_end().into()))
 }
 
@@ -185,7 +187,18 @@ fn conclude(
     if let Some(disk) = rosters.now.disks.values().find(|disk| is_for_load(**disk)) {
         predecessors.push(*disk);
     }
-    Ok(Rescue { generation, findings, rosters, predecessors, backup, checksum, original, skip, successor })
+    Ok(Rescue {
+        cluster: survivors.cluster_id(),
+        generation,
+        findings,
+        rosters,
+        predecessors,
+        backup,
+        checksum,
+        original,
+        skip,
+        successor,
+    })
 }
 
 /// Loads a state, which uses up its source.
@@ -294,7 +307,7 @@ impl Plan<'_> {
         let is_tied = self.base.is_identified || self.is_alone || self.has_voted_session(&machine);
         let doubt = match &self.base.earlier {
             _ if !is_tied => Some(UNTIED),
-            Some(Earlier { text: None, .. }) => Some(NO_REPORT),
+            Some(Earlier { conclusion: None }) => Some(NO_REPORT),
             Some(_) | None => None,
         };
         let is_certain = is_tied && self.base.certain_slot() >= machine.applied();
@@ -477,7 +490,7 @@ impl Plan<'_> {
                 .base
                 .earlier
                 .as_ref()
-                .and_then(|earlier| earlier.text.clone())
+                .and_then(|earlier| earlier.conclusion.clone())
                 .filter(|_| doubt.is_none()),
             certain,
             last,

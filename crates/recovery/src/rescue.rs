@@ -16,6 +16,7 @@ use tempfile::NamedTempFile;
 use crate::error::RecoveryError;
 use crate::findings::{self, Findings};
 use crate::generations::{ClusterName, Generation, Stranger};
+use crate::report_file::{self, Facts};
 use crate::running;
 
 /// Timeout for asking the new cluster for its id.
@@ -24,6 +25,8 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The recovered state, in a temporary file.
 #[derive(Debug)]
 pub struct Rescue {
+    /// The old cluster, if a survivor has its whole id.
+    pub(crate) cluster: Option<ClusterId>,
     pub(crate) generation: Generation,
     pub(crate) findings: Findings,
     /// The old cluster's members, if an acceptor has survived.
@@ -65,7 +68,7 @@ impl Rescue {
     /// # Errors
     /// If one of its files exists, or their directory can't be written.
     pub fn check_destination(path: &Path) -> Result<(), RecoveryError> {
-        let report = findings::report_path(path);
+        let report = report_file::path_of(path);
         if let Some(taken) = [path, &report].into_iter().find(|path| path.symlink_metadata().is_ok()) {
             return Err(RecoveryError::File(taken.into(), io::Error::other("it exists: name another file")));
         }
@@ -83,11 +86,17 @@ impl Rescue {
     pub fn save(mut self, path: &Path) -> Result<PathBuf, RecoveryError> {
         Rescue::check_destination(path)?;
         self.check_successor()?;
-        let report = findings::report_path(path);
+        let report = report_file::path_of(path);
         self.backup.rewind().map_err(RecoveryError::Scratch)?;
-        let text = findings::saved_heading(self.checksum)
-            + &findings::saved_predecessors(&self.predecessors)
-            + &self.findings.text(true);
+
+        let facts = Facts {
+            checksum: self.checksum,
+            cluster: self.cluster,
+            predecessors: self.predecessors,
+            conclusion: Some(self.findings.conclusion_to_save()),
+        };
+        let text = report_file::encode(&facts, &self.findings.text(true));
+
         // The report comes first, so that no backup lacks it.
         create(&report, text.as_bytes()).map_err(|error| RecoveryError::File(report.clone(), error))?;
         if let Err(error) = create(path, &self.backup) {

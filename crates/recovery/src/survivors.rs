@@ -14,6 +14,7 @@ use synod_store::{SnapshotOrigin, StateMachine};
 use tempfile::TempDir;
 
 use crate::base::Base;
+use crate::conclusion::Conclusion;
 use crate::error::RecoveryError;
 use crate::generations::{ClusterName, Generation, Stranger};
 use crate::votes::{AcceptorVotes, find_dispute};
@@ -74,10 +75,8 @@ pub(crate) struct Candidate {
 /// The findings of an earlier recovery.
 #[derive(Clone, Debug)]
 pub(crate) struct Earlier {
-    /// The lines of its report that describe the result, unless the report is lost.
-    pub(crate) text: Option<String>,
-    /// The last slot that is known to be certain.
-    pub(crate) certain: Slot,
+    /// Its conclusion, unless the report is lost.
+    pub(crate) conclusion: Option<Conclusion>,
 }
 
 impl Candidate {
@@ -108,7 +107,9 @@ impl Candidate {
     /// The slot up to which the state is certain: an earlier recovery may have applied uncertain
     /// votes.
     pub(crate) fn certain_slot(&self) -> Slot {
-        self.earlier.as_ref().map_or(self.slot, |earlier| earlier.certain)
+        self.earlier
+            .as_ref()
+            .map_or(self.slot, |earlier| earlier.conclusion.as_ref().map_or(Slot::ZERO, |it| it.certain))
     }
 
     /// Whether learners have had this very state, with its sessions and its state hash.

@@ -254,6 +254,18 @@ async fn a_saved_recovery_is_only_as_certain_as_its_report_says() {
 
     let (text, unknown) =
         (fs::read_to_string(&report).unwrap(), ["certain    nothing: a recovery", "2 keys"]);
+    // Without its facts, the report is read as 0.1.3 reads it.
+    let facts = crate::report_file::read(&path).unwrap();
+    fs::write(&report, text.split_once(" facts 1 ").unwrap().0).unwrap();
+    assert_eq!(crate::report_file::read(&path).unwrap(), facts);
+
+    fs::write(&report, text.replace(" facts 1 ", " facts 2 ")).unwrap();
+    let refusal = paths::read_states(&mut Scene::new().survivors, std::slice::from_ref(&path));
+    assert!(refusal.is_err_and(|error| error.to_string().contains("format 2")));
+
+    fs::write(&report, text.replace(r#""certain":1"#, r#""certain":2"#)).unwrap();
+    saved().says(&["are damaged", "certain    nothing: a recovery"]).await;
+
     fs::write(&report, text.split_once("uncertain").unwrap().0).unwrap();
     saved().says(&unknown).await;
     fs::remove_file(&report).unwrap();
