@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_link::host;
 use synod_link::{Affiliation, LinkError, describe_cluster_observed, last_call};
+use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::cluster::{Protection, port_of};
 use synod_protocol::{ClientId, Cluster, Sightings};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -167,9 +168,10 @@ impl Endpoints {
                 seeds[*index]
             )
         } else if seeds.iter().any(|seed| matches!(seed, Seed::Unformed)) {
+            // Such a member doesn't tell its cluster's name.
+            let remedy = Remedy::Form.worded(Deployment::default());
             format!(
-                "the members that answer know no cluster yet ({all}); a new cluster needs `synod admin form` first; \
-                 otherwise see whether its acceptors are up"
+                "the members that answer know no cluster yet ({all}); {remedy}; otherwise see whether its acceptors are up"
             )
         } else if seeds.iter().all(Seed::is_final) {
             all

@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::clock::FOREVER;
-use crate::session::{Effect, NO_CLUSTER, Randomness, Session};
+use crate::session::{DownReason, Effect, Randomness, Session};
 use backpressure::WriteCredit;
 use connection::{Event, EventSender};
 pub(crate) use handle::{DEFAULT_DEADLINE, DriverHandle, ReplyReceiver, WeakDriverHandle, lease_key};
@@ -249,7 +249,7 @@ impl Driver {
                 self.follow_affiliation(now);
             }
             Event::Up(_) if connection.cluster != self.cluster_id => {
-                self.on_down(node, NO_CLUSTER.into(), now)
+                self.on_down(node, DownReason::NoCluster, now)
             }
             Event::Up(mut outbox) => {
                 if self.is_gateway && matches!(node, NodeId::Learner(_)) {
@@ -327,7 +327,7 @@ impl Driver {
             .iter()
             .filter(|(_, it)| it.cluster.map_or(it.outbox.is_some(), |id| id != own.id));
         for node in Vec::from_iter(others.map(|(node, _)| *node)) {
-            self.on_down(node, format!("it doesn't belong to cluster {own}"), now);
+            self.on_down(node, DownReason::Other(format!("it doesn't belong to cluster {own}")), now);
         }
         if self.followed != version {
             self.followed = version;
@@ -350,10 +350,10 @@ impl Driver {
         self.session.attach_to(learner, now);
     }
 
-    fn on_down(&mut self, node: NodeId, why: String, now: Duration) {
+    fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration) {
         debug!(peer = %node, %why, "connection is down");
         self.connections.remove(&node);
-        self.session.on_link_down(node, why, now);
+        self.session.on_down(node, why, now);
     }
 
     /// Steps the session and carries out its effects. If that breaks a connection, steps again.
@@ -385,7 +385,7 @@ impl Driver {
             if broken.is_empty() {
                 return self.shared.write_credit.grant(self.writes_received, self.session.write_credit());
             }
-            broken.into_iter().for_each(|(node, why)| self.on_down(node, why, now));
+            broken.into_iter().for_each(|(node, why)| self.on_down(node, DownReason::Other(why), now));
         }
     }
 

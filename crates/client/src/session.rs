@@ -21,6 +21,7 @@
 //! tasks, and assumes nothing about the clocks of other machines.
 
 mod dispatch;
+mod down_reason;
 mod effect;
 mod latency;
 mod lifecycle;
@@ -45,13 +46,13 @@ use synod_protocol::{Cluster, NodeId, Revision, Slot};
 
 pub use crate::compat::in_session::*;
 use crate::outcome::Failure;
+pub(crate) use down_reason::DownReason;
 pub use effect::Effect;
 use effect::Effects;
 use lifecycle::Lifecycle;
 use queries::Queries;
 pub use queries::QueryRequest;
 use reads::Reads;
-pub(crate) use routing::diagnosis::NO_CLUSTER;
 use routing::{Failover, Router};
 use writes::{Destination, Writes};
 

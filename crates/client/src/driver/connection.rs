@@ -12,7 +12,7 @@ use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, Control, Layout, Nod
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::session::NO_CLUSTER;
+use crate::session::DownReason;
 
 /// After so many bytes of replies, the reader lets their callers take them. The queue's bound alone
 /// would let large replies pile up (I14).
@@ -40,7 +40,7 @@ pub(super) enum Event {
     Writable,
     /// The cluster file or the certificate doesn't match the peer's. `Down` follows.
     Mismatch(String),
-    Down(String),
+    Down(DownReason),
     /// The client's roster may be stale: the peer knows a newer one, or can't be reached.
     StaleRoster,
     /// The peer has learned of a reconfiguration.
@@ -65,7 +65,7 @@ pub(super) async fn connect(
         // It may enter any cluster later on.
         Ok((link, _)) if link.reader.introduction().is_some_and(|it| it.cluster.is_none()) => {
             let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
-            NO_CLUSTER.into()
+            DownReason::NoCluster
         }
         Ok((link, address)) => {
             let theirs = link.profile().map(|profile| profile.id);
@@ -95,14 +95,14 @@ pub(super) async fn connect(
                     let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
                 }));
             }
-            read(link.reader, node, connection_id, &events).await
+            DownReason::Other(read(link.reader, node, connection_id, &events).await)
         }
         Err(error) => {
             let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
             if error.is_mismatch() {
                 let _gone = events.send((node, connection_id, Event::Mismatch(error.to_string()))).await;
             }
-            format!("{}: {error}", cluster.address(node).unwrap_or_default())
+            DownReason::Other(format!("{}: {error}", cluster.address(node).unwrap_or_default()))
         }
     };
     // When the driver is gone, nobody needs to know.

@@ -12,6 +12,7 @@ use synod_protocol::{Cluster, LearnerId, NodeId, Revision};
 use tracing::{debug, trace, warn};
 
 use super::Session;
+use super::down_reason::DownReason;
 use super::queries::Sender;
 use super::writes::{CallId, FollowUp};
 use crate::outcome::{At, Committed, Failure, Results};
@@ -82,6 +83,10 @@ impl<T> Session<T> {
 
     /// Reports that a dial has failed, or that a connection has ended.
     pub fn on_link_down(&mut self, node: NodeId, why: String, now: Duration) {
+        self.on_down(node, DownReason::Other(why), now);
+    }
+
+    pub(crate) fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration) {
         let failover = self.router.on_link_down(node, why, now, &mut self.random);
         self.fail_over(failover, now);
     }

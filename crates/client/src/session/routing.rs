@@ -10,13 +10,14 @@
 //! peers, it returns a [`Failover`] that says what must be sent again.
 
 mod attached_learner;
-pub(super) mod diagnosis;
+mod diagnosis;
 mod latency_probe;
 mod leader;
 mod links;
 
 use std::time::Duration;
 
+use synod_protocol::advice::Deployment;
 use synod_protocol::command::SessionId;
 use synod_protocol::message::{Attach, QueryReply, QueryResult, RangeQuery, ToLearner};
 use synod_protocol::metamorphic::Cap;
@@ -25,6 +26,7 @@ use synod_protocol::rights::Actor;
 use synod_protocol::transport::keepalive::KeepaliveAction;
 use synod_protocol::{Cluster, LearnerId, NodeId, ProposerId, wire};
 
+use super::down_reason::DownReason;
 use super::effect::{Effect, Effects};
 use crate::outcome::Failure;
 use attached_learner::{AttachedLearner, Attachment};
@@ -54,6 +56,8 @@ pub(super) struct Router {
     leader: LeaderTracker,
     learner: AttachedLearner,
     latency_probe: LatencyProbe,
+    /// For the advice in error messages.
+    deployment: Deployment,
 }
 
 /// The learners that serve clients, observers included.
@@ -74,6 +78,7 @@ impl Router {
             leader: LeaderTracker::new(proposers_of(cluster), start),
             learner: AttachedLearner::new(learners_of(cluster), start),
             latency_probe: LatencyProbe::new(),
+            deployment: Deployment::of(&cluster.name),
         }
     }
 
@@ -115,7 +120,7 @@ impl Router {
     pub(super) fn on_link_down(
         &mut self,
         node: NodeId,
-        why: String,
+        why: DownReason,
         now: Duration,
         random: &mut Random,
     ) -> Failover {
@@ -127,7 +132,7 @@ impl Router {
         self.mark_down(node, why, now, random)
     }
 
-    fn mark_down(&mut self, node: NodeId, why: String, now: Duration, random: &mut Random) -> Failover {
+    fn mark_down(&mut self, node: NodeId, why: DownReason, now: Duration, random: &mut Random) -> Failover {
         self.links.on_down(node, why, now, random);
         let was_attached = self.learner.is(node);
         if was_attached {
@@ -154,7 +159,7 @@ impl Router {
                     self.leader.on_silent_link(node);
                     failovers.push(self.mark_down(
                         node,
-                        "it is connected, but doesn't answer".into(),
+                        DownReason::Other("it is connected, but doesn't answer".into()),
                         now,
                         random,
                     ));
@@ -203,7 +208,7 @@ impl Router {
         let removed = self.learner.current().filter(|learner| !learners.contains(learner));
         let failover = removed.map(|learner| {
             self.hang_up(learner.into(), effects);
-            self.mark_down(learner.into(), "it is no member any more".into(), now, random)
+            self.mark_down(learner.into(), DownReason::Other("it is no member any more".into()), now, random)
         });
         self.learner.reconfigure(learners);
         self.leader.reconfigure(proposers_of(cluster));
@@ -232,9 +237,9 @@ impl Router {
     pub(super) fn failure(&self) -> Failure {
         match self.links.mismatch(self.learner.all()) {
             Some(why) => Failure::Mismatch { why: why.clone() },
-            None => {
-                Failure::NoQuorum { trouble: diagnosis::diagnose(&self.links, &self.leader, &self.learner) }
-            }
+            None => Failure::NoQuorum {
+                trouble: diagnosis::diagnose(&self.links, &self.leader, &self.learner, self.deployment),
+            },
         }
     }
 }

@@ -4,22 +4,26 @@
 //! has no result, since the caller's deadline may just have been too short.
 
 use synod_protocol::NodeId;
+use synod_protocol::advice::{Deployment, Remedy};
 
 use super::attached_learner::AttachedLearner;
 use super::leader::LeaderTracker;
 use super::links::Links;
-
-/// Why a process counts as down that may enter any cluster.
-pub(crate) const NO_CLUSTER: &str = "it knows no cluster yet";
+use crate::session::down_reason::DownReason;
 
 /// What the client has seen, and the advice that follows from it.
 #[cold]
-pub(super) fn diagnose(links: &Links, leader: &LeaderTracker, learner: &AttachedLearner) -> Option<String> {
+pub(super) fn diagnose(
+    links: &Links,
+    leader: &LeaderTracker,
+    learner: &AttachedLearner,
+    deployment: Deployment,
+) -> Option<String> {
     let learners = || learner.all().iter().copied().map(NodeId::from);
     let timed_out_at = learner.timed_out_at();
     let hangs = |node| timed_out_at.is_some_and(|time| links.was_dialing_before(node, time));
     let is_cut_off = learners().any(hangs) && !learners().any(|node| links.is_up(node));
-    let is_unformed = learners().any(|node| links.error(node) == Some(NO_CLUSTER))
+    let is_unformed = learners().any(|node| links.error(node) == Some(&DownReason::NoCluster))
         && !learners().any(|node| links.is_up(node));
     if !is_unformed && (is_cut_off || learners().all(|node| links.error(node).is_some())) {
         return Some(format!(
@@ -29,9 +33,11 @@ pub(super) fn diagnose(links: &Links, leader: &LeaderTracker, learner: &Attached
         ));
     }
     if is_unformed || links.is_cluster_unknown() {
-        let seen = "the members that answer know no cluster yet: a new cluster needs `synod admin form` first; \
-                    otherwise see with `synod status` whether a quorum of acceptors is up";
-        return Some(seen.into());
+        return Some(format!(
+            "the members that answer know no cluster yet: {}; otherwise see with `synod status` whether a quorum of \
+             acceptors is up",
+            Remedy::Form.worded(deployment)
+        ));
     }
     let proposers = || leader.all().iter().copied().map(NodeId::from);
     if timed_out_at.is_some() && proposers().all(|node| links.error(node).is_some()) {
@@ -47,6 +53,36 @@ pub(super) fn diagnose(links: &Links, leader: &LeaderTracker, learner: &Attached
 }
 
 fn errors(links: &Links, nodes: impl Iterator<Item = NodeId>) -> String {
-    Vec::from_iter(nodes.map(|node| format!("{node}: {}", links.error(node).unwrap_or("no answer"))))
-        .join("; ")
+    let describe = |node: NodeId| match links.error(node) {
+        Some(why) => format!("{node}: {why}"),
+        None => format!("{node}: no answer"),
+    };
+    Vec::from_iter(nodes.map(describe)).join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use synod_protocol::random::Random;
+    use synod_protocol::tuning::Tuning;
+    use synod_protocol::{LearnerId, ProposerId};
+
+    use super::*;
+
+    fn advice(why: DownReason, deployment: Deployment) -> String {
+        let mut links = Links::new(&Tuning::default());
+        links.on_down(LearnerId(1).into(), why, Duration::ZERO, &mut Random::new(1));
+        let leader = LeaderTracker::new(vec![ProposerId(1)], 0);
+        diagnose(&links, &leader, &AttachedLearner::new(vec![LearnerId(1)], 0), deployment).unwrap()
+    }
+
+    #[test]
+    fn only_an_unformed_cluster_with_a_file_is_advised_to_be_formed() {
+        assert!(advice(DownReason::NoCluster, Deployment::Daemons).contains("admin form"));
+        assert!(!advice(DownReason::NoCluster, Deployment::LikeEtcd).contains("admin form"));
+
+        let same_words = DownReason::Other(DownReason::NoCluster.to_string());
+        assert!(!advice(same_words, Deployment::Daemons).contains("admin form"));
+    }
 }

@@ -11,6 +11,8 @@ use synod_protocol::transport::keepalive::{Keepalive, KeepaliveAction};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{Backoff, ClientId, LearnerId, NodeId};
 
+use crate::session::down_reason::DownReason;
+
 /// If a dial to a proposer takes longer than this, the next proposer is dialed too.
 const PROPOSER_HEAD_START: Duration = Duration::from_millis(150);
 /// The same for learners. It is shorter, because the client can use whichever learner connects
@@ -70,7 +72,7 @@ pub(super) struct Links {
     /// The delay before a peer is dialed again.
     backoff: Backoff,
     /// Why each peer's connection has failed, unless one was made since. For error messages.
-    errors: BTreeMap<NodeId, String>,
+    errors: BTreeMap<NodeId, DownReason>,
     /// Whether peers have answered, and none of them knows its cluster. For error messages.
     is_cluster_unknown: bool,
     /// The nodes that refuse this client because the cluster files differ, with their reasons.
@@ -184,7 +186,7 @@ impl Links {
 
     /// A dial or a connection has failed. After the first failure the peer may be dialed soon,
     /// since its process may have restarted. Each further failure doubles the delay.
-    pub(super) fn on_down(&mut self, node: NodeId, why: String, now: Duration, random: &mut Random) {
+    pub(super) fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration, random: &mut Random) {
         self.errors.insert(node, why);
         let backoff = self.backoff;
         let link = self.get_or_insert(node);
@@ -199,8 +201,8 @@ impl Links {
         }
     }
 
-    pub(super) fn error(&self, node: NodeId) -> Option<&str> {
-        self.errors.get(&node).map(String::as_str)
+    pub(super) fn error(&self, node: NodeId) -> Option<&DownReason> {
+        self.errors.get(&node)
     }
 
     /// Whether a dial to `node` is under way that began before `time`.
@@ -286,7 +288,7 @@ mod tests {
         let mut links = Links::new(&Tuning::default());
         let (l1, mut random) = (NodeId::from(LearnerId(1)), Random::new(1));
         let mut fail = |links: &mut Links| {
-            links.on_down(l1, "it is down".into(), Duration::ZERO, &mut random);
+            links.on_down(l1, DownReason::Other("it is down".into()), Duration::ZERO, &mut random);
             links.next_change(Duration::ZERO).unwrap()
         };
         let first = fail(&mut links);
