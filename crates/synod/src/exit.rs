@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use rustix::process::Signal;
 use synod_client::{CallError, Failure, RecipeError};
 use synod_console::{eprintln, fail};
+use synod_operator::UpgradeError;
 use synod_operator::rpc::RpcError;
 use synod_operator::text::EscapeError;
 
@@ -56,17 +57,44 @@ impl Exit {
 /// Prints the error, if there is one, and returns the exit code.
 pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
     ended.unwrap_or_else(|error| {
-        // The library's advice names one of its functions.
-        let library = CallError::Unknown.to_string();
-        match error.chain().position(|cause| cause.to_string().contains(&library)) {
-            Some(last) => {
-                let causes = Vec::from_iter(error.chain().take(last + 1).map(ToString::to_string));
-                eprintln!("synod: {}", causes.join(": ").replace(&library, UNKNOWN));
-            }
+        match describe_unknown(&error) {
+            Some(text) => eprintln!("synod: {text}"),
             None => fail("synod", error.as_ref()),
         }
         exit_of(&error)
     })
+}
+
+/// The message, if the error is a write whose outcome is unknown. The library's own advice names
+/// one of its functions, which is of no use in a shell.
+fn describe_unknown(error: &anyhow::Error) -> Option<String> {
+    let mut context = String::new();
+    for cause in error.chain() {
+        if matches!(call_error(cause), Some(CallError::Unknown))
+            || matches!(cause.downcast_ref(), Some(synod_client::Error::Call(CallError::Unknown)))
+        {
+            return Some(context + UNKNOWN);
+        }
+        if let Some(upgrade @ (UpgradeError::Unavailable(_) | UpgradeError::Unfinished(_))) =
+            cause.downcast_ref::<UpgradeError>()
+        {
+            return Some(context + &reword_quoted_call(upgrade));
+        }
+        context += &format!("{cause}: ");
+    }
+    None
+}
+
+/// An upgrade's error quotes its call's, which the released `Unfinished` has only as a string.
+fn reword_quoted_call(error: &UpgradeError) -> String {
+    error.to_string().replace(&CallError::Unknown.to_string(), UNKNOWN)
+}
+
+fn call_error<'a>(cause: &'a (dyn std::error::Error + 'static)) -> Option<&'a CallError> {
+    match cause.downcast_ref() {
+        Some(RecipeError::Call(call)) => Some(call),
+        _ => cause.downcast_ref::<CallError>(),
+    }
 }
 
 fn exit_of(error: &anyhow::Error) -> Exit {
@@ -74,11 +102,7 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     if asked.is_some_and(RpcError::is_mismatch) || error.is::<Usage>() || error.is::<EscapeError>() {
         return Exit::Usage;
     }
-    let call = error.chain().find_map(|cause| match cause.downcast_ref() {
-        Some(RecipeError::Call(call)) => Some(call),
-        _ => cause.downcast_ref::<CallError>(),
-    });
-    match call {
+    match error.chain().find_map(call_error) {
         Some(CallError::Unknown) => Exit::Unknown,
         Some(CallError::Failed(Failure::NoQuorum { .. })) => Exit::NoQuorum,
         Some(CallError::Failed(Failure::Mismatch { .. })) => Exit::Usage,
@@ -91,5 +115,20 @@ fn exit_of(error: &anyhow::Error) -> Exit {
             | Failure::Closed,
         ))
         | None => Exit::Failed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_outcome_is_known_by_its_type() {
+        let wrapped = anyhow::Error::new(RecipeError::Call(CallError::Unknown)).context("line 3");
+        assert_eq!(describe_unknown(&wrapped), Some(format!("line 3: {UNKNOWN}")));
+
+        let words = CallError::Unknown.to_string();
+        assert!(describe_unknown(&UpgradeError::Unfinished(words.clone()).into()).unwrap().contains(UNKNOWN));
+        assert_eq!(describe_unknown(&Usage(words).into()), None);
     }
 }
