@@ -32,6 +32,6 @@ pub use request::{PlayRequest, PlayResponse, answer};
 pub(crate) use {
     actor::Disk,
     cast::Formed,
-    client::{NO_OP, drinks, order},
+    client::{NO_OP, drink_names, order},
     moment::{count, join_with_and},
 };

@@ -36,9 +36,18 @@ pub(super) fn abridge<T>(items: &mut Vec<T>, first: usize, more: impl FnOnce(usi
 }
 
 fn list(items: impl Iterator<Item = String>) -> String {
+    join_with_and(abridged(items))
+}
+
+fn abridged(items: impl Iterator<Item = String>) -> Vec<String> {
     let mut items: Vec<String> = items.collect();
     abridge(&mut items, 0, |count| format!("{count} more"));
-    join_with_and(items)
+    items
+}
+
+/// The last item that [`lines`] names.
+pub(super) fn last_of(lines: &[Line], is_log: bool) -> Option<String> {
+    abridged(lines.iter().map(|it| line(it, is_log))).pop()
 }
 
 /// `prepare 3`, `promise 4 with proposal 3 (tea)`.

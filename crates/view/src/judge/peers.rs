@@ -17,7 +17,7 @@ use synod_protocol::{
 };
 
 use super::json::MAX_SLOT;
-use crate::play::{Disk, Formed, drinks, order};
+use crate::play::{Disk, Formed, drink_names, order};
 use crate::trace::{Line, NOTHING, Vote};
 
 fn formed(acceptors: u16) -> &'static Formed {
@@ -41,7 +41,8 @@ fn value(word: &str) -> Value {
 
 fn vote(slot: Slot, ballot: Ballot, value: &Value) -> Vote {
     // Of a batch, the first order stands for all.
-    let value = if value.is_noop() { NOTHING.into() } else { drinks([value]).split(' ').take(1).collect() };
+    let value =
+        if value.is_noop() { NOTHING.into() } else { drink_names([value]).into_iter().take(1).collect() };
     Vote { slot: slot.0, ballot: ballot.round, value }
 }
 

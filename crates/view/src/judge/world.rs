@@ -116,6 +116,8 @@ pub(super) struct World<'a> {
     pub(super) requests: Vec<Request>,
     /// The lines of `requests`.
     posted: BTreeSet<Line>,
+    /// The message with which the latest sentence ends. The next of its step calls it "that".
+    last_named: Option<String>,
     pub(super) outcome: Outcome,
 }
 
@@ -150,6 +152,7 @@ impl<'a> World<'a> {
             orders: 0,
             requests: Vec::new(),
             posted: BTreeSet::new(),
+            last_named: None,
             outcome: Outcome { schedule, trace, broken: None, habits: Habits::default(), printed: 0 },
         };
         let started = world.start();
@@ -181,6 +184,7 @@ impl<'a> World<'a> {
 
     /// Adds a sentence to this step's words.
     fn narrate(&mut self, sentence: &str) {
+        self.last_named = None;
         if let Some(words) = self.outcome.trace.steps.last_mut() {
             words.extend([if words.is_empty() { "" } else { " " }, sentence]);
         }
@@ -191,17 +195,10 @@ impl<'a> World<'a> {
         let (who, s) =
             if self.is_you(role, id) { ("You".to_string(), "") } else { (format!("{own}{id}"), "s") };
         let read = describe::line(read, self.options.log);
+        let continues_step = self.outcome.trace.steps.last().is_some_and(|words| !words.is_empty());
         let gets = match from {
             0 => format!("want{s} to {read}"),
-            _ if self
-                .outcome
-                .trace
-                .steps
-                .last()
-                .is_some_and(|words| words.ends_with(&format!("{read}."))) =>
-            {
-                format!("get{s} that")
-            }
+            _ if continues_step && self.last_named.as_ref() == Some(&read) => format!("get{s} that"),
             _ => format!("get{s} {read} from {other}{from}"),
         };
         let sends = if said.is_empty() {
@@ -210,6 +207,7 @@ impl<'a> World<'a> {
             format!(", and send{s} {}", describe::lines(said, self.options.log))
         };
         self.narrate(&format!("{who} {gets}{sends}."));
+        self.last_named = describe::last_of(said, self.options.log);
     }
 
     fn question(&self, name: Name) -> Option<usize> {

@@ -64,7 +64,7 @@ const badge = (x, y, text, dark) => html`<g transform=${`translate(${x} ${y})`}>
 
 /** All lanes with what happened on them. `act` is called with a move. */
 export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
-  const door = picture.letters.some(({ text }) => text.includes("#")) ? LOG_DOOR : DOOR;
+  const door = picture.letters.some(letter => letter.names_slots) ? LOG_DOOR : DOOR;
   const { y, height, row } = place, now = picture.at, edge = width - (hasDoors ? door : 12);
   const unit = Math.max(30, Math.min(62, (edge - ROOM - 92) / Math.max(now - 1, 1)));
   const x = time => edge - ROOM - (now - time) * unit;
@@ -102,7 +102,7 @@ export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
     if (letter.asks && x1 > 20 && !named.has(name)) {
       named.add(name);
       const client = letter.from[0] === "c";
-      names.unshift([x1, y1 - (client ? 0 : Math.min(15, row * 0.36)), client ? letter.text.replace("order: ", "") : letter.text, colour, letter.kind === "vote"]);
+      names.unshift([x1, y1 - (client ? 0 : Math.min(15, row * 0.36)), client ? letter.order ?? letter.text : letter.text, colour, letter.kind === "vote"]);
     }
     if (letter.end === null) {
       (doors[letter.to] ??= []).push({ letter, i, x1, y1, line, colour });

@@ -60,7 +60,7 @@ function save(recording) {
 const seconds = ms => `${(ms / 1000).toFixed(1)} s`;
 
 export function Recorded({ recording, height }) {
-  const { told, at_ms, picture } = recording, [step, setStep] = useState(told.findIndex(({ what }) => what.endsWith("stops answering.")) + 1 || Math.min(1, told.length));
+  const { told, at_ms, picture } = recording, [step, setStep] = useState(recording.first_stop || Math.min(1, told.length));
   const go = to => setStep(Math.max(0, Math.min(told.length, to))), keys = useRef(null);
   keys.current = { ArrowRight: () => go(step + 1), ArrowLeft: () => go(step - 1) };
   useEffect(() => {

@@ -162,6 +162,10 @@ fn text(bytes: &[u8]) -> String {
 
 /// The drinks in these values: `tea`, `tea and coffee`; [`NO_OP`] for a no-op.
 pub(crate) fn drinks<'a>(values: impl IntoIterator<Item = &'a Value>) -> String {
+    drink_names(values).join(" and ")
+}
+
+pub(crate) fn drink_names<'a>(values: impl IntoIterator<Item = &'a Value>) -> Vec<String> {
     let ordered = |bytes: &Bytes| {
         let drink = |command| match command {
             Some(Command::Call(Call { operation, .. })) => {
@@ -171,16 +175,15 @@ pub(crate) fn drinks<'a>(values: impl IntoIterator<Item = &'a Value>) -> String 
         };
         commands(bytes).filter_map(drink).collect::<Vec<_>>()
     };
-    let names: Vec<String> = values
+    values
         .into_iter()
         .flat_map(|value| if value.is_noop() { vec![NO_OP.to_string()] } else { ordered(value.bytes()) })
-        .collect();
-    names.join(" and ")
+        .collect()
 }
 
-/// Drinks as they stand in a sentence: `tea`, `a no-op`.
+/// The drinks of one value as they stand in a sentence: `tea`, `a no-op`.
 pub(crate) fn with_article(drinks: &str) -> String {
-    drinks.replace(NO_OP, "a no-op")
+    if drinks == NO_OP { format!("a {NO_OP}") } else { drinks.to_string() }
 }
 
 impl Client {

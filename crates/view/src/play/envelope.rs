@@ -23,6 +23,8 @@ pub(crate) struct Envelope {
     pub(crate) summary: MessageSummary,
     /// The drinks that it is about.
     pub(crate) drinks: String,
+    /// The same, one by one.
+    pub(crate) drink_names: Vec<String>,
     pub(crate) sent: f64,
     /// When it stopped being in flight, and how.
     pub(crate) end: Option<(f64, Fate)>,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::client::NO_OP;
 use super::envelope::Fate;
-use super::moment::{Mark, Moment};
+use super::moment::{Deed, Mark, Moment};
 use super::picture::{Arrow, Cell, Lane, Picture, Run, Voted};
 use crate::trace::{Line, NOTHING, Trace, Visit, Vote};
 
@@ -47,6 +47,8 @@ fn arrow(from: &str, to: &str, line: &Line, sent: f64, end: Option<f64>) -> Arro
         asks,
         ballot: Some(ballot.to_string()),
         text,
+        order: None,
+        names_slots: false,
         arrives: None,
     }
 }
@@ -144,6 +146,7 @@ pub(super) fn draw(trace: &Trace, step: usize) -> Result<Run, String> {
             false => Mark::Plain,
         },
         ballot: None,
+        deed: Deed::Other,
     };
     Ok(Run {
         title: trace.mistake.clone(),

@@ -71,6 +71,15 @@ pub(super) fn label(summary: MessageSummary, values: &str) -> String {
 /// The values that a message is about. Once the log has several slots, each comes with its slot:
 /// `#1 no-op, #2 tea`.
 fn values_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
+    let by_slot = numbered_values(sandbox, envelope);
+    if by_slot.is_empty() {
+        return envelope.drink_names.join(", ");
+    }
+    by_slot.iter().map(|(slot, value)| format!("#{slot} {value}")).collect::<Vec<_>>().join(", ")
+}
+
+/// The values that a label shows with their slots.
+pub(super) fn numbered_values(sandbox: &Sandbox, envelope: &Envelope) -> Vec<(Slot, String)> {
     let by_slot: Vec<(Slot, String)> = match (&envelope.message, envelope.summary) {
         (Message::Proposer(ToProposer::Promise(promise)), _) => {
             promise.votes.iter().map(|vote| (vote.slot, drinks([&vote.value]))).collect()
@@ -83,10 +92,7 @@ fn values_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
         }
         _ => Vec::new(),
     };
-    if by_slot.is_empty() || sandbox.highest_slot() == sandbox.cast().first_slot {
-        return envelope.drinks.replace(" and ", ", ");
-    }
-    by_slot.iter().map(|(slot, value)| format!("#{slot} {value}")).collect::<Vec<_>>().join(", ")
+    if sandbox.highest_slot() == sandbox.cast().first_slot { Vec::new() } else { by_slot }
 }
 
 /// What a message says, in three words.

@@ -1,16 +1,61 @@
 //! A moment: one move or several, and the sentence that narrates it.
 
 use synod_protocol::trace::explain::Explanation;
+use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId};
 
-/// What several nodes may do in one moment, in the singular and the plural.
-const VERBS: [(&str, &str); 5] = [
-    ("promises", "promise"),
-    ("refuses", "refuse"),
-    ("says", "say"),
-    ("is killed", "are killed"),
-    ("starts", "start"),
-];
+/// What a node did, as far as that decides how moments are merged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Deed {
+    LosesMessage,
+    /// With the values that it has accepted, if there are any.
+    Promises {
+        ballot: Ballot,
+        accepted: Option<String>,
+    },
+    Refuses {
+        proposal: String,
+    },
+    SaysYes,
+    SaysNo,
+    IsKilled,
+    Starts,
+    Other,
+}
+
+impl Deed {
+    /// That of a message's sender. `values` names what it carries.
+    pub(super) fn of_sender(summary: MessageSummary, values: &str) -> Deed {
+        match summary {
+            MessageSummary::Promise { ballot, votes } => {
+                let values = if values.is_empty() { "earlier ones" } else { values };
+                Deed::Promises { ballot, accepted: (votes > 0).then(|| values.to_string()) }
+            }
+            MessageSummary::Nack { ballot, .. } => Deed::Refuses { proposal: format!("proposal {ballot}") },
+            _ => Deed::Other,
+        }
+    }
+
+    fn is_like(&self, other: &Deed) -> bool {
+        match (self, other) {
+            (Deed::Promises { ballot, .. }, Deed::Promises { ballot: theirs, .. }) => ballot == theirs,
+            _ => self == other,
+        }
+    }
+
+    /// What is said of several nodes, if they can share a sentence.
+    fn plural(&self) -> Option<String> {
+        Some(match self {
+            Deed::Promises { ballot, .. } => format!("promise to accept no proposal below {ballot}"),
+            Deed::Refuses { proposal } => format!("refuse {proposal}"),
+            Deed::SaysYes => "say yes".into(),
+            Deed::SaysNo => "say no".into(),
+            Deed::IsKilled => "are killed".into(),
+            Deed::Starts => "start again".into(),
+            Deed::LosesMessage | Deed::Other => return None,
+        })
+    }
+}
 
 /// The kind of a moment, in rising order of importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
@@ -37,11 +82,17 @@ pub(crate) struct Moment {
     pub(crate) mark: Mark,
     /// The ballot that it is about, if that is what the mark says.
     pub(crate) ballot: Option<String>,
+    #[serde(skip)]
+    pub(crate) deed: Deed,
 }
 
 impl Moment {
     pub(crate) fn new(who: NodeId, mark: Mark, said: Explanation) -> Moment {
-        Moment { who: who.to_string(), what: said.what, why: said.why, mark, ballot: None }
+        Moment { who: who.to_string(), what: said.what, why: said.why, mark, ballot: None, deed: Deed::Other }
+    }
+
+    pub(super) fn doing(self, deed: Deed) -> Moment {
+        Moment { deed, ..self }
     }
 
     pub(super) fn at(self, ballot: Ballot) -> Moment {
@@ -70,7 +121,7 @@ pub(crate) fn count(number: usize, what: &str) -> String {
 /// Merges the narration of several moves: the most significant one stands for all, and the same
 /// event at several nodes becomes one sentence.
 pub(super) fn merge(mut narrated: Vec<Moment>) -> Option<Moment> {
-    let is_loss = |moment: &Moment| moment.what.ends_with(" is lost.");
+    let is_loss = |moment: &Moment| moment.deed == Deed::LosesMessage;
     let lost = narrated.iter().filter(|moment| is_loss(moment)).count();
     if lost > 0 && narrated.len() > 1 {
         let loss = format!("{} {} lost.", count(lost, "message"), if lost == 1 { "is" } else { "are" });
@@ -81,7 +132,7 @@ pub(super) fn merge(mut narrated: Vec<Moment>) -> Option<Moment> {
             None => Moment { what: loss, ..first },
         });
     }
-    if let Some(merged) = VERBS.into_iter().find_map(|verb| merge_same(&narrated, verb)) {
+    if let Some(merged) = merge_same(&narrated) {
         return Some(merged);
     }
     let heaviest = narrated.iter().map(|moment| moment.mark).max()?;
@@ -90,21 +141,38 @@ pub(super) fn merge(mut narrated: Vec<Moment>) -> Option<Moment> {
 }
 
 /// One sentence for several nodes that did the same. What each of them reports follows it.
-fn merge_same(narrated: &[Moment], (singular, plural): (&str, &str)) -> Option<Moment> {
+fn merge_same(narrated: &[Moment]) -> Option<Moment> {
     let [first, _, ..] = narrated else { return None };
-    let (mut shared, mut reports, mut reason) = (None, String::new(), first);
+    if !narrated.iter().all(|moment| moment.deed.is_like(&first.deed)) {
+        return None;
+    }
+
+    let who = join_with_and(narrated.iter().map(|moment| moment.who.clone()).collect());
+    let mut merged = Moment { what: format!("{who} {}.", first.deed.plural()?), ..first.clone() };
     for moment in narrated {
-        let rest = moment.what.strip_prefix(&format!("{} {singular}", moment.who))?.strip_suffix('.')?;
-        let (rest, report) = rest.split_once(", and reports ").unwrap_or((rest, ""));
-        if *shared.get_or_insert(rest) != rest {
-            return None;
-        }
-        if !report.is_empty() {
-            reports += &format!(" {} reports {report}.", moment.who);
-            reason = moment;
+        if let Deed::Promises { accepted: Some(values), .. } = &moment.deed {
+            merged.what += &format!(" {} reports that it accepted {values}.", moment.who);
+            merged.why.clone_from(&moment.why);
         }
     }
-    let who = join_with_and(narrated.iter().map(|moment| moment.who.clone()).collect());
-    let what = format!("{who} {plural}{}.{reports}", shared?);
-    Some(Moment { what, why: reason.why.clone(), ..first.clone() })
+    Some(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::AcceptorId;
+
+    use super::*;
+
+    #[test]
+    fn moments_are_merged_by_deed_and_not_by_wording() {
+        let merged = |deeds: [Deed; 2]| {
+            let moment =
+                |id| Moment::new(AcceptorId(id).into(), Mark::Fault, Explanation::new("It is lost.", ""));
+            merge((1..).zip(deeds).map(|(id, deed)| moment(id).doing(deed)).collect()).unwrap().what
+        };
+        assert_eq!(merged([Deed::IsKilled, Deed::IsKilled]), "a1 and a2 are killed.");
+        assert_eq!(merged([Deed::LosesMessage, Deed::LosesMessage]), "2 messages are lost.");
+        assert_eq!(merged([Deed::SaysYes, Deed::SaysNo]), "It is lost.");
+    }
 }

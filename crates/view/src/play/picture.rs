@@ -10,7 +10,7 @@ use synod_protocol::{Ballot, NodeId, Slot};
 
 use super::client::drinks;
 use super::envelope::{Envelope, Fate};
-use super::labels::{envelope_label, node_label, two_phase_label};
+use super::labels::{envelope_label, node_label, numbered_values, two_phase_label};
 use super::lanes::Vote;
 use super::moment::Moment;
 use super::sandbox::Sandbox;
@@ -83,6 +83,10 @@ pub(super) struct Arrow {
     pub(super) asks: bool,
     pub(super) ballot: Option<String>,
     pub(super) text: String,
+    /// What it orders, if it is a client's order.
+    pub(super) order: Option<String>,
+    /// Whether its text has slot numbers, which need more room.
+    pub(super) names_slots: bool,
     /// The move that lets it arrive.
     #[serde(rename = "move")]
     pub(super) arrives: Option<String>,
@@ -196,6 +200,8 @@ fn arrow(sandbox: &Sandbox, envelope: &Envelope, number: usize) -> Arrow {
         } else {
             envelope_label(sandbox, envelope)
         },
+        order: matches!(envelope.summary, MessageSummary::Propose).then(|| envelope.drink_names.join(", ")),
+        names_slots: !sandbox.cast().two_phase && !numbered_values(sandbox, envelope).is_empty(),
         arrives: (waits && !is_paused).then_some(name),
     }
 }

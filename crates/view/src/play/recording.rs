@@ -39,6 +39,8 @@ pub(crate) struct Recording {
     file: String,
     #[serde(rename = "told")]
     narrated: Vec<Moment>,
+    /// The number of the first moment at which a process stops, from 1.
+    first_stop: Option<f64>,
     /// When each moment was, in milliseconds since the minute began.
     at_ms: Vec<i64>,
     /// What is said of each process, and from which moment on.
@@ -74,6 +76,14 @@ pub(crate) fn open(file: &[u8]) -> Result<Recording, String> {
     Ok(Recording::new(&file.minute))
 }
 
+/// Explains a message to several nodes. The released [`explain`] takes one, so all their names take
+/// the place of the first one's.
+fn explain_broadcast(from: NodeId, to: &[NodeId], summary: MessageSummary) -> Explanation {
+    let said = explain(from, to[0], summary, "");
+    let all = format!(" {} ", names(BTreeSet::from_iter(to.iter().copied())));
+    Explanation::new(said.what.replacen(&format!(" {} ", to[0]), &all, 1), said.why)
+}
+
 impl Recording {
     pub(crate) fn new(minute: &LastMinute) -> Recording {
         let file = File { synod_recording: FORMAT, minute: minute.clone() };
@@ -82,6 +92,7 @@ impl Recording {
         Recording {
             file: serde_json::to_string(&file).expect("a minute is plain data"),
             narrated: (0..script.events.len()).map(|index| script.narrate(index)).collect(),
+            first_stop: script.find(|event| matches!(event, Event::Stops(_))),
             at_ms: script.events.iter().map(|(us, _)| us.saturating_add(MINUTE_US) / 1_000).collect(),
             says,
             picture,
@@ -158,9 +169,7 @@ impl Script<'_> {
                 Moment::new(*who, Mark::Plain, Explanation::new(format!("{who} starts again."), why))
             }
             Event::Says { from, to, brief } => {
-                let mut said = explain(*from, to[0], *brief, "");
-                let all = format!(" {} ", names(BTreeSet::from_iter(to.iter().copied())));
-                said.what = said.what.replacen(&format!(" {} ", to[0]), &all, 1);
+                let mut said = explain_broadcast(*from, to, *brief);
                 match brief {
                     MessageSummary::Prepare { ballot } => Moment::new(*from, Mark::Ballot, said).at(*ballot),
                     MessageSummary::Nack { .. }
@@ -249,6 +258,8 @@ impl Script<'_> {
                 MessageSummary::Replies { .. } => "answer".to_string(),
                 _ => label(brief, &values),
             },
+            order: matches!(brief, MessageSummary::Propose).then_some(values),
+            names_slots: false,
             arrives: None,
         }
     }

@@ -26,7 +26,7 @@ use synod_store::{MemoryStorage, StateMachine};
 
 use super::actor::{Actor, Disk, Sent, values};
 use super::cast::{Cast, Formed};
-use super::client::{Client, NO_OP, drinks, with_article};
+use super::client::{Client, NO_OP, drink_names, drinks, with_article};
 use super::envelope::{Envelope, Fate, accept_of, is_shown};
 use super::lanes::{Lanes, Vote};
 use super::mistake::Mistake;
@@ -291,23 +291,33 @@ impl Sandbox {
                     before: self.envelopes.len(),
                 }),
                 Some(summary) => {
-                    let drinks = self.drinks_of(from, &message, summary);
+                    let drink_names = self.drinks_of(from, &message, summary);
+                    let drinks = drink_names.join(" and ");
                     let end = self.is_cut(from, to).then_some((self.at, Fate::Lost));
-                    self.envelopes.push(Envelope { from, to, message, summary, drinks, sent: self.at, end });
+                    self.envelopes.push(Envelope {
+                        from,
+                        to,
+                        message,
+                        summary,
+                        drinks,
+                        drink_names,
+                        sent: self.at,
+                        end,
+                    });
                 }
             }
         }
     }
 
     /// The drinks that a message is about. An acceptor's answer names only slots.
-    fn drinks_of(&self, from: NodeId, message: &Message, summary: MessageSummary) -> String {
+    fn drinks_of(&self, from: NodeId, message: &Message, summary: MessageSummary) -> Vec<String> {
         let durable = || Some(&self.processes.get(&from)?.disk.as_ref()?.0);
         match summary {
             MessageSummary::Accepted { slots, .. } => {
                 let vote = |slot| durable()?.vote(slot)?.value.in_memory().cloned();
-                drinks(&slots.slots().filter_map(vote).collect::<Vec<_>>())
+                drink_names(&slots.slots().filter_map(vote).collect::<Vec<_>>())
             }
-            _ => drinks(&values(message)),
+            _ => drink_names(&values(message)),
         }
     }
 

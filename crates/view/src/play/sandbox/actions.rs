@@ -16,7 +16,7 @@ use super::narration::{self, Delivered};
 use crate::play::actor::{Actor, Disk, Sent};
 use crate::play::envelope::{Envelope, Fate};
 use crate::play::mistake::Mistake;
-use crate::play::moment::{Mark, Moment, merge};
+use crate::play::moment::{Deed, Mark, Moment, merge};
 use crate::play::moves::{Delivery, InvalidMove, Move};
 
 /// The operator, who changes members.
@@ -131,7 +131,7 @@ impl Sandbox {
             self.settle();
             let what = format!("A message from {from} to {to} is lost.");
             let why = "Messages may always be lost, delayed or duplicated. The sender isn’t told.";
-            return Ok(Moment::new(to, Mark::Fault, Explanation::new(what, why)));
+            return Ok(Moment::new(to, Mark::Fault, Explanation::new(what, why)).doing(Deed::LosesMessage));
         }
         if !self.runs(to) {
             self.envelopes[index].end = Some((self.at, Fate::Lost));
@@ -139,7 +139,7 @@ impl Sandbox {
                 format!("{to} is dead: the message is lost."),
                 "The others will try again, or do without it.",
             );
-            return Ok(Moment::new(to, Mark::Fault, said));
+            return Ok(Moment::new(to, Mark::Fault, said).doing(Deed::LosesMessage));
         }
         let before = (self.status(to), self.applied(to), self.chosen.keys().copied().collect());
         let replies = match &message {
@@ -179,7 +179,9 @@ impl Sandbox {
         self.envelopes[index].end = Some((self.at, fate));
         self.settle();
         if delivery == Delivery::Twice {
-            let copy = Envelope { from, to, message, summary, drinks: drinks.clone(), sent, end: None };
+            let drink_names = self.envelopes[index].drink_names.clone();
+            let copy =
+                Envelope { from, to, message, summary, drinks: drinks.clone(), drink_names, sent, end: None };
             self.envelopes.push(copy);
         }
         let delivered = Delivered { envelope: index, from, to, summary, drinks, replies, before };
@@ -218,7 +220,8 @@ impl Sandbox {
                 "What it knew, the acceptors and other learners know too."
             }
         };
-        Ok(Moment::new(node, Mark::Fault, Explanation::new(format!("{node} is killed."), why)))
+        Ok(Moment::new(node, Mark::Fault, Explanation::new(format!("{node} is killed."), why))
+            .doing(Deed::IsKilled))
     }
 
     fn on_start(&mut self, node: NodeId) -> Result<Moment, String> {
@@ -244,7 +247,8 @@ impl Sandbox {
             NodeId::Proposer(_) => narration::PROPOSER_RESTARTS,
             NodeId::Learner(_) | NodeId::Client(_) => "It asks the others for what it missed.",
         };
-        Ok(Moment::new(node, Mark::Plain, Explanation::new(format!("{node} starts again."), why)))
+        Ok(Moment::new(node, Mark::Plain, Explanation::new(format!("{node} starts again."), why))
+            .doing(Deed::Starts))
     }
 
     fn on_pause(&mut self, node: NodeId, pause: bool) -> Result<Moment, String> {

@@ -17,7 +17,7 @@ use super::Sandbox;
 use crate::play::client::with_article;
 use crate::play::envelope::{Envelope, Fate, accept_of};
 use crate::play::mistake::Mistake;
-use crate::play::moment::{Mark, Moment, count, join_with_and, names};
+use crate::play::moment::{Deed, Mark, Moment, count, join_with_and, names};
 
 /// Why a proposer may start again without a disk.
 pub(crate) const PROPOSER_RESTARTS: &str = "It must never use a proposal number twice. The paper’s proposer \
@@ -48,7 +48,7 @@ pub(crate) fn elected_with(promisers: &[NodeId], proposer: NodeId) -> Explanatio
 }
 
 pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
-    let Delivered { from, to, summary, drinks, replies, before, .. } = delivered;
+    let Delivered { from, to, summary, replies, before, .. } = delivered;
     let (from, to) = (*from, *to);
     match *summary {
         MessageSummary::Prepare { .. } => response(sandbox, delivered),
@@ -113,7 +113,7 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             Explanation::new(
                 format!(
                     "{to} keeps {} for later: slot {} is missing.",
-                    with_article(drinks),
+                    carried(&sandbox.envelopes()[delivered.envelope]),
                     sandbox.applied(to).next()
                 ),
                 "A learner applies the slots in their order, without a gap.",
@@ -153,29 +153,36 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 Explanation::new(read, read_reason(sandbox, &sandbox.envelopes()[delivered.envelope])),
             )
         }
-        _ if replies.is_empty() => Moment::new(to, Mark::Plain, explain_drinks(from, to, *summary, drinks)),
+        _ if replies.is_empty() => {
+            Moment::new(to, Mark::Plain, explain_envelope(&sandbox.envelopes()[delivered.envelope]))
+        }
         _ => response(sandbox, delivered),
     }
 }
 
-fn explain_drinks(from: NodeId, to: NodeId, summary: MessageSummary, drinks: &str) -> Explanation {
-    explain(from, to, summary, &with_article(drinks))
+/// What a message carries, as it stands in a sentence.
+fn carried(envelope: &Envelope) -> String {
+    Vec::from_iter(envelope.drink_names.iter().map(|name| with_article(name))).join(" and ")
+}
+
+fn explain_envelope(envelope: &Envelope) -> Explanation {
+    explain(envelope.from, envelope.to, envelope.summary, &carried(envelope))
 }
 
 /// Narrates the first message that the receiver sends.
 fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
-    let Delivered { from, to, summary, drinks, replies, .. } = delivered;
+    let Delivered { to, replies, .. } = delivered;
     match sandbox.envelopes().get(replies.clone()).and_then(|envelopes| envelopes.first()) {
         Some(answer) => {
             let refuses = matches!(answer.summary, MessageSummary::Nack { .. });
             let mark = if refuses { Mark::Fault } else { Mark::Plain };
-            let mut said = explain_drinks(*to, answer.to, answer.summary, &answer.drinks);
+            let mut said = explain_envelope(answer);
             if let MessageSummary::ReadReplies { .. } = answer.summary {
                 said.why = read_reason(sandbox, answer);
             } else if sandbox.mistake() == Some(Mistake::Forgets(*to)) && !refuses {
                 said.why = "It keeps that in memory alone.".into();
             }
-            Moment::new(*to, mark, said)
+            Moment::new(*to, mark, said).doing(Deed::of_sender(answer.summary, &carried(answer)))
         }
         None if matches!(to, NodeId::Acceptor(_)) && !sandbox.is_member(*to) => Moment::new(
             *to,
@@ -185,7 +192,7 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 "Its disk is empty: it can't know what it has promised or accepted. First a majority must accept its new disk as a member.",
             ),
         ),
-        None => Moment::new(*to, Mark::Plain, explain_drinks(*from, *to, *summary, drinks)),
+        None => Moment::new(*to, Mark::Plain, explain_envelope(&sandbox.envelopes()[delivered.envelope])),
     }
 }
 
@@ -232,12 +239,12 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
             format!("{delivered} {rule}{gap}"),
         )
     } else if leaders.len() > 1 {
+        let all = if leaders.len() == 2 { "both" } else { "all" };
         Explanation::new(
             format!(
-                "{who} {haves} promised {ballot}. Now {} all believe that they lead.",
+                "{who} {haves} promised {ballot}. Now {} {all} believe that they lead.",
                 names(leaders.iter().copied())
-            )
-            .replace(" all ", if leaders.len() == 2 { " both " } else { " all " }),
+            ),
             "That is allowed. Safety never rests on there being one leader.",
         )
     } else {
@@ -266,7 +273,7 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
         let why = format!(
             "{to} has promised {promised}, a higher number than that of {from} (P1a). If it broke that promise, two values could be chosen for one slot."
         );
-        return Moment::new(*to, Mark::Fault, Explanation::new(what, why));
+        return Moment::new(*to, Mark::Fault, Explanation::new(what, why)).doing(Deed::Refuses { proposal });
     }
     if replies.is_empty() {
         return response(sandbox, delivered);
@@ -431,8 +438,7 @@ pub(super) fn wait(
     }
     match sandbox.envelopes().get(sent.clone()).and_then(|envelopes| envelopes.first()) {
         Some(envelope) => {
-            let Explanation { what, .. } =
-                explain_drinks(envelope.from, envelope.to, envelope.summary, &envelope.drinks);
+            let Explanation { what, .. } = explain_envelope(envelope);
             Moment::new(
                 node,
                 Mark::Plain,

@@ -10,7 +10,7 @@ use synod_protocol::trace::summary::MessageSummary;
 use super::Delivered;
 use crate::play::client::NO_OP;
 use crate::play::envelope::accept_of;
-use crate::play::moment::{Mark, Moment};
+use crate::play::moment::{Deed, Mark, Moment};
 use crate::play::sandbox::Sandbox;
 
 /// What the receiver did with a message.
@@ -106,7 +106,13 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         ),
         _ => (Mark::Plain, Explanation::new(format!("{to} hears that {from} is done."), "It need not know.")),
     };
-    Moment::new(*to, mark, said)
+
+    let deed = match summary {
+        MessageSummary::Prepare { .. } if sandbox.among(replies, yes).is_some() => Deed::SaysYes,
+        MessageSummary::Prepare { .. } => Deed::SaysNo,
+        _ => Deed::Other,
+    };
+    Moment::new(*to, mark, said).doing(deed)
 }
 
 /// Narrates what a process did when its clock advanced.
