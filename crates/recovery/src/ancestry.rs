@@ -40,6 +40,7 @@ pub fn compare_states<S: Storage, T: Storage>(
         }
         older.apply(older.applied().next(), value);
     }
+
     match older.applied() == newer.applied() {
         true if older.state_hash() == newer.state_hash() => Ancestry::Proven,
         true => Ancestry::Refuted,
@@ -60,7 +61,10 @@ pub(crate) fn compare_keys<S: Storage, T: Storage>(
         };
         new.stamp.created > revision || older.get(key).is_some_and(is_earlier)
     };
-    let (snapshot, mut reader, mut next) = (newer.snapshot(), SnapshotReader::new(), Some(Cursor::start()));
+
+    let snapshot = newer.snapshot();
+    let mut reader = SnapshotReader::new();
+    let mut next = Some(Cursor::start());
     while let Some(cursor) = next {
         let chunk = snapshot.chunk(&cursor, CHUNK_BYTES);
         let records = reader.read_chunk(&chunk.bytes).expect("I10: a state's own snapshot is valid");

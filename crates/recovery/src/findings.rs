@@ -89,6 +89,7 @@ pub(crate) fn list(survivors: &Survivors) -> String {
     for state in &survivors.states {
         text += &line("state", format!("{}: slot {}", state.name, state.slot));
     }
+
     let known = known_positions(&survivors.acceptors);
     for (name, acceptor) in survivors.acceptor_names.iter().zip(&survivors.acceptors) {
         let highest =
@@ -97,6 +98,7 @@ pub(crate) fn list(survivors: &Survivors) -> String {
             if acceptor.is_whole && acceptor.is_rolled_back(&known) { "; it was rolled back" } else { "" };
         text += &line("votes", format!("{name}: up to slot {highest}, chosen up to {}{flaw}", acceptor.held));
     }
+
     for members in &survivors.new_members {
         text +=
             &line("new", format!("{members}: their cluster is new or loading, and has nothing to rescue"));
@@ -148,6 +150,7 @@ pub(crate) fn newer_clusters(strangers: &[&Stranger]) -> RecoveryError {
         };
         format!("{}: another cluster, {what}{revision}", it.name)
     };
+
     let advice = if strangers.iter().all(|it| it.is_healthy) {
         "That cluster runs, and needs no recovery."
     } else {

@@ -19,7 +19,9 @@ pub fn read_journal<D: Disk>(disk: D, after: Slot) -> Option<AcceptorVotes> {
 
 /// Like [`read_journal`], with the acceptor's other state, and why not all could be read.
 pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVotes)>, Option<Error>) {
-    let (mut last_head, mut held, mut votes) = (None, Slot::ZERO, BTreeMap::<Slot, Vote>::new());
+    let mut last_head = None;
+    let mut held = Slot::ZERO;
+    let mut votes = BTreeMap::<Slot, Vote>::new();
     let inspected = inspect(disk, |item| match item {
         JournalItem::Segment { head, .. } => {
             if last_head.replace(head.clone()).is_none() {
@@ -48,6 +50,7 @@ pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVote
         }
         JournalItem::Record { .. } => {}
     });
+
     let (head, error) = match inspected {
         Ok(found) => (found.map(|(durable, _)| durable.head().clone()), None),
         Err(error) => (last_head, Some(error)),
@@ -57,10 +60,13 @@ pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVote
     else {
         return (None, error);
     };
+
+    // Only a whole journal vouches for the votes between its floor and its held prefix.
     if error.is_none() {
         let kept = votes.range_mut(head.floor..).take_while(|(slot, _)| **slot <= head.held);
         kept.for_each(|(_, vote)| vote.is_held = true);
     }
+
     let votes = AcceptorVotes {
         acceptor: head.acceptor,
         disk: DiskPosition { id, position: head.position },

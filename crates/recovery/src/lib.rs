@@ -85,10 +85,12 @@ pub async fn examine_with(
     let mut survivors = Survivors::new(cluster.limits)?;
     survivors.leave_out(options.without)?;
     survivors.skip_revisions = options.skipped_revisions;
+
     let journals = paths::read_states(&mut survivors, paths)?;
     // The directories say which cluster is meant, so they come first.
     let after = survivors.votes_needed_after();
     paths::read_journals(&mut survivors, &journals, after)?;
     running::read(&mut survivors, cluster).await?;
+
     rebuild::rebuild(survivors, options.certain_only).await
 }

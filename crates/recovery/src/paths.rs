@@ -55,12 +55,14 @@ pub(crate) fn read_states(
             found.push((path.clone(), None));
             continue;
         }
-        let (inside, before) = (entries(path).map_err(failed)?, found.len());
+        let inside = entries(path).map_err(failed)?;
+        let before = found.len();
         search(survivors, (path, &inside), SEARCH_DEPTH, &mut found);
         if found.len() == before {
             survivors.skip(&path.display().to_string(), "has no journal, no checkpoint and no archive");
         }
     }
+
     let mut journals = Vec::new();
     for (path, kind) in found {
         let name = path.display().to_string();
@@ -78,12 +80,14 @@ pub(crate) fn read_states(
         };
         outcome.unwrap_or_else(|why| survivors.skip(&name, why));
         survivors.states[before..].iter_mut().for_each(|state| state.label = name.clone());
+
         if let Some(mark) = DIVERGENCE_MARKS.into_iter().find(|mark| path.join(mark).exists()) {
             for state in survivors.states.split_off(before) {
                 let why = format!("its state may be wrong, since it has the file {mark}");
                 survivors.pass_over((&name, &name), state.slot, why);
             }
         }
+
         let edits =
             fs::read(path.join(PLACEMENT_FILE)).ok().and_then(|file| PlacementEdits::from_file(&file));
         edits.iter().for_each(|edits| _ = survivors.placement.merge(edits));
@@ -95,13 +99,14 @@ pub(crate) fn read_states(
 fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> Outcome {
     let mut alone = Survivors::new(survivors.limits)?;
     // It may be left out because it can't be read.
-    let _unusable = match kind {
+    let _ = match kind {
         Kind::Journal => read_journals(&mut alone, &[path.into()], Slot::ZERO).map(Ok),
         Kind::Checkpoints => read_checkpoints(&mut alone, path, name),
         Kind::Store => read_store(&mut alone, path, name),
         Kind::Archive(digits) => Ok(read_archive(&mut alone, path, name, digits)),
     };
     let Some(cluster) = alone.named_cluster() else { return Ok(Err(LEFT_OUT.into())) };
+
     let states = || alone.states.iter().map(|state| &state.generation);
     let loaded = alone.acceptors.iter().map(loaded_revision).max().flatten();
     let generation = Generation {
@@ -110,7 +115,9 @@ fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> 
         revision: states().map(|it| it.revision).max().flatten().or(loaded),
         ..Generation::default()
     };
-    let (name, remaining) = (name.into(), Vec::new());
+
+    let name = name.into();
+    let remaining = Vec::new();
     survivors.strangers.push(Stranger { name, remaining, generation, is_running: false, is_healthy: false });
     Ok(Ok(()))
 }
@@ -128,6 +135,7 @@ fn search(
     if matches!(kind, Some(Kind::Journal | Kind::Checkpoints | Kind::Store)) {
         return;
     }
+
     for path in inside {
         let name = path.display().to_string();
         // An archive's receipts have the names of its files.
@@ -189,10 +197,12 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
         Ok(Err(error)) => return Ok(Err(error.to_string())),
         Err(error) => return Ok(Err(error.to_string())),
     };
+
     verified.flaws.iter().for_each(|flaw| survivors.skip(&format!("{name}/{}", flaw.name), &flaw.why));
     let (Some((learner, cluster)), Some((file, _))) = (verified.owner, verified.files.last()) else {
         return Ok(Err("has no checkpoint that can be used".into()));
     };
+
     survivors.identify(name, cluster)?;
     survivors.stopped.insert(learner.into());
     let state =
@@ -208,7 +218,8 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let open = || -> Result<_, Box<dyn std::error::Error>> {
         let _locked = ReadOnly::open(path)?;
         let owner = lsm::find_owner(path).map_err(|error| error.text)?.ok_or("has no checkpoint")?;
-        let (store, verified) = (owner.store_dir(path), lsm::verify(&owner.store_dir(path)));
+        let store = owner.store_dir(path);
+        let verified = lsm::verify(&owner.store_dir(path));
         if let Some((file, why)) = verified.flaws.iter().chain(&verified.unread).next() {
             return Err(format!("{file}: {why}").into());
         }
@@ -219,10 +230,14 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
         Ok(opened) => opened,
         Err(error) => return Ok(Err(error.to_string())),
     };
+
     survivors.identify(name, owner.cluster)?;
     survivors.stopped.insert(owner.learner.into());
+
     let generation = generation_in(&machine);
-    let (slot, hash, date) = (machine.applied(), Some(machine.state_hash()), machine.time_us());
+    let slot = machine.applied();
+    let hash = Some(machine.state_hash());
+    let date = machine.time_us();
     let state =
         Candidate::new(format!("{} in {name}", owner.learner), Source::Store(Box::new(machine)), slot);
     survivors.states.push(Candidate { hash, time_us, generation, ..state }.dated(date));
@@ -264,7 +279,10 @@ fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std:
     let mut reader = backup::Reader::of_file(file.try_clone()?)?;
     let source = if reader.etcd_term().is_some() { Source::Snapshot } else { Source::Backup };
     while reader.records()?.is_some() {}
-    let (generation, origin, quota_bytes) = (generation_of(&reader), reader.origin(), reader.total_bytes());
+
+    let generation = generation_of(&reader);
+    let origin = reader.origin();
+    let quota_bytes = reader.total_bytes();
     let backup::Verified { summary, bytes, checksum, .. } = reader.finish()?;
     let generation = Generation { checksums: vec![checksum], revision: Some(summary.revision), ..generation };
     let state = Candidate::new(name, source(file, bytes), summary.applied);
@@ -333,6 +351,7 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Cl
         {
             continue;
         }
+
         let head = || {
             let mut reader = backup::Reader::open(&path).ok()?;
             while reader.records().ok()?.is_some_and(|records| records.is_empty()) {}
@@ -371,13 +390,16 @@ fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32)
     let same_file = || file.try_clone().map_err(|error| error.to_string());
     let base = verify_backup(same_file()?, format!("the last base of the archive {name}"))
         .map_err(|error| error.to_string())?;
-    let (base_slot, mut quota_bytes) = (base.slot, base.quota_bytes);
+
+    let base_slot = base.slot;
+    let mut quota_bytes = base.quota_bytes;
     let end = replay.reached.spot.0.previous();
     let date = Some(replay.reached.time_us).filter(|time_us| *time_us > 0);
     survivors.archives.push((name.into(), ClusterName { digits, id: base.origin.cluster_id }));
     let revision = Some(replay.reached.revision);
     let generation = Generation { lineage: base.generation.lineage, revision, ..Generation::default() };
     survivors.states.push(base.dated(date.filter(|_| end <= base_slot)));
+
     let mut exact_slot = base_slot;
     if let Some((keyless, replay)) = exact_moment(path, base_slot, end) {
         (exact_slot, quota_bytes) = (keyless.slot, keyless.quota_bytes);
@@ -386,6 +408,8 @@ fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32)
         let state = Candidate { generation: generation.clone(), ..state };
         survivors.states.push(state.dated(date.filter(|_| end <= exact_slot)));
     }
+
+    // The changes after the last exact state lead further, but lack the sessions.
     if end > exact_slot {
         let state =
             Candidate::new(format!("the archive {name}"), Source::Archive(file, Box::new(replay)), end);
@@ -412,10 +436,12 @@ pub(crate) fn read_journals(
             (None, None) => survivors.skip(&name, "its acceptor was never open in a cluster of this format"),
             (Some(_), None) => {}
         }
+
         let Some((head, votes)) = found else { continue };
         if head.limits != survivors.limits.digest() {
             return Err(RecoveryError::OtherLimits(name));
         }
+
         head.formation.cluster().map_or(Ok(()), |cluster| survivors.identify(&name, cluster))?;
         survivors.stopped.insert(head.acceptor.into());
         survivors.add_votes(format!("{} in {name}", head.acceptor), votes);

@@ -71,16 +71,21 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
     for Candidate { name, .. } in Vec::from_iter(survivors.states.extract_if(.., is_unplaced)) {
         survivors.skip(&name, "etcd or an earlier release has written it, so it names no slot to go on from; to use it, name it alone");
     }
+
     let cluster = survivors.check_cluster()?;
     survivors.check_history()?;
     paths::note_unnamed_backups(&mut survivors, cluster);
     let found = findings::list(&survivors);
+
     let mut states = std::mem::take(&mut survivors.states);
     if !choose(Slot::ZERO, &survivors.acceptors).values.is_empty() {
         states.push(Candidate::new("the first slot".into(), Source::Empty, Slot::ZERO));
     }
+
+    // A learner has applied these slots, so they were chosen even if its state is unusable.
     let applied = states.iter().filter(|state| state.hash.is_some()).map(|state| state.slot).max();
     let dates = Vec::from_iter(states.iter().filter(|it| it.is_dated).map(|it| (it.slot, it.time_us)));
+
     while let Some(best) =
         choose_base(&Vec::from_iter(states.iter().map(Candidate::as_base)), &survivors.acceptors)
     {
@@ -91,6 +96,7 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
             }
             _ => None,
         };
+
         let loaded = load(&mut base, &survivors).await;
         let plan =
             Plan { base: &base, survivors: &survivors, dates: &dates, cluster, is_alone, certain_only };
@@ -109,6 +115,7 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
                 continue;
             }
         };
+
         let findings = &mut rebuilt.findings;
         for state in states.iter().filter(|state| state.slot > findings.last.slot) {
             let why =
@@ -119,10 +126,12 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
                 survivors.pass_over((&state.name, &state.label), state.slot, why);
             }
         }
+
         findings.choice.chosen = findings.choice.chosen.max(applied.unwrap_or_default());
         let original = original.filter(|_| findings.last.slot == base.slot);
         return conclude(survivors, found, rebuilt, &base, original);
     }
+
     let gap =
         findings::describe_gap(Slot::ZERO, &choose(Slot::ZERO, &survivors.acceptors), &survivors.floors);
     let strangers = survivors.strangers.iter().map(|it| findings::describe_stranger(it, None));
@@ -147,6 +156,7 @@ fn conclude(
     if !further.is_empty() {
         return Err(findings::newer_survivors(&further, voted));
     }
+
     let is_newer = |it: &&Stranger, result: &Generation| it.generation.is_newer_than(result, it.is_running);
     let is_own = |it: &&Stranger| {
         it.generation.cluster.zip(generation.cluster).is_some_and(|(it, own)| it.matches(own))
@@ -156,6 +166,8 @@ fn conclude(
     };
     let given_up = Vec::from_iter(survivors.strangers.iter().filter(is_given_up));
     findings.given_up = findings::describe_given_up(&given_up);
+
+    // Fencing tokens must not fall below those of a cluster that is given up.
     let skips = given_up.iter().map(|it| it.generation.skip_after(findings.last.revision));
     let skip = skips.chain([survivors.skip_revisions, base.origin.skip]).fold(REVISION_BUMP, u64::max);
 
@@ -175,12 +187,14 @@ fn conclude(
     if !newer.is_empty() {
         return Err(findings::newer_clusters(&newer));
     }
+
     let loaded = Revision(findings.last.revision.0.saturating_add(skip));
     let successor = successors.into_iter().find(|it| it.generation.revision > Some(loaded)).cloned();
     let strangers = survivors.strangers.iter().map(|it| findings::describe_stranger(it, Some(&generation)));
     findings.survivors =
         found + &findings::list_unused(&survivors) + &String::from_iter(strangers) + &findings.survivors;
     findings.skip = skip;
+
     let rosters = newest_rosters(&survivors.acceptors);
     let saved = survivors.predecessors.iter().find(|(cluster, _)| Some(*cluster) == origin.cluster_id);
     let mut predecessors = saved.map_or_else(|| rosters.now.predecessors(), |(_, all)| all.clone());
@@ -203,7 +217,8 @@ fn conclude(
 
 /// Loads a state, which uses up its source.
 async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Unusable> {
-    let (limits, scratch) = (survivors.limits, survivors.scratch.path());
+    let limits = survivors.limits;
+    let scratch = survivors.scratch.path();
     let (mut file, bytes, changes) = match std::mem::replace(&mut state.source, Source::Empty) {
         Source::Empty => {
             return Ok(Loaded::Memory(StateMachine::new(limits, MemoryStorage::default()).into()));
@@ -221,6 +236,7 @@ async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Un
         Source::ExactArchive(file, replay, keyless) => (file, 0, Some((*replay, Some(keyless)))),
         Source::Archive(file, replay) => (file, 0, Some((*replay, None))),
     };
+
     file.rewind()?;
     if file.metadata()?.len().max(bytes) > MAX_IN_MEMORY_BYTES.get() {
         match lsm::open(&tempfile::tempdir_in(scratch)?.keep(), limits, lsm::Options::default()) {
@@ -242,11 +258,13 @@ fn read<S: Storage>(
     let (replay, keyless) = changes.unzip();
     let end = replay.as_ref().map(|replay| replay.reached.spot.0.previous());
     let mut reader = Reader::of_file(file.try_clone()?)?.with_replay(replay);
+
     if end.is_some() || reader.etcd_term().is_some() {
         let mut loader = ArchiveLoader::new(storage, &reader.leases());
         while let Some(records) = reader.records()? {
             records.iter().for_each(|(key, record)| loader.push(key, record));
         }
+
         let rights = reader.rights().clone();
         let etcd_passwords = reader.etcd_passwords();
         let SnapshotSummary { applied, revision, .. } = reader.finish()?.summary;
@@ -261,9 +279,10 @@ fn read<S: Storage>(
         }
         return Ok(machine);
     }
+
     file.rewind()?;
-    let (mut reader, mut loader) =
-        (BackupReader::new(Unpacked::new(file)?)?, SnapshotLoader::new(limits, storage));
+    let mut reader = BackupReader::new(Unpacked::new(file)?)?;
+    let mut loader = SnapshotLoader::new(limits, storage);
     while let Some(chunk) = reader.chunk()? {
         loader.push_chunk(&chunk)?;
         if loader.is_full() {
@@ -304,6 +323,7 @@ impl Plan<'_> {
             let why = "it has a later slot than another survivor, but an earlier time, so it is another cluster's, or a clock was wrong";
             return Ok(Err(why.into()));
         }
+
         let is_tied = self.base.is_identified || self.is_alone || self.has_voted_session(&machine);
         let doubt = match &self.base.earlier {
             _ if !is_tied => Some(UNTIED),
@@ -318,11 +338,14 @@ impl Plan<'_> {
         if !is_tied && others.iter().any(|other| other.is_identified) {
             return Err(RecoveryError::Untied(self.base.name.clone()));
         }
-        let (mut compared, mut is_proven) = (String::new(), false);
+
+        let mut compared = String::new();
+        let mut is_proven = false;
         if is_certain {
             self.check_last_vote(self.base, &machine)?;
             (compared, is_proven) = self.compare(&machine, others).await?;
         }
+
         let replay_doubt = if self.base.lacks_sessions() {
             Some(INFERRED)
         } else if self.base.is_exact() && !is_proven && !self.is_continued(&machine) {
@@ -330,6 +353,7 @@ impl Plan<'_> {
         } else {
             None
         };
+
         let (findings, machine) = self.apply(machine, is_certain, doubt, replay_doubt)?;
         let generation = Generation {
             cluster: self.cluster.filter(|_| is_tied),
@@ -358,7 +382,9 @@ impl Plan<'_> {
                 other.slot <= base.applied() && (other.slot > Slot::ZERO || base.time_us().is_none());
             other.is_identified && other.certain_slot() >= other.slot && is_older && !is_same
         };
-        let (mut lines, mut is_proven) = (String::new(), false);
+
+        let mut lines = String::new();
+        let mut is_proven = false;
         for other in others.iter_mut().filter(is_due) {
             let ancestry = match load(other, self.survivors).await {
                 Ok(Loaded::Memory(machine)) => self.ancestry(other, *machine, base)?,
@@ -368,6 +394,7 @@ impl Plan<'_> {
                     continue;
                 }
             };
+
             match ancestry {
                 Ancestry::Refuted => {
                     let name = if other.slot == Slot::ZERO {
@@ -430,6 +457,7 @@ impl Plan<'_> {
         // A quorum that lacks the base's slot was rolled back. An uncertain slot of the base may
         // stand where another value was chosen.
         choice.is_complete &= self.is_voted(base) && is_certain;
+
         let mut sessions = self.base.lacks_sessions().then(|| AssumedSessions::new(base));
         if let Some(sessions) = &mut sessions {
             let first = (1..=base.0).rev().map(Slot).take_while(|slot| self.held(*slot).is_some()).last();
@@ -437,9 +465,11 @@ impl Plan<'_> {
                 self.held(slot).into_iter().for_each(|value| sessions.infer(&mut machine, slot, value));
             }
         }
+
         if !self.base.is_exact() || doubt.or(replay_doubt).is_some() {
             choice.certain = base;
         }
+
         let time_us = machine.time_us().or(self.held(base).and_then(time_of)).unwrap_or(self.base.time_us);
         let mut last = Point { slot: base, revision: machine.revision(), time_us };
         let mut certain = last;
@@ -456,6 +486,7 @@ impl Plan<'_> {
             if self.certain_only && slot > choice.certain {
                 break;
             }
+
             sessions.iter_mut().for_each(|sessions| sessions.infer(&mut machine, slot, value));
             let replies = machine.apply(slot, value).replies;
             if replay_doubt.is_some() || !self.base.is_exact() {
@@ -467,12 +498,14 @@ impl Plan<'_> {
                 certain = last;
             }
         }
+
         if machine.is_restoring() {
             return Err(RecoveryError::Restoring);
         }
         if self.base.is_archive {
             self.keep_quota(&mut machine, &choice.values[..(last.slot.0 - base.0) as usize]);
         }
+
         // A vote whose outcome here may differ doesn't show that nothing is missing.
         choice.is_complete &= replay_doubt.is_none() && (self.base.is_exact() || choice.values.is_empty());
         let findings = Findings {
@@ -513,6 +546,7 @@ impl Plan<'_> {
             });
             quotas.last()
         };
+
         if applied.iter().all(|value| quota_in(value).is_none()) {
             let archived =
                 (1..=self.base.slot.0).rev().map_while(|slot| self.held(Slot(slot))).find_map(quota_in);
@@ -616,13 +650,15 @@ fn time_of(value: &Value) -> Option<u64> {
 
 /// Writes the state as a backup, into a file without a name. Returns that and its checksum.
 fn write<S: Storage>(machine: &StateMachine<S>, origin: SnapshotOrigin) -> io::Result<(File, u64)> {
-    let (snapshot, mut next) = (machine.snapshot().with_origin(origin), Some(Cursor::start()));
+    let snapshot = machine.snapshot().with_origin(origin);
+    let mut next = Some(Cursor::start());
     let mut writer = BackupWriter::new(BufWriter::new(tempfile::tempfile()?))?;
     while let Some(cursor) = next {
         let chunk = snapshot.chunk(&cursor, CHUNK_BYTES);
         writer.chunk(&chunk.bytes)?;
         next = chunk.next;
     }
+
     let (out, _, checksum) = writer.finish()?;
     Ok((out.into_inner()?, checksum))
 }

@@ -100,7 +100,8 @@ impl Rescue {
         // The report comes first, so that no backup lacks it.
         create(&report, text.as_bytes()).map_err(|error| RecoveryError::File(report.clone(), error))?;
         if let Err(error) = create(path, &self.backup) {
-            let _tried = std::fs::remove_file(&report);
+            // The backup's error is the one that matters.
+            let _ = std::fs::remove_file(&report);
             return Err(RecoveryError::File(path.into(), error));
         }
         Ok(report)
@@ -143,6 +144,7 @@ impl Rescue {
     /// If one does, or if a cluster that was recovered from this state has gone on.
     pub async fn check_target(&self, new: &Cluster) -> Result<(), RecoveryError> {
         self.check_successor()?;
+
         let mut occupied = Vec::new();
         for group in running::survey(new).await.0 {
             let is_old =
@@ -171,6 +173,7 @@ impl Rescue {
         options.predecessors = self.predecessors;
         options.replaces = self.generation.cluster.map(ClusterName::replaced_id);
         options.restore.skipped_revisions = self.skip;
+
         let loaded =
             restore::load(client, &new.limits, self.original.unwrap_or(self.backup), options, report).await?;
         let members = membership::discover(new, DISCOVERY_TIMEOUT).await;

@@ -130,7 +130,9 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
         let placement = connection.health().await?.map(|report| report.edits).unwrap_or_default();
         Ok((freshness.and_then(|it| it.cluster).or(connection.cluster()), status, freshness, placement))
     };
-    let (mut found, mut silent) = (BTreeMap::new(), Silent::new());
+
+    let mut found = BTreeMap::new();
+    let mut silent = Silent::new();
     let mut files = vec![file.clone(), membership::current_cluster(file).await];
     files.dedup_by(|current, file| current.nodes().eq(file.nodes()));
     // A recovery must see every cluster.
@@ -148,6 +150,7 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
             }
         }
     }
+
     let mut groups = BTreeMap::<_, Group>::new();
     for (cluster, process) in found.into_values() {
         groups.entry(cluster).or_insert(Group { cluster, processes: Vec::new() }).processes.push(process);
@@ -159,6 +162,7 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
 pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<(), RecoveryError> {
     let (mut groups, silent) = survey(file).await;
     note_silent(survivors, silent);
+
     groups.retain(|group| group.holders().next().is_some());
     let own = choose_cluster(survivors, &groups);
     for group in groups {
@@ -174,6 +178,7 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
                     generation.revision = votes.as_ref().and_then(loaded_revision);
                 }
             }
+
             let remaining =
                 group.holders().map(|it| it.node).filter(|node| !survivors.leaves_out_node(*node));
             survivors.strangers.push(Stranger {
@@ -197,6 +202,7 @@ fn note_silent(survivors: &mut Survivors, silent: Silent) {
             down.push(node.to_string());
         }
     }
+
     down.dedup();
     if !down.is_empty() {
         survivors.skip(&down.join(", "), "can't be reached");
@@ -211,6 +217,7 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
     if let Some(named) = survivors.named_cluster() {
         return groups.iter().find(|group| is_of(group, named))?.cluster;
     }
+
     let backups = Vec::from_iter(survivors.states.iter().filter(|state| state.generation.cluster.is_some()));
     let is_backed_up =
         |group: &Group| backups.iter().filter_map(|it| it.generation.cluster).any(|name| is_of(group, name));
@@ -219,6 +226,7 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
             .iter()
             .any(|other| !other.is_unwritten() && other.generation().descends_from(&group.generation()))
     };
+
     let is_lost = |group: &&Group| {
         let generation = group.generation();
         let has_loaded = |state: &Candidate| generation.descends_from(&state.generation);
@@ -241,6 +249,7 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
             backups.iter().all(|backup| backup.earlier.is_none() || has_loaded(backup))
         }
     };
+
     let mut named = groups.iter().filter(|group| group.cluster.is_some()).filter(is_named);
     named.clone().find(|group| is_backed_up(group)).or_else(|| named.find(is_lost))?.cluster
 }
@@ -249,11 +258,13 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
 async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), RecoveryError> {
     let mut acceptors = Vec::new();
     for process in group.holders() {
-        let (name, label) = (process.name(), process.node.to_string());
+        let name = process.name();
+        let label = process.node.to_string();
         if survivors.leaves_out_node(process.node) {
             survivors.skip(&name, LEFT_OUT);
             continue;
         }
+
         group.cluster.map_or(Ok(()), |cluster| survivors.identify(&name, cluster))?;
         survivors.placement.merge(&process.placement);
         match (process.node, &process.status) {
@@ -275,7 +286,9 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
             _ => {}
         }
     }
-    let (before, mut floor) = (survivors.acceptors.len(), Slot::FIRST);
+
+    let before = survivors.acceptors.len();
+    let mut floor = Slot::FIRST;
     for (id, process, status) in acceptors {
         floor = floor.max(status.floor);
         let why = match fetch_votes(&process.file, id, survivors.votes_needed_after()).await {
@@ -289,6 +302,8 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
         };
         survivors.pass_over((&process.name(), &id.to_string()), status.held, why);
     }
+
+    // A running quorum and a learner that can catch up are a cluster that still works.
     let can_go_on =
         |state: &Candidate| matches!(state.source, Source::Running(_)) && state.slot.next() >= floor;
     if has_quorum(&survivors.acceptors[before..]) && survivors.states.iter().any(can_go_on) {
@@ -308,7 +323,9 @@ fn only(learner: LearnerId, address: &str, file: &Cluster) -> Cluster {
 async fn fetch_votes(file: &Cluster, id: AcceptorId, after: Slot) -> Result<Option<AcceptorVotes>, RpcError> {
     let mut acceptor = rpc::connect(file, id.into(), TIMEOUT).await?;
     let Some(first) = acceptor.votes(after).await? else { return Ok(None) };
-    let (mut after, mut votes) = (first.upto, AcceptorVotes::new(id, first));
+
+    let mut after = first.upto;
+    let mut votes = AcceptorVotes::new(id, first);
     while !votes.is_whole
         && let Some(chunk) = acceptor.votes(after).await?
     {

@@ -272,11 +272,14 @@ impl Survivors {
             };
             named.extend(self.states.iter().filter(is_newest).filter_map(in_files));
         }
+
+        // A whole id says more than the digits in a file, so it comes first.
         named.sort_by_key(|(_, name)| name.id.is_none());
         let Some((first, own)) = named.first().cloned() else { return Ok(None) };
         if let Some((name, _)) = named.into_iter().find(|(_, name)| !name.matches(own)) {
             return Err(RecoveryError::TwoClusters(first, name));
         }
+
         let is_foreign =
             |state: &mut Candidate| state.generation.cluster.is_some_and(|name| !name.matches(own));
         for Candidate { name, label, generation, .. } in
@@ -291,6 +294,7 @@ impl Survivors {
                 is_healthy: false,
             });
         }
+
         let id = own.id.or(self.states.iter().find_map(|state| state.generation.cluster?.id));
         self.cluster = self.cluster.take().or(id.map(|id| (id, first)));
         Ok(Some(ClusterName { id, ..own }))
@@ -302,6 +306,7 @@ impl Survivors {
             let [one, other] = pair.map(|index| self.acceptor_names[index].clone());
             return Err(RecoveryError::Forked(one, other, slot));
         }
+
         for one in &self.states {
             let differs = |other: &&Candidate| {
                 other.slot == one.slot && one.hash.zip(other.hash).is_some_and(|(a, b)| a != b)

@@ -155,7 +155,10 @@ pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
     // 2. The values are applied up to the first gap. They are certain up to the first one that no
     //    acceptor holds. It is no proof that a slot lies below some floor: the vote that survives
     //    may be for another value than the one that was chosen and dropped.
-    let (mut values, mut stranded, mut last, mut certain) = (Vec::new(), Vec::new(), base, base);
+    let mut values = Vec::new();
+    let mut stranded = Vec::new();
+    let mut last = base;
+    let mut certain = base;
     for (slot, vote) in best {
         if slot != last.next() {
             stranded.push((slot, vote.value.clone()));
