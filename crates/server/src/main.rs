@@ -5,6 +5,7 @@ mod selection;
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -23,7 +24,7 @@ use synod_protocol::cluster::tables;
 use synod_protocol::{ClientId, Cluster, NodeId};
 use tracing::{info, warn};
 
-use selection::Selection;
+use selection::{Selection, unresolved};
 
 const PROGRAM: &str = "synod-server";
 /// The ports of the cluster that runs without a file.
@@ -156,7 +157,9 @@ impl Flags {
             synod_daemon::tuning_overrides(&self.set, &known, std::env::vars_os()).map_err(Failure::from)?;
         let (cluster, settings) = self.cluster.load_with_settings(&overrides)?;
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
-        let (nodes, gateway) = self.selection.select(&cluster, is_own_address)?;
+
+        let resolves = |address: &str| address.to_socket_addrs().is_ok();
+        let (nodes, gateway) = self.selection.select(&cluster, is_own_address, resolves)?;
         let mut roles = Vec::new();
         for (node, listen) in nodes {
             check_listen(&cluster, &listen)?;
@@ -169,9 +172,14 @@ impl Flags {
             }
             synod_link::check_gateway_credentials(&cluster)?;
         } else if !cluster.gateways.is_empty() && !self.selection.names_gateway() {
-            warn!(
-                "serves no etcd clients, since `gateways` in the cluster file lacks this host: add it there, or set --gateway none"
-            );
+            match unresolved(cluster.gateways.iter().map(String::as_str), resolves) {
+                Some(fact) => {
+                    warn!("serves no etcd clients: {fact}, and no other entry of `gateways` is this host's")
+                }
+                None => warn!(
+                    "serves no etcd clients, since `gateways` in the cluster file lacks this host: add it there, or set --gateway none"
+                ),
+            }
         }
         let mut is_new_cluster = self.new_cluster;
         if is_new_cluster && let Err(error) = synod_link::certificate_expiry(&cluster, ClientId(0).into()) {

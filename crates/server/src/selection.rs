@@ -48,11 +48,12 @@ impl Selection {
     }
 
     /// The roles with the addresses at which they listen, and the gateway's. `is_own` says whether
-    /// an address is this host's.
+    /// an address is this host's, and `resolves` whether its name is known.
     pub(crate) fn select(
         &self,
         cluster: &Cluster,
         is_own: impl Fn(&str) -> bool,
+        resolves: impl Fn(&str) -> bool,
     ) -> Result<(BTreeMap<NodeId, String>, Option<String>), Failure> {
         let wrong = |text: String| Failure::configuration(format!("{text}; nothing was started"));
         let listed = BTreeMap::from_iter(cluster.nodes().chain(cluster.observers()));
@@ -84,11 +85,32 @@ impl Selection {
             self.gateway_or(if self.gateway.is_none() { listed_gateway() } else { NONE }).map(String::from);
         if roles.is_empty() && (gateway.is_none() || self.gateway.is_some()) {
             // A name may not resolve yet, so a restart may help.
+            if let Some(fact) = unresolved(listed.values().copied(), resolves) {
+                return Err(Failure::fatal(format!(
+                    "{fact}, and no other address in the cluster file is this host's; nothing was started: check DNS and /etc/hosts"
+                )));
+            }
             return Err(Failure::fatal(
                 "no address in the cluster file is this host's; nothing was started: name its roles with --id or --roles",
             ));
         }
         Ok((roles, gateway))
+    }
+}
+
+/// Says which hosts of these addresses don't resolve, if any.
+pub(crate) fn unresolved<'a>(
+    addresses: impl Iterator<Item = &'a str>,
+    resolves: impl Fn(&str) -> bool,
+) -> Option<String> {
+    // A lookup may take seconds, so each name gets one.
+    let mut by_name = BTreeMap::from_iter(addresses.map(|address| (host(address), address)));
+    by_name.retain(|_, address| !resolves(address));
+
+    match Vec::from_iter(by_name.into_keys()).as_slice() {
+        [] => None,
+        [name] => Some(format!("the name {name} doesn't resolve")),
+        names => Some(format!("the names {} don't resolve", names.join(", "))),
     }
 }
 
@@ -125,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    /// What a server on this host runs. Host 3 is a witness.
+    /// What a server on this host runs. Host 3 is a witness. A name with `?` doesn't resolve.
     fn select(gateways: &str, own_host: &str, flags: &str) -> String {
         let table = |count| {
             Vec::from_iter((1..=count).map(|id| format!("{{ id = {id}, address = 's{id}:1' }}"))).join(",")
@@ -136,14 +158,20 @@ mod tests {
             table(2)
         );
         let selection = Selection::parse_from(format!("server {flags}").split_whitespace());
-        match selection.select(&Cluster::parse(&text, &[]).unwrap(), |address| {
-            [own_host, "0.0.0.0"].contains(&host(address))
-        }) {
+        let is_own = |address: &str| [own_host, "0.0.0.0"].contains(&host(address));
+        let resolves = |address: &str| own_host.strip_suffix('?') != Some(host(address));
+        match selection.select(&Cluster::parse(&text, &[]).unwrap(), is_own, resolves) {
             Ok((roles, gateway)) => {
                 Vec::from_iter(roles.iter().map(|(node, at)| format!("{node}@{at}")).chain(gateway)).join(" ")
             }
             Err(failure) => format!("{}: {failure}", failure.exit_code()),
         }
+    }
+
+    #[test]
+    fn a_name_that_does_not_resolve_is_not_blamed_on_the_flags() {
+        let error = select("", "s2?", "");
+        assert!(error.starts_with("1: the name s2 doesn't resolve") && !error.contains("--"), "{error}");
     }
 
     #[test]
