@@ -33,6 +33,7 @@ pub mod membership;
 pub mod monitor;
 mod placement;
 mod poller;
+mod report;
 pub mod restore;
 pub mod rpc;
 mod source;
@@ -46,6 +47,8 @@ pub use divergence::{Divergence, DivergenceError, divergence, trust};
 pub use handover::{MoveError, current_leader, move_leader};
 pub use placement::{PlaceError, SiteTolerance, edit_placement, place, placement};
 pub use poller::{PollHandler, StatusPoller};
+#[doc(hidden)]
+pub use report::{Level, LogReport, Report};
 pub use status::diagnosis::{Diagnosis, Finding};
 pub use status::versions::{Loading, Overview, Versions, gateway_card, overview};
 pub use upgrade::{UpgradeError, upgrade};

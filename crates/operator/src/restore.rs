@@ -9,6 +9,7 @@
 //! checksum, and the cluster refuses other backups, so that two are never mixed. Until the restore
 //! has ended, the cluster serves no client.
 
+mod absent;
 mod bump;
 mod first_copy;
 mod formation;
@@ -30,6 +31,7 @@ use synod_store::history::Replay;
 use crate::backup::{ReadError, Reader, Verified};
 use crate::bootstrap::FormError;
 pub use crate::compat::restore_aliases::*;
+use crate::report::{Level, Report};
 use crate::waiter::STALL_TIMEOUT;
 #[doc(hidden)]
 pub use bump::later_bump_advice;
@@ -218,7 +220,19 @@ pub async fn load(
     limits: &Limits,
     file: File,
     options: LoadOptions,
-    mut report: impl FnMut(&str),
+    report: impl FnMut(&str),
+) -> Result<Loaded, LoadError> {
+    load_reporting(client, limits, file, options, report).await
+}
+
+/// [`load`] for a caller that tells warnings from progress.
+#[doc(hidden)]
+pub async fn load_reporting(
+    client: &Client,
+    limits: &Limits,
+    file: File,
+    options: LoadOptions,
+    mut report: impl Report,
 ) -> Result<Loaded, LoadError> {
     let RestoreOptions { replay, without_leases, skipped_revisions } = options.restore;
     let unusable = |error| RestoreError::Unusable { error };
@@ -228,9 +242,9 @@ pub async fn load(
     }
     let mut misfits = Misfits::new(limits);
     while let Some(records) = reader.records().map_err(unusable)? {
-        misfits.name(&records, &mut report);
+        misfits.name(&records, |line| report.line(Level::Info, line));
     }
-    reader.notes().iter().for_each(|note| report(note));
+    reader.leveled_notes().iter().for_each(|(level, note)| report.line(*level, note));
     let known_term = reader.etcd_term().max(reader.lineage().map(|it| it.base_round)).unwrap_or(0);
     let files_bump = reader.bump();
     let etcd_passwords = reader.etcd_passwords();
@@ -241,12 +255,15 @@ pub async fn load(
     let verified = reader.finish().map_err(unusable)?;
     misfits.check(&rights, if without_leases { 0 } else { leases.len() })?;
     let mut summary = verified.summary;
-    report(&format!(
-        "the file is sound: {} keys, revision {}, which etcd's clients see as {}",
-        summary.keys,
-        summary.revision,
-        summary.revision.next()
-    ));
+    report.line(
+        Level::Info,
+        &format!(
+            "the file is sound: {} keys, revision {}, which etcd's clients see as {}",
+            summary.keys,
+            summary.revision,
+            summary.revision.next()
+        ),
+    );
 
     // The option is part of the restore's id: one that began with leases must not end without them.
     let checksum = verified.checksum ^ u64::from(without_leases && !leases.is_empty());
@@ -268,8 +285,7 @@ pub async fn load(
             Some((checksum, reported)) if *checksum == wanted.checksum && wanted.is_recovery => reported,
             Some(_) | None => {
                 if origin.is_rescued && !options.is_recovery {
-                    report(
-                        "warning: this file's .report isn't beside it, so members that an earlier recovery has dropped won't stop by themselves",
+                    report.line(Level::Warning, "this file's .report isn't beside it, so members that an earlier recovery has dropped won't stop by themselves",
                     );
                 }
                 &options.predecessors
@@ -287,7 +303,7 @@ pub async fn load(
         }
     };
     for line in bump::advice(lineage.skip.saturating_add(files_bump), lineage.loaded_revision()) {
-        progress.report(&line);
+        progress.warn(&line);
     }
     // The backup's size quota takes the place of the cluster's at the end. It may be too small for
     // the keys, if an earlier run has set it.

@@ -8,6 +8,7 @@ use synod_protocol::message::KeyRange;
 use synod_protocol::rights::{Access, Grants, ROOT, Rights, Secret, User};
 
 use super::bbolt::{Database, damaged};
+use crate::report::Level;
 use crate::text::escape;
 
 /// The costs of bcrypt that gateways verify. At 14 a login takes about a second.
@@ -46,7 +47,7 @@ struct Permission {
 }
 
 /// Reads the rights. `notes` gets what the operator has to set again.
-pub(super) fn read(database: &Database, notes: &mut Vec<String>) -> io::Result<Rights> {
+pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io::Result<Rights> {
     let mut rights = Rights::default();
     database.scan("auth", |entry| {
         match &entry.key[..] {
@@ -73,12 +74,12 @@ pub(super) fn read(database: &Database, notes: &mut Vec<String>) -> io::Result<R
         let has_password = !user.options.is_some_and(|options| options.no_password);
         let password = if has_password { bcrypt_hash(&user.password) } else { None };
         if has_password && password.is_none() {
-            notes.push(format!(
-                "warning: user \"{}\" has no bcrypt hash of cost {} to {}, so it can't log in until its password is set again",
+            notes.push((Level::Warning, format!(
+                "user \"{}\" has no bcrypt hash of cost {} to {}, so it can't log in until its password is set again",
                 escape(&entry.key),
                 BCRYPT_COSTS.start(),
                 BCRYPT_COSTS.end()
-            ));
+            )));
         }
         let roles = user.roles.iter().map(|role| name("role", role)).collect::<io::Result<_>>()?;
         rights.users.insert(user_name, User { password, since: rights.changes, roles });

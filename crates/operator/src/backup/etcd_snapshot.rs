@@ -24,6 +24,7 @@ use synod_protocol::{LeaseId, Revision, wire};
 use super::bbolt::{Database, damaged};
 use super::etcd_rights;
 use super::gateway_facts::GatewayFacts;
+use crate::report::Level;
 use crate::text::escape;
 
 /// The memory of the index, and what it counts for a key beside its bytes.
@@ -89,7 +90,7 @@ pub(super) struct EtcdState {
     pub(super) checksum: u64,
     pub(super) bytes: u64,
     /// What the operator should know about the file.
-    pub(super) notes: Vec<String>,
+    pub(super) notes: Vec<(Level, String)>,
     /// Whether it is a member's database, which has no checksum.
     pub(super) is_database: bool,
     /// Whether `etcdutl` has bumped its revision.
@@ -193,9 +194,9 @@ impl EtcdSnapshot {
 
         if !has_same_rights || self.has_etcd_run_since(facts.revision)? {
             if let Some(bytes) = facts.quota_bytes {
-                self.state.notes.push(format!(
+                self.state.notes.push((Level::Info, format!(
                     "etcd has run on this state, so Synod's earlier size limit of {bytes} bytes isn't restored"
-                ));
+                )));
             }
             return Ok(());
         }
@@ -206,10 +207,8 @@ impl EtcdSnapshot {
             .iter_mut()
             .for_each(|(lease, ttl_ms)| *ttl_ms = *facts.odd_ttls.get(lease).unwrap_or(ttl_ms));
         if facts.is_stale {
-            state.notes.push(
-                "warning: this snapshot is stale: its member reached neither a leader nor a quorum, so it may lack acknowledged writes"
-                    .into(),
-            );
+            state.notes.push((Level::Warning, "this snapshot is stale: its member reached neither a leader nor a quorum, so it may lack acknowledged writes"
+                    .into()));
         }
         state.facts = Some(facts);
         Ok(())
@@ -240,11 +239,9 @@ impl EtcdSnapshot {
         })?;
 
         if is_corrupt {
-            self.state.notes.push(
-                "warning: etcd had raised the alarm CORRUPT, so its members may have had different keys; make sure that \
+            self.state.notes.push((Level::Warning, "etcd had raised the alarm CORRUPT, so its members may have had different keys; make sure that \
                  this file is of a sound one"
-                    .into(),
-            );
+                    .into()));
         }
         Ok(())
     }
@@ -324,9 +321,12 @@ impl EtcdSnapshot {
         let named = NonZeroU64::new(lease).map(LeaseId);
         let lease = named.filter(|lease| self.state.leases.contains_key(lease));
         if lease != named && !std::mem::replace(&mut self.has_dangling_lease, true) {
-            self.state.notes.push(format!(
-                "keys such as \"{}\" name a lease that has ended; as in etcd, they stay and never expire",
-                escape(&key)
+            self.state.notes.push((
+                Level::Info,
+                format!(
+                    "keys such as \"{}\" name a lease that has ended; as in etcd, they stay and never expire",
+                    escape(&key)
+                ),
             ));
         }
         Ok((key, Record { stamp: KeyMetadata { created, modified, version }, value, lease }))

@@ -21,6 +21,7 @@ use synod_store::{
 use super::bbolt::{SIGNATURE_BYTES, is_bbolt};
 use super::etcd_snapshot::{EtcdSnapshot, EtcdState};
 use super::gateway_facts::GatewayFacts;
+use crate::report::Level;
 
 /// Why a backup can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -211,6 +212,10 @@ impl<R: Read> Reader<R> {
     /// What an operator should know about the file. It is complete after the last chunk.
     #[doc(hidden)]
     pub fn notes(&self) -> Vec<String> {
+        self.leveled_notes().iter().map(|(level, note)| level.worded(note)).collect()
+    }
+
+    pub(crate) fn leveled_notes(&self) -> Vec<(Level, String)> {
         let Some(EtcdState { revision, leases, rights, notes, is_database, .. }) = self.etcd() else {
             return Vec::new();
         };
@@ -227,7 +232,11 @@ impl<R: Read> Reader<R> {
              etcd can still run, use `etcdctl snapshot save`"
                 .into()
         });
-        std::iter::once(contents).chain(of_wal).chain(notes.iter().cloned()).collect()
+        std::iter::once(contents)
+            .chain(of_wal)
+            .map(|note| (Level::Info, note))
+            .chain(notes.iter().cloned())
+            .collect()
     }
 
     /// Applies the archived changes in `replay`, if any, to what is read.

@@ -20,21 +20,21 @@ pub fn later_bump_advice(loaded: Revision) -> String {
     )
 }
 
-/// The lines of a restore that skips so many revisions, and ends at `loaded`.
+/// The warnings of a restore that skips so many revisions, and ends at `loaded`.
 pub(super) fn advice(skipped: u64, loaded: Revision) -> Vec<String> {
     let remedy = format!(
         "then restore it into empty directories with --bump-revision {USUAL_BUMP}, or with the largest number that a \
          restore, recovery or forced start has named since this file was saved, if that is more"
     );
-    let later = format!("warning: {}", later_bump_advice(loaded));
+    let later = later_bump_advice(loaded);
     match skipped {
         0 => vec![format!(
-            "warning: no revisions are skipped. If clients have seen later ones than this file has, fencing tokens fall, and \
+            "no revisions are skipped. If clients have seen later ones than this file has, fencing tokens fall, and \
              watches may miss changes, as Kubernetes' do: {remedy}"
         )],
         1..RECOVERY_SKIP => vec![
             format!(
-                "warning: this bump is too small if a recovery or --force-new-cluster came after this file was saved: {remedy}"
+                "this bump is too small if a recovery or --force-new-cluster came after this file was saved: {remedy}"
             ),
             later,
         ],

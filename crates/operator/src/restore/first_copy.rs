@@ -32,14 +32,14 @@ impl std::fmt::Debug for FirstCopy {
 
 impl FirstCopy {
     /// Forms the cluster, unless it is formed, so that it serves nothing before the copy has ended.
-    pub async fn form(cluster: &Cluster, settings: &Settings, report: fn(&str)) -> Result<(), LoadError> {
+    pub async fn form(cluster: &Cluster, settings: &Settings, mut report: fn(&str)) -> Result<(), LoadError> {
         formation::form_if_new(
             cluster,
             settings,
             &Lineage::new(0, Revision(1)),
             None,
             &Default::default(),
-            report,
+            &mut report,
         )
         .await
     }

@@ -8,9 +8,10 @@ use synod_protocol::message::{Formation, Status};
 use synod_protocol::{Cluster, ClusterId, Lineage, Predecessors, Revision, Slot};
 use tokio::time::sleep;
 
-use super::LoadError;
+use super::{LoadError, absent};
 use crate::bootstrap::{form_for_load, form_successor};
 use crate::poller::StatusPoller;
+use crate::report::{Level, Report};
 use crate::rpc::{Connection, STATUS_TIMEOUT};
 use crate::source::DISCOVERY_TIMEOUT;
 use crate::{bootstrap, membership};
@@ -22,7 +23,7 @@ pub(super) async fn form_if_new(
     lineage: &Lineage,
     old: Option<ClusterId>,
     earlier: &Predecessors,
-    mut report: impl FnMut(&str),
+    report: &mut impl Report,
 ) -> Result<(), LoadError> {
     let cluster = &synod_link::unaffiliated(cluster);
     let ask = |mut connection: Connection| async move { connection.status().await };
@@ -34,11 +35,15 @@ pub(super) async fn form_if_new(
     {
         return Ok(());
     }
-    let (mut formations, mut learners) = (Vec::new(), Vec::new());
+
+    let mut formations = Vec::new();
+    let mut learners = Vec::new();
+    let mut silent = Vec::new();
     for (node, reply) in replies {
         match reply {
             Ok(Status::Acceptor(status)) => formations.push(status.formation),
             Ok(Status::Learner(status)) if status.applied > Slot::ZERO => learners.push(node.to_string()),
+            Err(error) if !error.is_mismatch() => silent.push(node),
             Ok(_) | Err(_) => {}
         }
     }
@@ -56,14 +61,22 @@ pub(super) async fn form_if_new(
                 .filter_map(Formation::disk)
                 .all(|disk| members.rosters.now.disks.values().any(|it| *it == disk))
         });
-    if (is_open || members.is_ok() || !learners.is_empty()) && !is_empty && !is_interrupted {
+    let is_formed = (is_open || members.is_ok() || !learners.is_empty()) && !is_empty && !is_interrupted;
+
+    // Silence at an outdated address of the file says nothing.
+    let current = members.as_ref().map_or(cluster, |members| &members.cluster);
+    silent.retain(|node| current.address(*node) == cluster.address(*node));
+    if let Some(line) = absent::describe(current, &silent, is_formed) {
+        report.line(Level::Info, &line);
+    }
+    if is_formed {
         return Ok(());
     }
     if let Some(old) = old
         && claimants(cluster).await.contains(&old)
     {
-        report(&format!(
-            "warning: cluster {old} still serves, and has a member at these addresses. Its members are about to stop, and its \
+        report.line(Level::Warning, &format!(
+            "cluster {old} still serves, and has a member at these addresses. Its members are about to stop, and its \
              clients to move to this cluster; their logs name the way back. Rehearse only at other addresses"
         ));
     }
@@ -71,7 +84,7 @@ pub(super) async fn form_if_new(
     let mut reported = std::collections::BTreeSet::new();
     let step = |acceptor, line: &str| {
         if reported.insert((acceptor, line.to_string())) {
-            report(&format!("{acceptor}: {line}"));
+            report.line(Level::Info, &format!("{acceptor}: {line}"));
         }
     };
     // Below cluster version 3, only its revision shows that a cluster was loaded.

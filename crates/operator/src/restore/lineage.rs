@@ -12,6 +12,7 @@ use synod_protocol::{LeaseId, Lineage, Revision, Stage, wire};
 
 use super::pipeline::Progress;
 use super::{LoadError, RestoreError};
+use crate::report::Report;
 
 /// The revisions that a recovered cluster skips at least.
 pub const RECOVERY_SKIP: u64 = 1_000_000_000_000;
@@ -37,7 +38,7 @@ impl Content<'_> {
     async fn is_unchanged(
         self,
         client: &Client,
-        progress: &mut Progress<impl FnMut(&str)>,
+        progress: &mut Progress<impl Report>,
     ) -> Result<bool, RestoreError> {
         let is_restored = |lease| self.leases.binary_search_by_key(&lease, |(id, _)| *id).is_ok();
         Ok(is_same(&progress.retry(|| client.rights()).await?, self.rights)
@@ -50,7 +51,7 @@ pub(super) async fn begin(
     client: &Client,
     wanted: Lineage,
     content: Content<'_>,
-    progress: &mut Progress<impl FnMut(&str)>,
+    progress: &mut Progress<impl Report>,
 ) -> Result<Start, LoadError> {
     let read = progress.retry(|| client.record("", Consistency::Linearizable)).await?;
     let found = progress.freshness(read.slot).await;
@@ -73,8 +74,8 @@ pub(super) async fn begin(
         return Err(RestoreError::Refused(Refusal::NotEmpty { revision }).into());
     }
     if wanted.revision > Revision::ZERO && found.is_some_and(|found| found.stage == Some(Stage::New)) {
-        progress.report(
-            "warning: this cluster was formed before the restore, and has served its empty store: restart \
+        progress.warn(
+            "this cluster was formed before the restore, and has served its empty store: restart \
              the clients that may have read that",
         );
     }
@@ -86,7 +87,7 @@ pub(super) async fn begin(
         }
         Err(RestoreError::Refused(Refusal::OtherBackup { backup })) => backup,
         Err(RestoreError::Refused(Refusal::Unsound)) => {
-            progress.report("warning: below cluster version 4, clients can disturb a restore: keep the applications stopped until it ends");
+            progress.warn("below cluster version 4, clients can disturb a restore: keep the applications stopped until it ends");
             id_under_way(client, id_of(wanted.checksum, wanted.skip), progress).await?
         }
         Err(error) => return Err(error.into()),
@@ -115,7 +116,7 @@ fn id_of(checksum: u64, skip: u64) -> u64 {
 async fn id_under_way(
     client: &Client,
     own: u64,
-    progress: &mut Progress<impl FnMut(&str)>,
+    progress: &mut Progress<impl Report>,
 ) -> Result<u64, RestoreError> {
     match progress.retry(|| client.restore_end(Revision(u64::MAX), own)).await {
         Err(RestoreError::Refused(Refusal::OtherBackup { backup })) => Ok(backup),

@@ -22,6 +22,7 @@ use synod_protocol::{Freshness, LeaseId, Revision, Slot};
 use tokio::time::{Instant, timeout};
 
 use super::RestoreError;
+use crate::report::{Level, Report};
 use crate::source::Source;
 use crate::waiter::{STALL_TIMEOUT, Waiter};
 
@@ -78,7 +79,7 @@ pub(super) async fn grant(
     client: &Client,
     backup: u64,
     leases: &[(LeaseId, u64)],
-    progress: &mut Progress<impl FnMut(&str)>,
+    progress: &mut Progress<impl Report>,
 ) -> Result<(), RestoreError> {
     let grant = |&(lease, ttl_ms): &(LeaseId, u64)| client.restore_lease(lease, ttl_ms, backup);
     for batch in leases.chunks(MAX_IN_FLIGHT_CALLS.get().min(LEASE_BATCH)) {
@@ -101,7 +102,7 @@ pub(super) async fn send(
     client: &Client,
     backup: u64,
     mut next_chunk: impl FnMut() -> Result<Option<Vec<(Bytes, Record)>>, RestoreError>,
-    progress: &mut Progress<impl FnMut(&str)>,
+    progress: &mut Progress<impl Report>,
 ) -> Result<(), RestoreError> {
     let (mut waiting, mut is_read, mut failure) = (VecDeque::new(), false, None);
     let (mut calls, mut in_flight_bytes) = (FuturesUnordered::new(), 0);
@@ -138,7 +139,7 @@ pub(super) async fn send(
                 Err(error) => error.to_string(),
             };
             let reason = progress.relocate(reason).await;
-            progress.waiter.explain(&reason, &mut progress.report);
+            progress.waiter.explain(&reason, |line| progress.report.line(Level::Info, line));
             continue;
         };
         let Some((key, record, result)) = ended else { return Ok(()) };
@@ -187,7 +188,7 @@ pub(super) async fn end(
     client: &Client,
     backup: u64,
     revision: Revision,
-    progress: &mut Progress<impl FnMut(&str)>,
+    progress: &mut Progress<impl Report>,
 ) -> Result<(), RestoreError> {
     let mut perhaps_ended = false;
     loop {
@@ -208,7 +209,7 @@ pub(super) async fn end(
     }
 }
 
-impl<R: FnMut(&str)> Progress<R> {
+impl<R: Report> Progress<R> {
     pub(super) async fn begin(client: &Client, report: R) -> Progress<R> {
         let mut source = Source::new(client.cluster(), None).with_observers();
         source.attach(client, Slot::FIRST).await;
@@ -245,7 +246,11 @@ impl<R: FnMut(&str)> Progress<R> {
     }
 
     pub(super) fn report(&mut self, line: &str) {
-        (self.report)(line);
+        self.report.line(Level::Info, line);
+    }
+
+    pub(super) fn warn(&mut self, line: &str) {
+        self.report.line(Level::Warning, line);
     }
 
     /// The restore waits for this reason: picks its learner anew, and waits longer if one is
@@ -261,7 +266,7 @@ impl<R: FnMut(&str)> Progress<R> {
 
     fn on_reply(&mut self) {
         self.awaited = None;
-        self.waiter.on_progress(&mut self.report);
+        self.waiter.on_progress(|line| self.report.line(Level::Info, line));
     }
 
     /// A record of this size was restored.
@@ -270,7 +275,7 @@ impl<R: FnMut(&str)> Progress<R> {
         (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
         if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
             self.reported_at = Instant::now();
-            (self.report)(&format!("{} keys, {} bytes so far", self.keys, self.bytes));
+            self.report.line(Level::Info, &format!("{} keys, {} bytes so far", self.keys, self.bytes));
         }
     }
 
@@ -282,7 +287,7 @@ impl<R: FnMut(&str)> Progress<R> {
         if self.waiter.has_expired() {
             return Err(RestoreError::NoAnswer(error));
         }
-        self.waiter.pause(&reason, &mut self.report).await;
+        self.waiter.pause(&reason, |line| self.report.line(Level::Info, line)).await;
         Ok(())
     }
 
@@ -292,7 +297,7 @@ impl<R: FnMut(&str)> Progress<R> {
             // Only one copy of the call was refused, or the session has expired. Try again.
             CallError::Failed(Failure::Refused(Refusal::NoSession | Refusal::OutsideWindow)) => {}
             CallError::Failed(Failure::Refused(Refusal::FULL)) => {
-                (self.report)(
+                self.report.line(Level::Info, 
                     "the keys exceed this cluster's size limit: raise it with `synod admin limit`, then run this again",
                 );
                 return Err(RestoreError::Refused(Refusal::FULL));
