@@ -48,6 +48,8 @@ impl CallContext {
                 let _or_as_known = timeout(REFRESH_TIMEOUT, registry.catch_up()).await;
             }
         }
+
+        self.membership.look_for_replacements().await;
         Ok(MemberListResponse { header: self.header(revision), members: self.membership.all() })
     }
 

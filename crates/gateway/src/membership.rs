@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use synod_console::host_check::host;
 use synod_daemon::Probes;
 use synod_member::member_list::{Entry, MemberList, Registry, stable_id};
 use synod_protocol::cluster::Protection;
@@ -250,20 +251,52 @@ impl Membership {
         }
     }
 
-    /// The gateways of the cluster file and the running ones, sorted by their URLs; or the
-    /// replicated list.
+    /// The gateways of the cluster file, which follow their hosts' roles, and the running ones,
+    /// sorted by their URLs; or the replicated list.
     pub(crate) fn all(&self) -> Vec<Member> {
         if let Some(registry) = &self.registry {
             registry.learn_from(self.running().map(entry_of));
             return for_clients(registry.list());
         }
-        let listed = self.cluster.gateways.iter().filter(|listed| is_connectable(listed));
-        let listed = listed
-            .map(|candidate| member(&self.cluster, vec![format!("{}://{candidate}", scheme(&self.cluster))]));
-        let all = listed.chain(self.running()).chain([self.card.clone()]).map(|member| (member.id, member));
-        let mut all = Vec::from_iter(BTreeMap::from_iter(all).into_values());
+
+        let mut all = BTreeMap::from_iter(self.running().chain([self.card.clone()]).map(|it| (it.id, it)));
+        let serving = self.serving();
+        let at =
+            |address: &str| member(&self.cluster, vec![format!("{}://{address}", scheme(&self.cluster))]);
+        for entry in self.cluster.gateways.iter().filter(|entry| is_connectable(entry)) {
+            let listed = at(entry);
+            let current = self.poller.gateway_address(&self.cluster, entry);
+            if current.as_ref() == Some(entry) || serving.iter().any(|it| it.id == listed.id) {
+                all.entry(listed.id).or_insert(listed);
+                continue;
+            }
+
+            // Its host was replaced, though its card may linger. The new host's gateway knows its
+            // own port best.
+            all.remove(&listed.id);
+            if let Some(current) = current
+                && !serving.iter().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current))
+            {
+                let successor = at(&current);
+                all.entry(successor.id).or_insert(successor);
+            }
+        }
+
+        let mut all = Vec::from_iter(all.into_values());
         all.sort_by(|one, other| one.client_ur_ls.cmp(&other.client_ur_ls));
         all
+    }
+
+    /// If a gateway of the cluster file is missing, finds out whether its host was replaced.
+    pub(crate) async fn look_for_replacements(&self) {
+        if self.registry.is_some() || !self.poller.has_leader() {
+            return;
+        }
+
+        let serving = self.serving();
+        if self.all().iter().any(|member| serving.iter().all(|it| it.id != member.id)) {
+            self.poller.rediscover().await;
+        }
     }
 
     /// The gateways that run and reach a quorum, and this one. Of a replicated list, only voters.

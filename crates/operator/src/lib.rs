@@ -33,6 +33,7 @@ pub mod membership;
 pub mod monitor;
 mod placement;
 mod poller;
+mod redundancy;
 mod report;
 pub mod restore;
 pub mod rpc;
@@ -47,6 +48,8 @@ pub use divergence::{Divergence, DivergenceError, divergence, trust};
 pub use handover::{MoveError, current_leader, move_leader};
 pub use placement::{PlaceError, SiteTolerance, edit_placement, place, placement};
 pub use poller::{PollHandler, StatusPoller};
+#[doc(hidden)]
+pub use redundancy::{NotRedundant, wait_for_redundancy};
 #[doc(hidden)]
 pub use report::{Level, LogReport, Report};
 pub use status::diagnosis::{Diagnosis, Finding};

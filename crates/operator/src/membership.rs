@@ -4,6 +4,8 @@
 //! processes for the current roster. [`reconfigure`] applies an [`Edit`] to that roster.
 
 mod edit;
+mod gateways;
+mod lost_host;
 mod reconfiguration;
 
 use std::time::Duration;
@@ -18,6 +20,10 @@ use tokio::time::Instant;
 use crate::poller::StatusPoller;
 use crate::rpc::RpcError;
 pub use edit::{AcceptorList, Edit, EditError, MemberAddress, next_roster, parse_node};
+#[doc(hidden)]
+pub use gateways::{current_gateways, gateway_address};
+#[doc(hidden)]
+pub use lost_host::{HostError, HostReplacement};
 pub use reconfiguration::reconfigure;
 
 /// Timeout for one reply.
@@ -221,5 +227,8 @@ pub fn cluster_file_with(
         ),
     ];
     file.extend(changes.map(|(key, value)| (key.to_string(), value)));
+    if let Some(gateways) = file.get_mut("gateways") {
+        *gateways = cluster.gateways.clone().into();
+    }
     Ok(file.to_string())
 }

@@ -5,6 +5,7 @@ mod certificates;
 mod chains;
 mod flags;
 mod http;
+mod lost_host;
 mod scene;
 mod snapshots;
 

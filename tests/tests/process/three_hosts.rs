@@ -24,15 +24,49 @@ done
 until synod status | grep '1 more acceptor may fail'; do sleep 0.2; done
 "#;
 
+const RUNBOOKS: &str = include_str!("../../../deploy/docs/runbooks.md");
+
+/// The third host falls silent.
+const LOSS: &str = r"
+n=3
+ssh root@s$n.example systemctl stop synod-server
+ip link set to-3 down
+";
+
+/// What must hold after the runbook for a lost host. The first two hosts keep their old files.
+const AFTER_REPLACEMENT: &str = r#"
+members() {
+    curl -sS --fail --retry 20 --retry-delay 1 --retry-all-errors --cacert keys/ca.pem --cert keys/client.pem \
+        https://s$1.example:2379/v3/cluster/member/list -d '{}' | grep -o 'https://s.' | cut -c9- | xargs
+}
+synod status | grep '1 more acceptor may fail'
+for n in 1 2 4; do
+    until [ "$(members $n)" = 's1 s2 s4' ]; do sleep 0.2; done
+done
+synod --cluster ../s1.example/etc/synod/cluster.toml admin members --toml | grep 'gateways.*s2.example:2379", "s4'
+n=1
+ssh root@s$n.example systemctl stop synod-server
+synod put greeting 'hello from the new host'
+ssh root@s$n.example systemctl start synod-server
+until [ "$(members 1)" = 's1 s2 s4' ]; do sleep 0.2; done
+"#;
+
+/// The page's commands and then those for a lost host, each with their checks.
+fn commands() -> String {
+    let (_, runbook) = RUNBOOKS.split_once("\n## A host is lost").unwrap();
+    let runbook = runbook.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
+    blocks(THREE_HOSTS).0.join("\n") + CHECKS + LOSS + runbook + AFTER_REPLACEMENT
+}
+
 #[test]
 fn the_page_leads_from_an_archive_to_a_cluster_that_survives_a_host() {
-    on_three_hosts("three-servers", &(blocks(THREE_HOSTS).0.join("\n") + CHECKS));
+    on_three_hosts("three-servers", &commands());
 }
 
 #[test]
 fn its_table_leads_to_separate_daemons() {
     let (_, section) = THREE_HOSTS.split_once("\n## With separate daemons").unwrap();
-    let mut commands = blocks(THREE_HOSTS).0.join("\n") + CHECKS;
+    let mut commands = commands();
     for row in section.lines().filter(|line| line.starts_with('|') && line.contains('`')) {
         let cells = Vec::from_iter(row.split('`'));
         commands = commands.replace(cells[1], cells[3]);

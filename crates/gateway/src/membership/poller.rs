@@ -21,6 +21,7 @@ use prost::Message;
 use synod_client::txn::Txn;
 use synod_client::{CallError, Client, Consistency, Failure, Options};
 use synod_link::host;
+use synod_operator::membership::gateway_address;
 use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
@@ -152,6 +153,8 @@ pub(crate) struct ClusterPoller {
     extra_polls: AtomicU64,
     /// Wakes the discovery of the roster.
     roster_changed: Notify,
+    /// The cluster with the members that were discovered last.
+    discovered: watch::Sender<Option<Cluster>>,
     /// When a proposer last reported that it leads.
     leader_seen_at: watch::Sender<Instant>,
     has_leader: watch::Sender<bool>,
@@ -185,6 +188,7 @@ impl ClusterPoller {
             poll_requested,
             extra_polls: AtomicU64::new(0),
             roster_changed: Notify::new(),
+            discovered: watch::Sender::new(None),
             leader_seen_at,
             has_leader,
             epoch,
@@ -377,6 +381,21 @@ impl ClusterPoller {
         self.roster_changed.notify_one();
     }
 
+    /// The same, at a limited rate (A8), and waits a moment for the result.
+    pub(crate) async fn rediscover(&self) {
+        if self.extra_polls.fetch_add(1, Ordering::Relaxed) < MAX_EXTRA_POLLS {
+            let mut discovered = self.discovered.subscribe();
+            self.on_roster_changed();
+            // After a timeout, the members that are known must do.
+            let _ = timeout(POLL_INTERVAL / 2, discovered.changed()).await;
+        }
+    }
+
+    /// Where the gateway of an `entry` of the cluster file belongs, unless its host has left.
+    pub(crate) fn gateway_address(&self, file: &Cluster, entry: &str) -> Option<String> {
+        gateway_address(file, self.discovered.borrow().as_ref().unwrap_or(file), entry)
+    }
+
     /// Polls the learners at once, and waits a moment for the first reply.
     pub(crate) async fn refresh(&self) {
         let mut reports = self.reports.subscribe();
@@ -404,6 +423,7 @@ impl ClusterPoller {
                 if let Some(members) = synod_link::discover_members(&known, id.into(), POLL_TIMEOUT).await {
                     known = synod_link::locate_members(file, &members.rosters, id, POLL_TIMEOUT).await;
                     let _polled = rosters.unbounded_send(known.clone());
+                    self.discovered.send_replace(Some(known.clone()));
                 }
                 let failure = async {
                     sleep(DISCOVERY_INTERVAL).await;

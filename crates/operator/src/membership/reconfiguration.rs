@@ -35,6 +35,18 @@ pub async fn reconfigure(
     file: &Cluster,
     edit: &Edit,
     timeout: Duration,
+    report: impl FnMut(&str),
+) -> Result<(Rosters, bool), ReconfigurationError> {
+    reconfigure_and_move(file, edit, &BTreeMap::new(), timeout, report).await
+}
+
+/// The same, while some members get the addresses in `moves`. Unlike the one that an edit moves,
+/// they run there already, so there may be several.
+pub(super) async fn reconfigure_and_move(
+    file: &Cluster,
+    edit: &Edit,
+    moves: &BTreeMap<NodeId, String>,
+    timeout: Duration,
     mut report: impl FnMut(&str),
 ) -> Result<(Rosters, bool), ReconfigurationError> {
     let mut addresses = edit.moved.iter().chain(&edit.add);
@@ -49,9 +61,14 @@ pub async fn reconfigure(
         let membership = discover(file, rpc_timeout(timeout)).await?;
         let now = &membership.rosters.now;
         keep_member_list(now, edit)?;
-        refuse_older_releases(&membership, edit, timeout).await?;
-        let disks = join_acceptors(&membership, edit, timeout, &mut report).await?;
-        let next = next_roster(now, edit, &disks)?;
+
+        let mut moved = (**now).clone();
+        for (node, address) in moves {
+            moved.addresses.get_mut(node).ok_or(edit::EditError::NoMember(*node))?.clone_from(address);
+        }
+        refuse_older_releases(&membership, &moved, edit, timeout).await?;
+        let disks = join_acceptors(&membership, &moved, edit, timeout, &mut report).await?;
+        let next = next_roster(&moved, edit, &disks)?;
         if file.with_rosters(&Rosters::formed(next.clone()), None).shared_address().is_some()
             && cluster_version(&membership.cluster).await < Some(ClusterVersion::V4)
         {
@@ -79,7 +96,7 @@ pub async fn reconfigure(
 
 /// A cluster with etcd's flags has a member list, which no edit changes. So an edit may only remove
 /// roles that aren't in the list, as an earlier release could add them.
-fn keep_member_list(roster: &Roster, edit: &Edit) -> Result<(), edit::EditError> {
+pub(super) fn keep_member_list(roster: &Roster, edit: &Edit) -> Result<(), edit::EditError> {
     let list: serde_json::Value = roster.annotation().and_then(|text| text.parse().ok()).unwrap_or_default();
     let Some(members) = list["members"].as_array() else { return Ok(()) };
     let is_listed = |node: &NodeId| match *node {
@@ -100,7 +117,7 @@ fn keep_member_list(roster: &Roster, edit: &Edit) -> Result<(), edit::EditError>
 }
 
 /// The timeout for one reply, short enough that a silent process leaves time to try others.
-fn rpc_timeout(timeout: Duration) -> Duration {
+pub(super) fn rpc_timeout(timeout: Duration) -> Duration {
     RPC_TIMEOUT.min(timeout / 3)
 }
 
@@ -108,10 +125,10 @@ fn rpc_timeout(timeout: Duration) -> Duration {
 /// members would refuse their connections.
 async fn refuse_older_releases(
     membership: &Membership,
+    now: &Roster,
     edit: &Edit,
     timeout: Duration,
 ) -> Result<(), ReconfigurationError> {
-    let now = &membership.rosters.now;
     let acceptors = edit.joining_acceptors(now)?.into_iter().map(|(id, address)| (NodeId::from(id), address));
     let others = edit
         .add
@@ -153,12 +170,13 @@ async fn cluster_version(cluster: &Cluster) -> Option<ClusterVersion> {
 /// Makes the new acceptors join the cluster, and returns their disk ids.
 async fn join_acceptors(
     membership: &Membership,
+    now: &Roster,
     edit: &Edit,
     timeout: Duration,
     report: &mut impl FnMut(&str),
 ) -> Result<BTreeMap<AcceptorId, DiskId>, ReconfigurationError> {
     let mut disks = BTreeMap::new();
-    for (acceptor, address) in edit.joining_acceptors(&membership.rosters.now)? {
+    for (acceptor, address) in edit.joining_acceptors(now)? {
         let mut cluster = membership.cluster.clone();
         cluster.acceptors.insert(acceptor, address.clone());
         let peer = std::iter::once(acceptor.into());

@@ -1,6 +1,7 @@
 //! `synod admin`: bootstrap, reconfiguration, recovery, upgrade, divergence, the storage quota and
 //! certificates.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -9,10 +10,10 @@ use serde_json::{Value, json};
 use synod_client::{CallError, Failure, Refusal};
 use synod_console::eprintln;
 use synod_operator::certificates::{self, AUTHORITY_KEY};
-use synod_operator::membership::{self, Edit, MemberAddress, Membership, parse_node};
-use synod_operator::{bootstrap, status};
+use synod_operator::membership::{self, Edit, HostReplacement, MemberAddress, Membership, parse_node};
+use synod_operator::{bootstrap, status, wait_for_redundancy};
 use synod_protocol::membership::redundancy::SpareDisks;
-use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId};
+use synod_protocol::{AcceptorId, ClientId, Cluster, LearnerId, NodeId, Rosters};
 
 use super::recover::Recover;
 use super::sites::{self, MoveLeader, Place};
@@ -128,6 +129,11 @@ struct Change {
     /// Replace an acceptor by another one, or its lost disk by an empty one
     #[arg(long, value_name = "OLD[=NEW@HOST:PORT]", value_delimiter = ',', value_parser = replacement, group = "what")]
     replace: Vec<(AcceptorId, Option<MemberAddress>)>,
+    /// Replace all roles of a lost host, and its entry of `gateways`, at the same address or on the
+    /// host NEW. They keep their ids and ports; HOST:PORT names one server. Returns once the
+    /// cluster bears a failure again
+    #[arg(long, value_name = "HOST[=NEW]", group = "what", conflicts_with_all = ["replace", "add", "remove", "moved", "quorums", "survive"])]
+    replace_host: Option<HostReplacement>,
     /// Add members
     #[arg(long, value_name = "NEW@HOST:PORT", value_delimiter = ',', group = "what")]
     add: Vec<MemberAddress>,
@@ -176,10 +182,56 @@ fn quorums(text: &str) -> Result<(usize, usize), String> {
     sizes.ok_or_else(|| format!("`{text}` isn't like 3,3"))
 }
 
-impl From<Change> for Edit {
-    fn from(Change { replace, add, remove, moved, quorums, survive, without }: Change) -> Edit {
-        Edit { replace, add, remove, moved, quorums, survive, without: without.into_iter().collect() }
+impl Change {
+    async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        let Change { replace, replace_host, add, remove, moved, quorums, survive, without } = self;
+        let without = without.into_iter().collect();
+
+        // New processes may need a while to start and to catch up.
+        let has_newcomers = replace_host.is_some() || !add.is_empty() || !replace.is_empty();
+        let timeout =
+            invocation.deadline.max(if has_newcomers { bootstrap::STARTUP_TIMEOUT } else { Duration::ZERO });
+
+        let (rosters, changed) = if let Some(host) = replace_host {
+            replace_lost_host(&invocation.cluster, &host, without, timeout).await?
+        } else {
+            let edit = Edit { replace, add, remove, moved, quorums, survive, without };
+            membership::reconfigure(&invocation.cluster, &edit, timeout, |line| eprintln!("{line}")).await?
+        };
+
+        let cluster = invocation.cluster.with_rosters(&rosters, None);
+        sites::report_tolerance(&cluster, &sites::known_placement(invocation, &cluster).await);
+        let how = if changed { "done" } else { "nothing to do" };
+        eprintln!("{how}: members number {} are in force", rosters.now.number);
+        Ok(Exit::Ok)
     }
+}
+
+/// Admits the new host, and waits until the cluster can count on it.
+async fn replace_lost_host(
+    file: &Cluster,
+    host: &HostReplacement,
+    without: BTreeSet<AcceptorId>,
+    timeout: Duration,
+) -> anyhow::Result<(Rosters, bool)> {
+    let report = |line: &str| eprintln!("{line}");
+    let (rosters, changed) = host.admit(file, without, timeout, report).await?;
+
+    let current = synod_link::locate_members(
+        file,
+        &rosters,
+        ClientId(synod_link::host::random()),
+        membership::RPC_TIMEOUT,
+    )
+    .await;
+    let newcomers = Vec::from_iter(host.roles(&rosters.now)?.into_keys());
+    let status = wait_for_redundancy(&current, &newcomers, timeout, report).await?;
+    if let Some(trouble) = host.check_gateway(file, &current).await {
+        eprintln!("warning: {trouble}");
+    }
+
+    eprintln!("it survives the loss of {}", status.spare_disks());
+    Ok((rosters, changed))
 }
 
 impl Admin {
@@ -216,7 +268,7 @@ impl Admin {
                 if let Some(loss) = status::status(&invocation.cluster).await.loss_of_acceptors() {
                     anyhow::bail!("nothing was formed: {loss}");
                 }
-                let mut states = std::collections::BTreeMap::new();
+                let mut states = BTreeMap::new();
                 let report = |acceptor, line: &str| drop(states.insert(acceptor, line.to_string()));
                 let formed = bootstrap::form_with(
                     &invocation.cluster,
@@ -241,7 +293,8 @@ impl Admin {
                 let text = std::fs::read_to_string(file)?;
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
                 let placement = sites::known_placement(invocation, &present.cluster).await;
-                let cluster = invocation.cluster.with_rosters(&present.rosters, None);
+                let mut cluster = invocation.cluster.with_rosters(&present.rosters, None);
+                cluster.gateways = membership::current_gateways(&invocation.cluster, &cluster).await;
                 let file = membership::cluster_file_with(&text, &cluster, &placement)?;
                 output::print(format!("{file}\n").as_bytes());
                 Ok(Exit::Ok)
@@ -281,23 +334,7 @@ impl Admin {
             Step::Place(place) => place.run(invocation).await,
             Step::MoveLeader(step) => step.run(invocation).await,
             Step::Limit { total_bytes, output } => limit(invocation, total_bytes, output).await,
-            Step::Change(change) => {
-                let report = |line: &str| eprintln!("{line}");
-                // New processes may need a while to start and to catch up.
-                let has_newcomers = !(change.add.is_empty() && change.replace.is_empty());
-                let timeout = invocation.deadline.max(if has_newcomers {
-                    bootstrap::STARTUP_TIMEOUT
-                } else {
-                    Duration::ZERO
-                });
-                let (rosters, changed) =
-                    membership::reconfigure(&invocation.cluster, &change.into(), timeout, report).await?;
-                let cluster = invocation.cluster.with_rosters(&rosters, None);
-                sites::report_tolerance(&cluster, &sites::known_placement(invocation, &cluster).await);
-                let how = if changed { "done" } else { "nothing to do" };
-                eprintln!("{how}: members number {} are in force", rosters.now.number);
-                Ok(Exit::Ok)
-            }
+            Step::Change(change) => change.run(invocation).await,
             Step::Certificates { directory, user: Some(user) } => {
                 let now = SystemTime::now();
                 // The file is read again, for the path of the certificates that the processes use.

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Makes the hosts s1.example to s3.example, with stand-ins for ssh and systemd, and goes to the administrator's directory.
+# Makes the hosts s1.example to s4.example, with stand-ins for ssh and systemd, and goes to the administrator's directory.
 # It runs as the root of new user, mount, network and PID namespaces.
 
 # The hosts hide /usr/local and /var/lib, under which this directory may lie.
@@ -13,9 +13,9 @@ ip link add switch type bridge
 ip address add 10.77.0.254/24 dev switch
 ip link set switch up
 ip link set lo up
-printf '127.0.0.1 localhost\n10.77.0.1 s1.example s1\n10.77.0.2 s2.example s2\n10.77.0.3 s3.example s3\n' >../names
+printf '127.0.0.1 localhost\n10.77.0.1 s1.example s1\n10.77.0.2 s2.example s2\n10.77.0.3 s3.example s3\n10.77.0.4 s4.example s4\n' >../names
 mount --bind ../names /etc/hosts
-for n in 1 2 3; do
+for n in 1 2 3 4; do
     host=s$n.example
     ip netns add $host
     ip link add to-$n type veth peer name eth0 netns $host

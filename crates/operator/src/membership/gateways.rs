@@ -1,0 +1,99 @@
+//! What has become of the `gateways` of a cluster file that is older than the roster.
+//!
+//! No roster names gateways. But the file shows beside which roles each one runs, and the roster
+//! shows where those have gone. So an entry follows its roles, and nothing has to be stored.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use synod_protocol::{Cluster, NodeId};
+use tokio::time::timeout;
+
+use super::SHORT_TIMEOUT;
+
+/// The host of `host:port`.
+pub(super) fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// The same port on another host.
+pub(super) fn on_host(address: &str, host: &str) -> String {
+    format!("{host}{}", &address[host_of(address).len()..])
+}
+
+/// Where the gateway of an `entry` of `file` belongs among the `current` members. `None` if its
+/// roles have left, or don't show where it is.
+pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option<String> {
+    let host = host_of(entry);
+    let roles = Vec::from_iter(file.nodes().filter(|(_, address)| host_of(address) == host));
+    if roles.is_empty() || current.members <= file.members.max(1) {
+        return Some(entry.into());
+    }
+
+    // Servers that share a host take its entries in the order of their learners.
+    let learners = Vec::from_iter(roles.iter().filter(|(node, _)| matches!(node, NodeId::Learner(_))));
+    let entries = Vec::from_iter(file.gateways.iter().filter(|other| host_of(other) == host));
+    let is_in_use = current.nodes().any(|(_, address)| host_of(address) == host);
+    if is_in_use && learners.len() > 1 && entries.len() > 1 {
+        let beside = entries.iter().position(|other| *other == entry).and_then(|rank| learners.get(rank));
+        let stays = beside.is_none_or(|(_, own)| current.nodes().any(|(_, address)| address == *own));
+        return stays.then(|| entry.into());
+    }
+    if is_in_use {
+        return Some(entry.into());
+    }
+
+    // If the file knows the roles' new host, it also says whether that has a gateway.
+    let hosts = BTreeSet::from_iter(roles.iter().filter_map(|(node, _)| current.address(*node)).map(host_of));
+    let new_host = *hosts.first()?;
+    let mut known = file.nodes().map(|(_, address)| address).chain(file.gateways.iter().map(String::as_str));
+    (hosts.len() == 1 && !known.any(|address| host_of(address) == new_host)).then(|| on_host(entry, new_host))
+}
+
+/// The `gateways` for a file of the `current` members. One that runs on without its roles stays.
+pub async fn current_gateways(file: &Cluster, current: &Cluster) -> Vec<String> {
+    let locate = |entry: String| async move {
+        let address = gateway_address(file, current, &entry);
+        if address.as_ref() != Some(&entry) && listens(&entry).await { Some(entry) } else { address }
+    };
+    join_all(file.gateways.iter().cloned().map(locate)).await.into_iter().flatten().collect()
+}
+
+/// Whether anything accepts connections there.
+pub(super) async fn listens(address: &str) -> bool {
+    matches!(timeout(SHORT_TIMEOUT, synod_link::connect(address)).await, Ok(Ok(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two servers: the first at `a:1`, and this one.
+    fn cluster(members: u64, gateways: &str, id: u16, address: &str) -> Cluster {
+        let table = format!("[{{ id = 1, address = 'a:1' }}, {{ id = {id}, address = '{address}' }}]");
+        let roles = ["acceptors", "proposers", "learners"].map(|role| format!("{role} = {table}\n")).concat();
+        Cluster::parse(&format!("name = 'x'\nmembers = {members}\ngateways = [{gateways}]\n{roles}"), &[])
+            .unwrap()
+    }
+
+    fn entries(file: &Cluster, current: &Cluster) -> Vec<String> {
+        file.gateways.iter().filter_map(|entry| gateway_address(file, current, entry)).collect()
+    }
+
+    #[test]
+    fn an_entry_follows_the_roles_of_its_host() {
+        let file = cluster(1, "'a:9', 'b:9', 'front:9'", 2, "b:1");
+        assert_eq!(entries(&file, &cluster(2, "", 2, "c:1")), ["a:9", "c:9", "front:9"]);
+        assert_eq!(entries(&file, &cluster(2, "", 3, "c:1")), ["a:9", "front:9"]);
+        assert_eq!(entries(&file, &cluster(2, "", 2, "a:2")), ["a:9", "front:9"]);
+        assert_eq!(entries(&file, &cluster(2, "", 3, "b:2")), file.gateways);
+        assert_eq!(entries(&file, &cluster(1, "", 2, "c:1")), file.gateways, "the file is the newer one");
+    }
+
+    #[test]
+    fn on_a_shared_host_an_entry_goes_with_its_learner() {
+        let file = cluster(1, "'a:7', 'a:8', 'a:9'", 2, "a:2");
+        assert_eq!(entries(&file, &cluster(2, "", 3, "a:3")), ["a:7", "a:9"]);
+        assert_eq!(entries(&file, &cluster(2, "", 2, "a:2")), file.gateways);
+    }
+}

@@ -1,0 +1,238 @@
+//! Replaces all roles of a lost host in one reconfiguration.
+//!
+//! The roles keep their names, and with them their certificates, sites and priorities. Acceptors
+//! get new disks (M1), and learners fetch the state from their peers. Each step follows from the
+//! roster in force, so an interrupted replacement can be repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+use std::time::Duration;
+
+use synod_protocol::cluster::{Protection, is_loopback, port_of};
+use synod_protocol::{AcceptorId, Cluster, NodeId, Roster, Rosters};
+use tokio::time::{Instant, sleep};
+
+use super::gateways::{gateway_address, host_of, listens, on_host};
+use super::reconfiguration::{keep_member_list, reconfigure_and_move, rpc_timeout};
+use super::{Edit, ReconfigurationError, SHORT_TIMEOUT, discover};
+use crate::poller::StatusPoller;
+use crate::rpc::STATUS_TIMEOUT;
+
+/// Time between two looks at the new host.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A lost host, and the one in its place. Each is `HOST`, or `HOST:PORT` for one server of several.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostReplacement {
+    old: String,
+    new: String,
+}
+
+/// Why a host wasn't replaced.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HostError {
+    /// The reconfiguration has failed.
+    #[error(transparent)]
+    Reconfiguration(#[from] ReconfigurationError),
+    /// No member is on this host, but at these addresses.
+    #[error("no member is at {0}; nothing was changed; the members are at {1}")]
+    Unknown(String, String),
+    /// The new host has a member.
+    #[error(
+        "{0} has the member {1} already, and its loss would count twice; nothing was changed; name another host"
+    )]
+    Occupied(String, NodeId),
+    /// A role of the old host answers.
+    #[error(
+        "{0} still runs at {1}, and would run twice; nothing was changed; stop the old host's processes first"
+    )]
+    NotLost(NodeId, String),
+    /// Roles of the new host don't answer.
+    #[error(
+        "{0}; nothing was changed; start the new host with empty data directories, and a cluster file that names it"
+    )]
+    NotStarted(String),
+}
+
+impl FromStr for HostReplacement {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<HostReplacement, String> {
+        let (old, new) = text.split_once('=').unwrap_or((text, text));
+        for place in [old, new] {
+            let address = if has_port(place) { place.into() } else { format!("{place}:1") };
+            if place.contains([',', '=', '@']) || !port_of(&address).is_ok_and(|port| port > 0) {
+                return Err(format!(
+                    "`{place}` isn't one host, like s3.example, 10.0.0.3, [fd00::3] or s3.example:7101"
+                ));
+            }
+        }
+
+        if has_port(old) != has_port(new) {
+            return Err("give both hosts a port, or neither".into());
+        }
+        Ok(HostReplacement { old: old.into(), new: new.into() })
+    }
+}
+
+fn has_port(place: &str) -> bool {
+    place.contains(':') && !place.ends_with(']')
+}
+
+fn is_at(address: &str, place: &str) -> bool {
+    place.eq_ignore_ascii_case(address) || place.eq_ignore_ascii_case(host_of(address))
+}
+
+impl HostReplacement {
+    /// Admits the new host, or finishes that. Returns the rosters then in force, and whether
+    /// anything had to be done. The acceptors in `without` may be silent.
+    pub async fn admit(
+        &self,
+        file: &Cluster,
+        without: BTreeSet<AcceptorId>,
+        timeout: Duration,
+        mut report: impl FnMut(&str),
+    ) -> Result<(Rosters, bool), HostError> {
+        let file = &synod_link::affiliated(file);
+        let rosters = discover(file, rpc_timeout(timeout)).await?.rosters;
+        let roles = self.roles(&rosters.now)?;
+        let acceptors = rosters.now.disks.keys().filter(|id| roles.contains_key(&NodeId::from(**id)));
+        let edit = Edit { replace: acceptors.map(|id| (*id, None)).collect(), without, ..Edit::default() };
+
+        keep_member_list(&rosters.now, &edit).map_err(ReconfigurationError::from)?;
+        if file.protection == Protection::OwnHost && !roles.values().all(|address| is_loopback(address)) {
+            return Err(ReconfigurationError::OtherHost(self.new.clone()).into());
+        }
+        if !rosters.now.nodes().any(|(_, address)| is_at(address, &self.old)) {
+            report(&format!("no member is at {}, and {} is in the cluster already", self.old, self.new));
+        }
+
+        refuse_survivors(&file.with_rosters(&rosters.in_force(), None), &roles).await?;
+
+        let mut moved = (*rosters.now).clone();
+        moved.addresses.extend(roles.clone());
+        let moved = file.with_rosters(&Rosters::formed(moved), None);
+        wait_until_started(&moved, &roles, timeout, &mut report).await?;
+
+        Ok(reconfigure_and_move(file, &edit, &roles, timeout, report).await?)
+    }
+
+    /// The host's roles, with their new addresses.
+    pub fn roles(&self, roster: &Roster) -> Result<BTreeMap<NodeId, String>, HostError> {
+        let roles_at = |place: &str| {
+            let roles = roster.nodes().filter(|(_, address)| is_at(address, place));
+            BTreeMap::from_iter(roles.map(|(node, address)| (*node, address.clone())))
+        };
+        let mut old = roles_at(&self.old);
+        let new = roles_at(&self.new);
+
+        match new.keys().next().copied() {
+            // The address stays, or an earlier run has changed it.
+            Some(_) if old == new || old.is_empty() => Ok(new),
+            Some(node) => Err(HostError::Occupied(self.new.clone(), node)),
+            None if old.is_empty() => {
+                let addresses = BTreeSet::from_iter(roster.nodes().map(|(_, address)| address.as_str()));
+                Err(HostError::Unknown(self.old.clone(), Vec::from_iter(addresses).join(", ")))
+            }
+            None => {
+                for address in old.values_mut() {
+                    *address =
+                        if has_port(&self.new) { self.new.clone() } else { on_host(address, &self.new) };
+                }
+                Ok(old)
+            }
+        }
+    }
+
+    /// Waits a moment for the new host's gateway, and says what is amiss with it. That is no error:
+    /// this machine may have no access to clients' ports.
+    pub async fn check_gateway(&self, file: &Cluster, current: &Cluster) -> Option<String> {
+        let host = if has_port(&self.new) { host_of(&self.new) } else { &self.new };
+        let all =
+            Vec::from_iter(file.gateways.iter().filter_map(|entry| gateway_address(file, current, entry)));
+        let own = Vec::from_iter(all.iter().filter(|address| is_at(address, host)));
+
+        let is_apart = |entry: &&String| {
+            let host = host_of(entry);
+            !["0.0.0.0", "[::]"].contains(&host) && !current.nodes().any(|(_, address)| is_at(address, host))
+        };
+        if own.is_empty() && self.old != self.new {
+            return all.iter().find(is_apart).map(|entry| {
+                format!(
+                    "gateways such as {entry} have no member's host name, so they follow no host: if {} had one, correct \
+                     `gateways` in all cluster files, and restart the gateways",
+                    self.old
+                )
+            });
+        }
+
+        let began = Instant::now();
+        for address in own {
+            while !listens(address).await {
+                if began.elapsed() > STATUS_TIMEOUT {
+                    return Some(format!(
+                        "etcd's clients are told of a gateway at {address}, but none answers there"
+                    ));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        None
+    }
+}
+
+/// Fails if a role answers at the address that it is to leave.
+async fn refuse_survivors(cluster: &Cluster, roles: &BTreeMap<NodeId, String>) -> Result<(), HostError> {
+    let moving = roles.keys().copied().filter(|node| cluster.address(*node) != Some(roles[node].as_str()));
+    let poller = StatusPoller::new(cluster, moving, SHORT_TIMEOUT);
+    let replies = poller.once(|_| async { Ok(()) }).await;
+
+    match replies.into_iter().find(|(_, reply)| reply.is_ok()) {
+        Some((node, _)) => Err(HostError::NotLost(node, cluster.address(node).unwrap_or_default().into())),
+        None => Ok(()),
+    }
+}
+
+/// Waits until all roles answer, so that no mistyped address gets into the roster.
+async fn wait_until_started(
+    cluster: &Cluster,
+    roles: &BTreeMap<NodeId, String>,
+    timeout: Duration,
+    report: &mut impl FnMut(&str),
+) -> Result<(), HostError> {
+    let poller = StatusPoller::new(cluster, roles.keys().copied(), STATUS_TIMEOUT);
+    let began = Instant::now();
+    let mut reported = BTreeSet::new();
+    loop {
+        let replies = poller.once(|_| async { Ok(()) }).await;
+        let Some((node, error)) = replies.into_iter().find_map(|(node, reply)| Some((node, reply.err()?)))
+        else {
+            return Ok(());
+        };
+
+        let fact = format!("{node} doesn't answer at {} ({error})", roles[&node]);
+        if error.is_mismatch() || began.elapsed() > timeout {
+            return Err(HostError::NotStarted(fact));
+        }
+        if reported.insert(node) {
+            report(&format!("{fact}: waits for it"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_names_one_host_or_two() {
+        for text in ["a", "a=b", "a:1=b:2", "[::1]=10.0.0.1", "[::1]:7"] {
+            assert!(text.parse::<HostReplacement>().is_ok(), "{text}");
+        }
+        for text in ["", "a=", "=b", "a=b=c", "a,b", "a=b:1", "a:0", "a:x", "a3=a4@b", "http://a"] {
+            assert!(text.parse::<HostReplacement>().is_err(), "{text}");
+        }
+    }
+}
