@@ -44,7 +44,7 @@ pub fn serve(plan: ServerPlan, stop: Stop) -> BoxFuture<'static, Result<()>> {
     let ServerPlan { cluster, settings, roles, engine, gateway, gateway_settings, is_new_cluster } = plan;
     let host_whitelist = gateway_settings.host_whitelist.clone();
     let clients = gateway.map(|address| Box::new(OnePort { address, settings: gateway_settings }) as _);
-    from_file::serve(
+    synod_member::driver::run_from_file(
         from_file::ServerPlan { cluster, settings, roles, engine, clients, host_whitelist, is_new_cluster },
         stop,
     )

@@ -15,7 +15,8 @@ use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::like_etcd::certificates::{self, CLIENT_TLS_DIR};
 pub use synod_member::like_etcd::flag_table;
 use synod_member::like_etcd::flags::Flags;
-use synod_member::like_etcd::{self as member, Removed};
+use synod_member::like_etcd as member;
+use synod_member::driver::{Removed, run_like_etcd};
 use synod_protocol::Cluster;
 use tokio::sync::Mutex;
 use tracing::warn;
@@ -96,7 +97,7 @@ pub fn run(config: MemberConfig, stop: Stop) -> BoxFuture<'static, Result<()>> {
         settings: config.gateway,
         starting: Mutex::default(),
     };
-    member::run(config.member, Box::new(ports), stop)
+    run_like_etcd(config.member, Box::new(ports), stop)
 }
 
 struct FlagPorts {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use futures::future::OptionFuture;
 use synod_console::log;
 use synod_daemon::{Failure, READY, RolePort, RoleSet};
@@ -23,9 +23,9 @@ use tracing::info;
 use crate::gateway::{Beside, ClientPorts, Gateway};
 use crate::member_list::Registry;
 use crate::port::bind_tcp;
-pub(crate) use formation::{Waiting, form_new_cluster, is_unattended};
+pub(crate) use formation::{Founder, Founding, is_unattended};
 pub use program::{Stop, is_own_address, run_program, stop_request};
-pub(crate) use twin::{Calls, listening_time};
+pub(crate) use twin::{Calls, Claim, REPLY_TIMEOUT, Twin, listening_time};
 
 /// Listens for these roles. `source` is what has named the address.
 pub(crate) async fn open_port(
@@ -33,7 +33,17 @@ pub(crate) async fn open_port(
     roles: BTreeMap<NodeId, Option<String>>,
     source: &str,
 ) -> Result<RolePort> {
-    let port = bind_tcp(address).await.with_context(|| {
+    let port = bind_tcp(address).await;
+    if port.is_err()
+        && !address.starts_with(':')
+        && let Some(why) = synod_link::lookup_failure(address, REPLY_TIMEOUT).await
+    {
+        bail!(
+            "cannot listen at {address}, because that name doesn't resolve ({why}); start it again once it does"
+        );
+    }
+
+    let port = port.with_context(|| {
         format!("cannot listen at {address}; {source} must name an address of this host, with a port that is free (`ss -ltnp`)")
     })?;
     Ok(RolePort { port, roles })
@@ -93,8 +103,8 @@ impl Composition {
     pub(crate) fn start(&self, node: NodeId, directory: PathBuf) {
         let engine = self.engine;
         self.roles.start(node, directory, move |setup, directory| match node {
-            NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, directory),
-            NodeId::Learner(_) => synod_learner::daemon::open(setup, directory, engine),
+            NodeId::Acceptor(_) => synod_acceptor::daemon::recover(setup, directory),
+            NodeId::Learner(_) => Ok(synod_learner::daemon::open(setup, directory, engine)?),
             NodeId::Proposer(id) => {
                 // S5: a new random incarnation for each start, so that no ballot is used twice.
                 let proposer = Proposer::new(Config::new(id, synod_daemon::random_u64(), &setup.cluster));
@@ -116,31 +126,18 @@ impl Composition {
         Ok(&**self.gateway.get_or_init(|| gateway))
     }
 
-    /// Runs `work` until the server must end, as it must without a role that `is_vital`.
-    /// Returns `None` after `stop`.
-    pub(crate) async fn run<T>(
-        &self,
-        is_vital: fn(NodeId) -> bool,
-        work: impl Future<Output = Result<T>>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<Option<T>> {
-        tokio::select! {
-            biased;
-            () = stop => Ok(None),
-            // It may start more roles, so that one that has failed isn't the last.
-            done = work => done.map(Some),
-            failure = self.roles.failed(is_vital) => Err(failure.into()),
-        }
+    pub(crate) fn gateway(&self) -> Option<&dyn Gateway> {
+        self.gateway.get().map(|gateway| &**gateway)
     }
 
     /// Drains the gateway while the roles still serve it, and then stops them. After a failed write
     /// or sync it does neither, so that the process ends at once (S3).
-    pub(crate) async fn finish<T>(self, ended: Result<T>) -> Result<T> {
+    pub(crate) async fn finish(self, ended: Result<()>) -> Result<()> {
         if ended.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Failure::Fatal(_)))) {
             return ended;
         }
         OptionFuture::from(self.gateway.into_inner().map(Gateway::drain)).await;
         let stopped = self.roles.stop().await;
-        ended.and_then(|value| Ok(stopped.map(|()| value)?))
+        ended.and_then(|()| Ok(stopped?))
     }
 }

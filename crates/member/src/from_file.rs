@@ -5,15 +5,14 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::OptionFuture;
 use synod_link::Affiliation;
 use synod_protocol::cluster::Settings;
 use synod_protocol::{Cluster, NodeId};
 
-use crate::composition::{
-    Calls, Composition, Engine, Stop, announce, form_new_cluster, is_unattended, open_port,
-};
+use crate::composition::{Composition, Engine, Founder, Founding, announce, listening_time, open_port};
 use crate::gateway::{ClientPorts, Gateway};
+use crate::like_etcd::Started;
 
 /// One role of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,56 +43,75 @@ pub struct ServerPlan {
     pub is_new_cluster: bool,
 }
 
-/// Runs a server until `stop` completes, or it can't go on.
-///
-/// # Errors
-/// With a [`synod_daemon::Failure`] if a role has ended it.
-pub fn serve(plan: ServerPlan, stop: Stop) -> BoxFuture<'static, Result<()>> {
-    // Boxed, so that it is compiled once and not in each caller.
-    Box::pin(run_plan(plan, stop))
+/// The tasks of a server with a cluster file.
+pub(crate) struct FileServer {
+    plan: ServerPlan,
+    server: Composition,
 }
 
-async fn run_plan(plan: ServerPlan, stop: Stop) -> Result<()> {
-    let ServerPlan { cluster, settings, roles, .. } = &plan;
-    let mut by_address: BTreeMap<&str, BTreeMap<_, _>> = BTreeMap::new();
-    for role in roles {
-        let address = cluster.address(role.node).unwrap_or(&role.listen);
-        by_address.entry(&role.listen).or_default().insert(role.node, Some(address.to_string()));
-    }
-    let mut ports = Vec::new();
-    for (address, roles) in by_address {
-        ports.push(open_port(address, roles, "the cluster file or --listen").await?);
-    }
-    let has_data = roles.iter().any(|role| !matches!(role.node, NodeId::Proposer(_)));
-    let own_cluster =
-        if has_data { Affiliation::of_server(cluster, None).attached_to(cluster) } else { cluster.clone() };
-    let server = Composition::new(&own_cluster, settings, ports, &plan.host_whitelist, plan.engine);
-    roles.iter().for_each(|role| server.start(role.node, role.directory.clone()));
-    let calls = Calls::listen(&server);
-    let work = async {
-        let mut gateway = None;
-        if let Some(ports) = &plan.clients {
-            gateway = Some(server.open_gateway(&**ports, None).await?);
+impl FileServer {
+    /// Opens the roles' ports.
+    pub(crate) async fn open(plan: ServerPlan) -> Result<FileServer> {
+        let ServerPlan { cluster, settings, roles, .. } = &plan;
+        let mut by_address: BTreeMap<&str, BTreeMap<_, _>> = BTreeMap::new();
+        for role in roles {
+            let address = cluster.address(role.node).unwrap_or(&role.listen);
+            by_address.entry(&role.listen).or_default().insert(role.node, Some(address.to_string()));
         }
-        let start = async {
-            server.roles().loaded().await;
-            announce(gateway);
-            if plan.is_new_cluster {
-                form_new_cluster(cluster, settings, calls).await;
-            }
+
+        let mut ports = Vec::new();
+        for (address, roles) in by_address {
+            ports.push(open_port(address, roles, "the cluster file or --listen").await?);
+        }
+
+        // Only data can tie a server to one cluster.
+        let has_data = roles.iter().any(|role| !matches!(role.node, NodeId::Proposer(_)));
+        let own_cluster = if has_data {
+            Affiliation::of_server(cluster, None).attached_to(cluster)
+        } else {
+            cluster.clone()
         };
-        tokio::join!(biased; start, OptionFuture::from(gateway.map(Gateway::serve)));
-        std::future::pending::<Result<Infallible>>().await
-    };
-    let remedy = "start it with an empty one, and run `synod admin change --replace` for its acceptor";
-    let twin = Calls::listen(&server).until_twin(|own| is_unattended(cluster, own), remedy);
-    let work = async {
-        tokio::select! {
-            biased;
-            failure = twin => Err(failure.into()),
-            failed = work => failed,
+        let server = Composition::new(&own_cluster, settings, ports, &plan.host_whitelist, plan.engine);
+        Ok(FileServer { plan, server })
+    }
+
+    pub(crate) fn composition(&self) -> &Composition {
+        &self.server
+    }
+
+    pub(crate) async fn start(&self) -> Result<Started> {
+        let FileServer { plan, server } = self;
+        plan.roles.iter().for_each(|role| server.start(role.node, role.directory.clone()));
+        if let Some(ports) = &plan.clients {
+            server.open_gateway(&**ports, None).await?;
         }
-    };
-    let ended = server.run(|_| false, work, stop).await;
-    server.finish(ended).await.map(drop)
+
+        let listening_time = Some(listening_time(&plan.cluster));
+        Ok(Started { needs_formation: plan.is_new_cluster, listening_time, ..Started::default() })
+    }
+
+    pub(crate) fn founder(&self) -> Founder<'_> {
+        Founder::of_file(&self.plan.cluster, &self.plan.settings)
+    }
+
+    /// Its own learner may be the only one to show that a cluster exists, so that loads first.
+    pub(crate) async fn survey(&self) -> Founding {
+        self.server.roles().loaded().await;
+        self.founder().survey().await
+    }
+
+    pub(crate) async fn serve(&self) -> Infallible {
+        let gateway = self.server.gateway();
+        let ready = async {
+            self.server.roles().loaded().await;
+            announce(gateway);
+        };
+
+        tokio::join!(biased; ready, OptionFuture::from(gateway.map(Gateway::serve)));
+        std::future::pending().await
+    }
+
+    pub(crate) async fn finish(self, ended: Result<()>) -> Result<()> {
+        self.server.finish(ended).await
+    }
 }

@@ -4,7 +4,9 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `from_file`, `like_etcd` | a server with a cluster file, and one with etcd's flags |
+//! | `machine`, `wait` | what a server does next, and why it waits or stops; no I/O decides it |
+//! | `driver` | the loop that runs the machine's tasks |
+//! | `from_file`, `like_etcd` | those tasks, with a cluster file and with etcd's flags |
 //! | `composition` | what they share: the roles in one process, the guard against twins, the end |
 //! | `gateway` | what they need of the ports for clients, which the gateway supplies |
 //! | `member_list` | the replicated member list, and its changes as reconfigurations |
@@ -13,14 +15,18 @@
 #[doc(hidden)]
 pub mod composition;
 #[doc(hidden)]
+pub mod driver;
+#[doc(hidden)]
 pub mod from_file;
 #[doc(hidden)]
 pub mod gateway;
 #[doc(hidden)]
 pub mod like_etcd;
+mod machine;
 #[doc(hidden)]
 pub mod member_list;
 #[doc(hidden)]
 pub mod port;
 #[doc(hidden)]
 pub mod syntax;
+mod wait;

@@ -7,155 +7,304 @@
 //! | what `etcdutl snapshot restore` has made | loads it into a new cluster |
 //! | what etcd has served from | refuses to start |
 //!
-//! A start has three steps: `directory` observes, `decision` decides, and this file carries that
-//! out.
+//! The crate's machine decides which of these it is. This file has the tasks that it asks for.
 
 pub mod certificates;
 mod compaction;
 mod config;
-mod decision;
-mod directory;
+pub(crate) mod decision;
+pub(crate) mod directory;
 mod etcd_member;
-mod files;
+pub(crate) mod files;
 mod flag_sources;
 pub mod flag_table;
 pub mod flag_types;
 pub mod flags;
 mod gate;
-mod home;
+pub(crate) mod home;
 mod join;
 mod legacy;
-mod load;
+pub(crate) mod load;
 mod log_outputs;
-mod loss;
 mod own_roles;
 pub mod plan;
 mod quota;
 mod roles;
 mod serving;
-mod sole_voter;
+mod whereabouts;
 
-use std::ops::ControlFlow;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::BoxFuture;
-use synod_daemon::Failure;
+use synod_operator::bootstrap::UnattendedFormation;
+use synod_protocol::{AcceptorId, LearnerId};
+use tokio::sync::OnceCell;
+use tracing::warn;
 
-use crate::composition::Stop;
+use crate::composition::{Founder, Founding, listening_time};
 use crate::gateway::ClientPorts;
+use crate::member_list::{Known, Report};
+use crate::syntax::is_connectable;
+use crate::wait::Wait;
 pub use config::MemberConfig;
-use decision::{Decision, Intent, Refusal, decide};
+use decision::{Chore, Found};
 use directory::DataDirectory;
-use home::{Home, Record, keep_etcd_out};
+use home::{Home, Record, Stage, keep_etcd_out};
+use join::Seeds;
+use legacy::FORMING_FILE;
 use load::Source;
-use loss::{LostVote, Others, lost_vote};
-pub use serving::Removed;
+use roles::MemberRoles;
 
-/// Runs one member until `stop` completes.
-///
-/// # Errors
-/// If it can't start or go on, or has been removed.
-pub fn run(config: MemberConfig, ports: Box<dyn ClientPorts>, stop: Stop) -> BoxFuture<'static, Result<()>> {
-    Box::pin(async move {
-        config.warn();
-        let directory = DataDirectory::lock(&config)?;
-        let mut start = Start { intent: Intent::of(&config), config, directory, ports, stop };
-        loop {
-            let decision = decide(start.directory.observe(&start.config), &start.intent);
-            if start.carry_out(decision).await?.is_break() {
-                return Ok(());
-            }
-        }
-    })
+/// Where a member's home comes from.
+#[derive(Debug)]
+pub(crate) enum Origin {
+    /// It is a founder of `--initial-cluster`.
+    Flags,
+    /// The cluster at `seed` has announced it with this number.
+    Announced {
+        seed: String,
+        number: u16,
+        known: Known,
+    },
+    Home(Box<Home>),
+    /// It loads a new cluster, perhaps in a home that it has begun.
+    Load(Source, Option<Box<Home>>),
 }
 
-struct Start {
-    config: MemberConfig,
-    intent: Intent,
-    directory: DataDirectory,
-    ports: Box<dyn ClientPorts>,
-    stop: Stop,
+/// A server whose first roles run.
+#[derive(Debug, Default)]
+pub(crate) struct Started {
+    /// Absent with a cluster file.
+    pub(crate) home: Option<Box<Home>>,
+    /// Whether it forms its cluster, unless that exists.
+    pub(crate) needs_formation: bool,
+    pub(crate) is_load: bool,
+    /// Within this time a running peer would dial it. Absent if none could.
+    pub(crate) listening_time: Option<Duration>,
 }
 
-impl Start {
-    /// Breaks once the member was asked to stop.
-    async fn carry_out(&mut self, decision: Decision) -> Result<ControlFlow<()>> {
-        let directory = &self.directory;
-        match decision {
-            Decision::Form => return self.begin(Some(Record::of_flags(&self.config)?)).await,
-            Decision::Join => return self.begin(None).await,
-            Decision::Resume(home) => return self.resume(*home).await,
-            Decision::Load(restored, begun) => return self.load(Source::Snapshot(restored), begun).await,
-            Decision::Force(home, begun) => return self.load(Source::OwnState(home), begun).await,
-            Decision::Install => directory.install_loaded()?,
-            Decision::AbandonLoad => directory.set_aside(&directory.loading(), "abandoned")?,
-            Decision::AbandonFormation => directory.set_aside(&directory.member(), "unformed")?,
-            Decision::NoteForce(mut home) => {
+/// The tasks of a member, for one run of its roles.
+pub(crate) struct Member<'a> {
+    config: &'a MemberConfig,
+    ports: &'a dyn ClientPorts,
+    directory: &'a DataDirectory,
+    /// The home that this run has begun.
+    new_home: OnceLock<PathBuf>,
+    seeds: OnceCell<Seeds>,
+    source: OnceLock<Source>,
+    roles: OnceLock<Box<MemberRoles>>,
+}
+
+impl<'a> Member<'a> {
+    pub(crate) fn new(
+        config: &'a MemberConfig,
+        ports: &'a dyn ClientPorts,
+        directory: &'a DataDirectory,
+    ) -> Self {
+        let (new_home, seeds, source, roles) = Default::default();
+        Member { config, ports, directory, new_home, seeds, source, roles }
+    }
+
+    pub(crate) fn roles(&self) -> &MemberRoles {
+        self.roles.get().expect("the machine starts the roles first")
+    }
+
+    pub(crate) fn observe(&self, chore: Option<Chore>) -> Result<Found> {
+        let directory = self.directory;
+        match chore {
+            Some(Chore::Install) => directory.install_loaded()?,
+            Some(Chore::AbandonLoad) => directory.set_aside(&directory.loading(), "abandoned")?,
+            Some(Chore::AbandonFormation) => directory.set_aside(&directory.member(), "unformed")?,
+            Some(Chore::NoteForce(mut home)) => {
                 home.record.was_forced = self.config.forces_new_cluster();
                 home.save_record()?;
             }
-            Decision::Refuse(Refusal::Unusable(why)) => return Err(why),
-            Decision::Refuse(Refusal::Removed) => return Err(Failure::data(Removed).into()),
-            Decision::Refuse(Refusal::Outdated(home)) => return Err(sole_voter::outdated(&home.record)),
-            Decision::Refuse(Refusal::Anothers(owner, own)) => {
-                return Err(lost_vote(
-                    &format!("it is that of {owner}, and not of {}", own.name),
-                    &own,
-                    Others::NotAsked,
-                ));
-            }
+            None => {}
         }
-        Ok(ControlFlow::Continue(()))
+
+        Ok(directory.observe(self.config))
     }
 
-    /// Serves from a new home: as this `founder`, or else as the running cluster says.
-    async fn begin(&mut self, founder: Option<Record>) -> Result<ControlFlow<()>> {
-        let Start { config, directory, ports, stop, .. } = self;
-        let path = directory.member();
-        let served = async {
-            ports.on_starting(&path, "it waits for the other members").await?;
-            let record = match founder {
-                Some(record) => record,
-                None => tokio::select! {
-                    biased;
-                    () = &mut *stop => return Ok(()),
-                    record = Box::pin(join::find_own_entry(config, &path)) => record?,
-                },
-            };
-            Box::pin(serving::serve(config, &**ports, Home::create(path.clone(), record)?, stop)).await
+    /// Probes get `why` from here on.
+    async fn begin_home(&self, path: PathBuf, why: &'static str) -> Result<&Path> {
+        let path = self.new_home.get_or_init(|| path);
+        self.ports.on_starting(path, why).await?;
+        Ok(path)
+    }
+
+    async fn resume_home(&self, home: &Home) -> Result<()> {
+        keep_etcd_out(&self.directory.member())?;
+        self.ports.on_starting(&home.path, "it loads its data, or waits for the other members").await
+    }
+
+    async fn seeds_of_joiner(&self) -> Result<&Seeds> {
+        let begin = || async {
+            let path = self.begin_home(self.directory.member(), "it waits for the other members").await?;
+            Seeds::of_joiner(self.config, path)
         };
-        let served = served.await;
-        directory.remove_if_unused(&path);
-        served.map(ControlFlow::Break)
+        self.seeds.get_or_try_init(begin).await
     }
 
-    async fn resume(&mut self, mut home: Home) -> Result<ControlFlow<()>> {
-        let Start { config, directory, ports, stop, intent } = self;
-        keep_etcd_out(&directory.member())?;
-        ports.on_starting(&home.path, "it loads its data, or waits for the other members").await?;
-        Box::pin(join::check_owner(config, &home)).await?;
-        Box::pin(join::update_list(config, &mut home)).await;
-        let may_force =
-            config.forces_new_cluster() && home.is_formed() && home.record.known.list.members.len() == 1;
-        match Box::pin(serving::serve(config, &**ports, home, stop)).await {
-            // Only its acceptor can tell that a sole member needs `--force-new-cluster`.
-            Err(error) if error.is::<LostVote>() && may_force && !intent.has_lost_vote => {
-                intent.has_lost_vote = true;
-                Ok(ControlFlow::Continue(()))
+    /// Asks as the member that has `home`, or else as one that joins.
+    pub(crate) async fn ask_seeds(&self, home: Option<&Home>) -> Result<Result<(String, Report), Wait>> {
+        let Some(home) = home else {
+            let seeds = self.seeds_of_joiner().await?;
+            return Ok(seeds.ask(|list| list.at(&self.config.peer_urls).any(|own| !own.is_admitted)).await);
+        };
+
+        self.resume_home(home).await?;
+        Ok(match Seeds::of(self.config, &home.path) {
+            Ok(seeds) => seeds.ask(|_| true).await,
+            Err(why) => Err(Wait::SilentSeeds(why.to_string())),
+        })
+    }
+
+    /// Opens the peer ports, and starts the acceptor.
+    pub(crate) async fn start(&self, origin: Origin) -> Result<Result<Started, Wait>> {
+        let Member { config, directory, .. } = *self;
+        let home = match origin {
+            Origin::Flags => {
+                let record = Record::of_flags(config)?;
+                Home::create(
+                    self.begin_home(directory.member(), "it waits for the other members").await?.into(),
+                    record,
+                )?
             }
-            served => served.map(ControlFlow::Break),
+            Origin::Announced { seed, number, known } => {
+                let mut record =
+                    match self.seeds_of_joiner().await?.value_bytes(&seed, &config.peer_urls[0]).await {
+                        Ok(value_bytes) => Record::in_cluster(config, number, known, value_bytes),
+                        Err(why) => return Ok(Err(why)),
+                    };
+                record.was_forced = config.forces_new_cluster();
+                Home::create(directory.member(), record)?
+            }
+            Origin::Home(mut home) => {
+                self.resume_home(&home).await?;
+                Box::pin(join::update_list(config, &mut home)).await;
+                *home
+            }
+            Origin::Load(source, begun) => {
+                let source = self.source.get_or_init(|| source);
+                let path = self
+                    .begin_home(directory.loading(), "it loads a new cluster, or waits for its other members")
+                    .await?;
+                match begun {
+                    Some(home) => *home,
+                    None => load::still_starting(source.prepare(config, path.into())).await?,
+                }
+            }
+        };
+
+        let is_load = self.source.get().is_some();
+        if !is_load {
+            serving::warn_of_flags(config, &home);
+        }
+
+        let roles = MemberRoles::start(config, home).await?;
+        let MemberRoles { home, cluster, .. } = &**self.roles.get_or_init(|| roles.into());
+        Ok(Ok(Started {
+            home: Some(home.clone().into()),
+            needs_formation: !home.is_formed() || home.is_legacy && home.path.join(FORMING_FILE).exists(),
+            is_load,
+            listening_time: config
+                .peer_urls
+                .iter()
+                .any(|url| is_connectable(url))
+                .then(|| listening_time(cluster)),
+        }))
+    }
+
+    /// Each founder prepares its own acceptor, so all must agree on members, token and snapshot.
+    /// Release 0.1.1 formed as a server with a cluster file does.
+    pub(crate) fn founder(&self) -> Founder<'_> {
+        let MemberRoles { cluster, settings, home: Home { record, is_legacy, .. }, .. } = self.roles();
+        let mut founder = Founder { list: Some(&record.known.list), ..Founder::of_file(cluster, settings) };
+        if !is_legacy {
+            founder.formation = UnattendedFormation {
+                formation: record.formation.into(),
+                only: Some(AcceptorId(record.number)),
+                annotation: Some(record.known.list.annotation()),
+                is_for_load: record.source.is_some(),
+                replaces: self.source.get().and_then(Source::replaces),
+                predecessors: record.predecessors.clone(),
+            };
+        }
+        founder
+    }
+
+    /// How far the formation is. Its end is recorded, unless a load has to follow.
+    pub(crate) async fn survey(&self) -> Result<Founding> {
+        let roles = self.roles();
+        let founding = if roles.home.is_legacy {
+            roles.start_role(LearnerId);
+            roles.server.roles().loaded().await;
+            self.founder().survey().await
+        } else {
+            roles.survey().await
+        };
+
+        match founding {
+            Founding::Done if roles.home.is_legacy => {
+                std::fs::remove_file(roles.home.path.join(FORMING_FILE))?
+            }
+            Founding::Done if self.source.get().is_none() => {
+                roles.update(|record| record.known = roles.registry.known()).await?
+            }
+            _ => {}
+        }
+        Ok(founding)
+    }
+
+    pub(crate) async fn load(&self) -> Result<()> {
+        load::load(self.roles(), self.source.get().expect("a load has its source")).await
+    }
+
+    pub(crate) async fn serve(&self) -> Result<Infallible> {
+        serving::serve(self.config, self.ports, self.roles()).await
+    }
+
+    pub(crate) async fn tend_peers(&self) -> Infallible {
+        let roles = self.roles();
+        tokio::select! {
+            biased;
+            never = whereabouts::check_own(roles, &self.config.peer_urls) => never,
+            never = whereabouts::follow_others(roles) => never,
+            never = roles.gate.confirm_shown_keys() => never,
+            never = roles.gate.review() => never,
         }
     }
 
-    async fn load(&mut self, source: Source, begun: Option<Box<Home>>) -> Result<ControlFlow<()>> {
-        let path = self.directory.loading();
-        self.intent.has_lost_vote = false;
-        self.ports.on_starting(&path, "it loads a new cluster, or waits for its other members").await?;
-        let loaded = Box::pin(load::run(&self.config, source, path.clone(), begun, &mut self.stop)).await;
-        self.directory.remove_if_unused(&path);
-        Ok(loaded?.map_or(ControlFlow::Break(()), ControlFlow::Continue))
+    pub(crate) async fn record_stage(&self, stage: Stage) {
+        // A removed member's directory may be wiped already, and must not be made again.
+        if let Some(roles) = self.roles.get().filter(|roles| roles.home.path.exists())
+            && let Err(error) = roles.update(|record| record.stage = stage).await
+        {
+            warn!("cannot record why this member stops, so its next start has to find out again: {error:#}");
+        }
+    }
+
+    /// Stops the roles. A refused start leaves nothing behind.
+    pub(crate) async fn finish(self, mut ended: Result<()>) -> Result<()> {
+        if let Some(roles) = self.roles.into_inner() {
+            ended = roles.server.finish(ended).await;
+        }
+
+        self.new_home.get().inspect(|path| self.directory.remove_if_unused(path));
+        ended
+    }
+
+    /// Stops the roles, and marks their home as loaded.
+    pub(crate) async fn finish_load(self) -> Result<()> {
+        let mut home = self.roles().home.clone();
+        home.record.known.cluster = self.roles().registry.known().cluster;
+        home.record.stage = Stage::Loaded;
+
+        self.finish(Ok(())).await?;
+        load::wait_until_closed(&home).await;
+        home.save_record()
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -13,4 +13,5 @@ mod registry;
 
 pub use list::{Change, ChangeError, Entry, MemberList, checked_urls, stable_id};
 pub use reconfiguration::{REQUEST_TIMEOUT, change, reach_moved};
+pub(crate) use registry::Report;
 pub use registry::{Known, Registry};

@@ -1,105 +1,140 @@
-//! `--new-cluster`: a server forms its cluster as `synod admin form` would, if that is new (S12).
+//! One server's part in forming a cluster as `synod admin form` would, if that is new (S12).
 
-use std::fmt::Display;
 use std::time::Duration;
 
 use synod_operator::StatusPoller;
 use synod_operator::bootstrap::{FormError, UnattendedFormation};
+use synod_operator::rpc::RpcError;
+use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::cluster::Settings;
-use synod_protocol::message::{Formation, Status};
-use synod_protocol::{Cluster, Profile, Roster, Slot, wire};
-use tokio::time::{Instant, sleep};
-use tracing::warn;
+use synod_protocol::message::{FormStep, Formation, Status};
+use synod_protocol::{AcceptorId, Cluster, Profile, Roster, Slot, wire};
+use tracing::{info, warn};
 
-use super::twin::{Calls, REPLY_TIMEOUT};
+use super::twin::REPLY_TIMEOUT;
+use crate::member_list::{MemberList, Report};
+use crate::wait::Wait;
 
-/// How long a wait lasts before it is logged, and the time between two such lines.
-const QUIET_TIME: Duration = Duration::from_secs(2);
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an acceptor may take to answer a step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A wait for other servers, which may start much later.
-pub(crate) struct Waiting {
-    began: Instant,
-    log_at: Instant,
+/// How far a formation is.
+#[derive(Debug)]
+pub(crate) enum Founding {
+    /// This server has agreed to nothing yet.
+    Untouched,
+    Begun,
+    /// The cluster exists, and this server can run in it.
+    Done,
+    /// The other members have this cluster, which was formed without this one's disk.
+    Without(Report),
 }
 
-impl Waiting {
-    pub(crate) fn begin() -> Waiting {
-        Waiting { began: Instant::now(), log_at: Instant::now() + QUIET_TIME }
-    }
-
-    /// Pauses before the next attempt, and logs the reason from time to time.
-    pub(crate) async fn pause(&mut self, why: impl Display) {
-        if Instant::now() >= self.log_at {
-            self.log_at = Instant::now() + LOG_INTERVAL;
-            warn!("waits: {why}");
-        }
-        sleep((self.began.elapsed() / 8).clamp(Duration::from_millis(5), Duration::from_millis(500))).await;
-    }
-
-    /// Pauses after a step of formation that wasn't the last.
-    pub(crate) async fn after_step(&mut self, error: Option<FormError>) {
-        let why = match error {
-            Some(FormError::NoAnswer(silent)) => {
-                format!("a new cluster forms once all its acceptors answer, and these don't: {silent}")
-            }
-            Some(error) => error.to_string(),
-            None => "the cluster is being formed".into(),
-        };
-        self.pause(why).await;
-    }
+/// What a server contributes to a formation.
+pub(crate) struct Founder<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) settings: &'a Settings,
+    pub(crate) formation: UnattendedFormation,
+    /// The founders' names, with etcd's flags.
+    pub(crate) list: Option<&'a MemberList>,
 }
 
-/// Whether [`form_new_cluster`] has made `own`: its id then follows from its name and its founders.
+/// Whether [`Founder::of_file`] has made `own`: its id then follows from its name and its founders.
 /// Those are in its roster, or else in the `file` of its first day.
 pub(crate) fn is_unattended(file: &Cluster, own: &Profile) -> bool {
     let mut disks = own.rosters.now.disks.clone();
     disks.retain(|id, _| file.acceptors.contains_key(id));
+
     let is_first = |roster: &Roster| roster.cluster(wire::hash_of(&file.name), &file.limits) == own.id;
     is_first(&own.rosters.now) || is_first(&Roster::first(file, disks))
 }
 
-/// Forms the cluster, unless it exists.
-pub(crate) async fn form_new_cluster(cluster: &Cluster, settings: &Settings, mut calls: Calls<'_>) {
-    let formation = UnattendedFormation { formation: wire::hash_of(&cluster.name), ..Default::default() };
-    let mut waiting = Waiting::begin();
-    let mut exists = false;
-    loop {
-        let members = StatusPoller::members(cluster, REPLY_TIMEOUT);
-        let mut formations = Vec::new();
-        let mut used = None;
-        for (node, status) in members.once(|mut connection| async move { connection.status().await }).await {
+impl<'a> Founder<'a> {
+    /// One that prepares all acceptors of a cluster file.
+    pub(crate) fn of_file(cluster: &'a Cluster, settings: &'a Settings) -> Founder<'a> {
+        let formation = UnattendedFormation { formation: wire::hash_of(&cluster.name), ..Default::default() };
+        Founder { cluster, settings, formation, list: None }
+    }
+
+    /// Asks all processes how far the formation is.
+    pub(crate) async fn survey(&self) -> Founding {
+        let (founding, has_empty) = self.look().await;
+
+        // The processes are asked one by one, so only a second look shows that a disk stays empty.
+        if matches!(founding, Founding::Done) && has_empty && self.look().await.1 {
+            warn!(
+                "forms no new cluster, because one exists; an empty acceptor doesn't vote, and `synod status` says what to do"
+            );
+        }
+        founding
+    }
+
+    /// Also returns whether an acceptor is empty.
+    async fn look(&self) -> (Founding, bool) {
+        let members = StatusPoller::members(self.cluster, REPLY_TIMEOUT);
+        let mut disks = Vec::new();
+        let mut has_keys = false;
+        for (_, status) in members.once(|mut connection| async move { connection.status().await }).await {
             match status {
-                Ok(Status::Acceptor(status)) => formations.push(status.formation),
-                Ok(Status::Learner(status)) if status.applied > Slot::ZERO => used = Some(node),
+                Ok(Status::Acceptor(status)) => disks.push(status.formation),
+                Ok(Status::Learner(status)) => has_keys |= status.applied > Slot::ZERO,
                 Ok(_) | Err(_) => {}
             }
         }
-        let is_open = formations.iter().any(|formation| matches!(formation, Formation::Open { .. }));
-        let is_unfinished =
-            formations.iter().any(|formation| matches!(formation, Formation::Prepared { .. }));
-        // The processes are asked one by one, so only a second look shows that a disk stays empty.
-        if std::mem::replace(&mut exists, is_open || used.is_some()) && !is_unfinished {
-            if formations.contains(&Formation::Empty) {
-                warn!(
-                    "forms no new cluster, because one exists; an empty acceptor doesn't vote, and `synod status` says what to do"
-                );
-            }
-            return;
+
+        let founding = if disks.iter().any(|disk| matches!(disk, Formation::Prepared { .. })) {
+            Founding::Begun
+        } else if has_keys || disks.iter().any(|disk| disk.cluster().is_some()) {
+            Founding::Done
+        } else {
+            Founding::Untouched
+        };
+        (founding, disks.contains(&Formation::Empty))
+    }
+
+    /// The wait for the founders that don't answer within `limit`, if there are any.
+    pub(crate) async fn call_roll(&self, limit: Duration) -> Option<Wait> {
+        let others = self.cluster.acceptors.keys().copied().filter(|id| Some(*id) != self.formation.only);
+        let poller = StatusPoller::new(self.cluster, Vec::from_iter(others), limit);
+        let replies = poller.once(|mut acceptor| async move { acceptor.form(FormStep::Query).await }).await;
+
+        let errors = Vec::from_iter(replies.into_iter().filter_map(|(id, reply)| Some((id, reply.err()?))));
+        if errors.is_empty() || errors.iter().any(|(_, error)| error.is_mismatch()) {
+            return None;
         }
-        if !exists
-            && !is_unfinished
-            && let Some(why) = calls.objection().await
-        {
-            waiting.pause(format!("{why}. Give it its own directory back, or run `synod admin change --replace` for its acceptor, with a current cluster file. To begin anew, stop the other members")).await;
-            continue;
+
+        let describe =
+            |(id, error): (AcceptorId, RpcError)| match self.list.and_then(|list| list.by_number(id.0)) {
+                Some(member) => format!("{} at {} ({error})", member.name, member.peer_urls[0]),
+                None => format!("{id} at {} ({error})", self.cluster.acceptors[&id]),
+            };
+        let remedy =
+            if self.formation.is_for_load { Remedy::RestoreWithoutSilent } else { Remedy::FormWithoutSilent };
+        Some(Wait::SilentFounders(
+            errors.into_iter().map(describe).collect(),
+            remedy,
+            Deployment::of(&self.cluster.name),
+        ))
+    }
+
+    /// Takes the next step, and returns what the one after it waits for.
+    pub(crate) async fn step(&self) -> Wait {
+        if let Some(silent) = self.call_roll(STEP_TIMEOUT).await {
+            return silent;
         }
-        let step = if exists && !is_unfinished { Ok(None) } else { formation.step(cluster, settings).await };
-        match step {
-            Ok(Some(id)) => {
-                return warn!(%id, "the cluster is formed, and serves an empty store; to restore a backup instead, do that before a client writes");
+
+        match self.formation.step(self.cluster, self.settings).await {
+            Ok(Some(id)) if self.list.is_none() => {
+                info!(%id, "the cluster is formed, and serves an empty store; to restore a backup instead, do that before a client writes");
+                Wait::Formation
             }
-            unfinished => waiting.after_step(unfinished.err()).await,
+            Ok(_) => Wait::Formation,
+            Err(error @ FormError::Mixed(_)) => Wait::Disagreement(error.to_string()),
+            Err(FormError::Mismatch(error)) if self.list.is_some() => Wait::OtherFlags(error.to_string()),
+            Err(FormError::LostDisk(empty)) if self.list.is_some() => {
+                Wait::StepRefused(format!("the cluster is formed already, but {empty} has an empty disk"))
+            }
+            Err(error) => Wait::StepRefused(error.to_string()),
         }
     }
 }

@@ -2,29 +2,47 @@
 //! an empty cluster with the name of the one that has grown from it (S13).
 //!
 //! Nothing on this host tells it so. But the other members keep dialing it. So it listens for them
-//! before it forms a cluster, and goes on listening afterwards.
+//! before it forms a cluster, and goes on listening afterwards. So does a sole voter, whose
+//! directory may be from before its cluster has grown.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use synod_daemon::Failure;
 use synod_link::Affiliation;
 use synod_operator::rpc;
 use synod_protocol::transport::handshake::Hello;
-use synod_protocol::{AcceptorId, Cluster, ClusterId, Introduction, Profile, Relation, relation};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, Introduction, NodeId, Profile, Relation, relation};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{Instant, timeout_at};
 
 use super::Composition;
+use crate::member_list::Registry;
 
 /// How long a process may take to reply.
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longer than a peer pauses between two attempts to connect.
 pub(crate) fn listening_time(cluster: &Cluster) -> Duration {
     Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2)
+}
+
+/// A running cluster takes this empty server for its member.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{from} of a running cluster calls this member as one of its own, and this data directory is empty; no second cluster was \
+     formed beside {caller} (to begin anew, stop the other members first)"
+)]
+pub(crate) struct Claim {
+    pub(crate) from: NodeId,
+    pub(crate) caller: Profile,
+}
+
+/// This server's `own` cluster is a twin of the caller's, which has its quorum.
+#[derive(Debug)]
+pub(crate) struct Twin {
+    pub(crate) own: Profile,
+    pub(crate) caller: Profile,
 }
 
 /// The calls of other servers and daemons at this server's ports.
@@ -32,18 +50,16 @@ pub(crate) struct Calls<'a> {
     server: &'a Composition,
     affiliation: Arc<Affiliation>,
     hellos: Receiver<(Hello, Option<Introduction>)>,
-    /// Since when no cluster has called that objects to a formation.
-    quiet_since: Instant,
 }
 
 impl Calls<'_> {
     pub(crate) fn listen(server: &Composition) -> Calls<'_> {
         let affiliation = Affiliation::of_or_new(server.own_cluster());
-        Calls { server, affiliation, hellos: server.roles().hellos(), quiet_since: Instant::now() }
+        Calls { server, affiliation, hellos: server.roles().hellos() }
     }
 
     /// The next hello of a process that belongs to a cluster. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> (Hello, Option<Introduction>) {
+    async fn next(&mut self) -> (Hello, Option<Introduction>) {
         loop {
             match self.hellos.recv().await {
                 Ok(call) => return call,
@@ -53,17 +69,16 @@ impl Calls<'_> {
         }
     }
 
-    /// Why no cluster may be formed here unattended. Returns `None` once nobody has objected for
-    /// the [`listening_time`].
-    pub(crate) async fn objection(&mut self) -> Option<String> {
+    /// Completes when a cluster calls whose twin would be formed here.
+    pub(crate) async fn until_claimed(mut self) -> Claim {
         let planned = Profile {
             name: Some(self.affiliation.name().clone()),
             is_unattended: true,
             ..Profile::new(ClusterId(0))
         };
-        let end = self.quiet_since + listening_time(self.server.own_cluster());
+
         loop {
-            let (hello, introduction) = timeout_at(end, self.next()).await.ok()?;
+            let (hello, introduction) = self.next().await;
             // An older release tells neither its name nor its roster, so it always objects.
             let is_listed = introduction.as_ref().is_none_or(|it| it.lists_receiver);
             let caller =
@@ -71,24 +86,36 @@ impl Calls<'_> {
             if let Some(caller) = caller
                 && relation(&caller, &planned, is_listed) == Relation::Twin
             {
-                self.hellos = self.hellos.resubscribe();
-                self.quiet_since = Instant::now();
-                return Some(format!(
-                    "{} of a running cluster calls this member as one of its own, and this data directory is empty; no second cluster was \
-                     formed beside {caller}",
-                    hello.from
-                ));
+                return Claim { from: hello.from, caller };
             }
         }
     }
 
-    /// Completes when this server's cluster turns out to be the twin of one that has its quorum.
-    /// `remedy` says how this host rejoins that one.
-    pub(crate) async fn until_twin(
-        mut self,
-        is_unattended: impl Fn(&Profile) -> bool,
-        remedy: &str,
-    ) -> Failure {
+    /// Completes when a caller knows a roster that this member has forgotten. A sole voter has
+    /// voted for each next roster, and is needed for the one after it.
+    pub(crate) async fn until_forgotten(mut self, registry: &Registry) {
+        loop {
+            let (hello, _) = self.next().await;
+            let is_forgotten = || {
+                let known = registry.known();
+                known.cluster.is_some()
+                    && hello.standing.cluster == known.cluster
+                    && registry.own().is_some_and(|own| known.list.is_sole_voter(own.number))
+                    && hello.known.0 > known.roster + 1
+            };
+
+            if is_forgotten() {
+                // The record may lag behind the acceptor.
+                registry.settled().await;
+                if is_forgotten() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Completes when this server's cluster turns out to be a twin.
+    pub(crate) async fn until_twin(mut self, is_unattended: impl Fn(&Profile) -> bool) -> Twin {
         loop {
             let (_, Some(introduction)) = self.next().await else { continue };
             let (Some(caller), Some(own)) = (introduction.profile(), self.affiliation.own()) else {
@@ -99,11 +126,7 @@ impl Calls<'_> {
                 && relation(&caller, &own, introduction.lists_receiver) == Relation::Twin
                 && self.serves_in_place_of(&own, &introduction).await
             {
-                return self.server.roles().give_way(&format!(
-                    "cluster {own} was formed here, empty, while the other members of {caller} were away. Those serve again, so this \
-                     server stops. Its data directory has only what was written here meanwhile, and is unchanged. Give it its former \
-                     directory back, or {remedy}. To go on with this data instead, stop the other cluster"
-                ));
+                return Twin { own, caller };
             }
         }
     }

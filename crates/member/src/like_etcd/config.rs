@@ -22,18 +22,18 @@ pub struct MemberConfig {
     pub flags: Flags,
     /// What the log must say of flags that aren't obeyed.
     pub warnings: Vec<String>,
-    pub(super) data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Whether a member without data joins a running cluster.
-    pub(super) joins: bool,
+    pub(crate) joins: bool,
     /// The URLs at which the flags say that the others reach it.
-    pub(super) peer_urls: Vec<String>,
+    pub(crate) peer_urls: Vec<String>,
     /// The tuning of `SYNOD_*` variables.
-    pub(super) overrides: Vec<Override>,
-    pub(super) engine: Engine,
-    pub(super) max_learners: usize,
+    pub(crate) overrides: Vec<Override>,
+    pub(crate) engine: Engine,
+    pub(crate) max_learners: usize,
     /// The size quota, or 0 for none.
-    pub(super) quota_bytes: u64,
-    pub(super) compaction: Option<AutoCompaction>,
+    pub(crate) quota_bytes: u64,
+    pub(crate) compaction: Option<AutoCompaction>,
 }
 
 impl MemberConfig {
@@ -93,7 +93,7 @@ impl MemberConfig {
     }
 
     /// Logs the flags that aren't obeyed, and those that are a risk.
-    pub(super) fn warn(&self) {
+    pub(crate) fn warn(&self) {
         self.warnings.iter().for_each(|warning| warn!("{warning}"));
         self.flags.meaningless.iter().for_each(|(name, why)| info!("--{name} has no meaning here. {why}"));
         if let Some(url) = plan::exposed_url(&self.flags) {
@@ -108,7 +108,7 @@ impl MemberConfig {
         }
     }
 
-    pub(super) fn forces_new_cluster(&self) -> bool {
+    pub(crate) fn forces_new_cluster(&self) -> bool {
         self.flags.force_new_cluster.is_on()
     }
 }

@@ -13,18 +13,18 @@ use super::plan;
 use crate::member_list::Entry;
 
 /// The source in the record of a forced start.
-pub(super) const OWN_STATE: &str = "own state";
+pub(crate) const OWN_STATE: &str = "own state";
 
 /// What a data directory holds.
 #[derive(Debug)]
-pub(super) struct Found {
-    pub(super) content: Content,
-    pub(super) loading: Loading,
+pub(crate) struct Found {
+    pub(crate) content: Content,
+    pub(crate) loading: Loading,
 }
 
 /// What it holds of the present member.
 #[derive(Debug)]
-pub(super) enum Content {
+pub(crate) enum Content {
     Nothing,
     Home(Box<Home>),
     /// An unformed home, beside the files of release 0.1.1 that were missing at the last start.
@@ -36,7 +36,7 @@ pub(super) enum Content {
 
 /// What it holds of the next one.
 #[derive(Debug)]
-pub(super) enum Loading {
+pub(crate) enum Loading {
     Nothing,
     WithoutRecord,
     Begun(Box<Home>),
@@ -45,7 +45,7 @@ pub(super) enum Loading {
 
 /// What the flags say about a start.
 #[derive(Debug, Default)]
-pub(super) struct Intent {
+pub(crate) struct Intent {
     joins: bool,
     forces: bool,
     name: String,
@@ -54,11 +54,11 @@ pub(super) struct Intent {
     /// The formation of `--initial-cluster`, if that describes a cluster.
     formation: Option<u64>,
     /// Whether this start has found already that the acceptor can't vote.
-    pub(super) has_lost_vote: bool,
+    pub(crate) has_lost_vote: bool,
 }
 
 impl Intent {
-    pub(super) fn of(config: &MemberConfig) -> Intent {
+    pub(crate) fn of(config: &MemberConfig) -> Intent {
         Intent {
             joins: config.joins,
             forces: config.forces_new_cluster(),
@@ -68,6 +68,21 @@ impl Intent {
             formation: Record::of_flags(config).ok().map(|record| record.formation),
             has_lost_vote: false,
         }
+    }
+
+    /// The member that the flags describe.
+    pub(crate) fn entry(&self) -> Entry {
+        Entry { name: self.name.clone(), peer_urls: self.peer_urls.clone(), ..Entry::default() }
+    }
+
+    /// Whether `home` was made for another peer URL than that of the flags.
+    pub(crate) fn is_elsewhere(&self, Home { record, is_legacy, .. }: &Home) -> bool {
+        !is_legacy && !record.known.list.at(&self.peer_urls).any(|member| member.number == record.number)
+    }
+
+    /// Whether `--force-new-cluster` gets work once the acceptor in `home` turns out not to vote.
+    pub(crate) fn forces_without_vote(&self, home: &Home) -> bool {
+        self.forces && !self.has_lost_vote && home.is_formed() && home.record.known.list.members.len() == 1
     }
 
     /// Whether `--force-new-cluster` has work. It drops others only once, since units keep it.
@@ -100,7 +115,7 @@ impl Intent {
 
 /// What a start does next.
 #[derive(Debug)]
-pub(super) enum Decision {
+pub(crate) enum Decision {
     /// It founds the cluster of `--initial-cluster`.
     Form,
     /// It enters a running cluster that has announced it.
@@ -111,6 +126,13 @@ pub(super) enum Decision {
     Load(RestoredMember, Option<Box<Home>>),
     /// It does that with its own state, alone.
     Force(Box<Home>, Option<Box<Home>>),
+    Tidy(Chore),
+    Refuse(Refusal),
+}
+
+/// A change of the directory that prepares another decision.
+#[derive(Debug)]
+pub(crate) enum Chore {
     /// The loaded home takes the old one's place.
     Install,
     /// It sets aside a load that is no longer asked for.
@@ -119,20 +141,19 @@ pub(super) enum Decision {
     AbandonFormation,
     /// It records whether this start has `--force-new-cluster`.
     NoteForce(Box<Home>),
-    Refuse(Refusal),
 }
 
 /// Why a member doesn't start.
 #[derive(Debug)]
-pub(super) enum Refusal {
+pub(crate) enum Refusal {
     Unusable(Error),
     Removed,
     Outdated(Box<Home>),
-    /// The home is of the member with this name, but the flags are of this other one.
-    Anothers(String, Box<Entry>),
+    /// The home is of another member than this one, whom the flags mean.
+    OtherOwner(Box<Home>, Box<Entry>),
 }
 
-pub(super) fn decide(Found { content, loading }: Found, intent: &Intent) -> Decision {
+pub(crate) fn decide(Found { content, loading }: Found, intent: &Intent) -> Decision {
     let is_finished = |begun: &Record, content: &Content| {
         let is_overtaken =
             matches!(content, Content::Restored(new) if begun.source.as_ref() != Some(&new.fingerprint));
@@ -143,7 +164,9 @@ pub(super) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
             Decision::Refuse(Refusal::Unusable(why))
         }
         // The old home may be half moved, and so unreadable.
-        (Loading::Begun(begun), content) if is_finished(&begun.record, &content) => Decision::Install,
+        (Loading::Begun(begun), content) if is_finished(&begun.record, &content) => {
+            Decision::Tidy(Chore::Install)
+        }
         (_, Content::Unreadable(why)) => Decision::Refuse(Refusal::Unusable(why)),
         (Loading::Begun(begun), Content::Restored(restored)) if intent.resumes(&begun.record, &restored) => {
             Decision::Load(restored, Some(begun))
@@ -153,19 +176,17 @@ pub(super) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
         {
             Decision::Force(home, Some(begun))
         }
-        (Loading::Begun(_) | Loading::WithoutRecord, _) => Decision::AbandonLoad,
+        (Loading::Begun(_) | Loading::WithoutRecord, _) => Decision::Tidy(Chore::AbandonLoad),
         (Loading::Nothing, Content::Restored(restored)) => Decision::Load(restored, None),
-        (Loading::Nothing, Content::HidesLegacy) => Decision::AbandonFormation,
+        (Loading::Nothing, Content::HidesLegacy) => Decision::Tidy(Chore::AbandonFormation),
         (Loading::Nothing, Content::Nothing) if intent.joins => Decision::Join,
         (Loading::Nothing, Content::Nothing) => Decision::Form,
         (Loading::Nothing, Content::Home(home)) => {
             match (home.record.stage, intent.mistaken_for(&home.record)) {
-                _ if intent.outdates(&home) => Decision::AbandonFormation,
+                _ if intent.outdates(&home) => Decision::Tidy(Chore::AbandonFormation),
                 _ if intent.forces_from(&home) => Decision::Force(home, None),
-                _ if home.record.was_forced != intent.forces => Decision::NoteForce(home),
-                (_, Some(own)) => {
-                    Decision::Refuse(Refusal::Anothers(home.record.own().name.clone(), own.into()))
-                }
+                _ if home.record.was_forced != intent.forces => Decision::Tidy(Chore::NoteForce(home)),
+                (_, Some(own)) => Decision::Refuse(Refusal::OtherOwner(home, own.into())),
                 (Stage::Removed, None) => Decision::Refuse(Refusal::Removed),
                 (Stage::Outdated, None) => Decision::Refuse(Refusal::Outdated(home)),
                 (Stage::Begun | Stage::Loaded | Stage::LeftOut, None) => Decision::Resume(home),
@@ -175,4 +196,4 @@ pub(super) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

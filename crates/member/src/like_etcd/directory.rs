@@ -40,10 +40,10 @@ const OWN_FILES: [&str; 8] = [
 ];
 
 /// The result of a recovery, until it is loaded.
-pub(super) const RESCUE_FILE: &str = "recovered";
+pub(crate) const RESCUE_FILE: &str = "recovered";
 
 /// A data directory that no other member uses.
-pub(super) struct DataDirectory {
+pub(crate) struct DataDirectory {
     path: PathBuf,
     _lock: LockedFile,
 }
@@ -56,7 +56,7 @@ fn roles_in(path: &Path) -> Vec<String> {
 }
 
 impl DataDirectory {
-    pub(super) fn lock(config: &MemberConfig) -> Result<DataDirectory> {
+    pub(crate) fn lock(config: &MemberConfig) -> Result<DataDirectory> {
         let path = config.data_dir.clone();
         make_directory(&path)?;
         let lock = local_cluster::claim(&path).with_context(|| format!("cannot open {}", path.display()))?;
@@ -77,11 +77,11 @@ impl DataDirectory {
         Ok(DataDirectory { path, _lock })
     }
 
-    pub(super) fn member(&self) -> PathBuf {
+    pub(crate) fn member(&self) -> PathBuf {
         self.path.join("member")
     }
 
-    pub(super) fn loading(&self) -> PathBuf {
+    pub(crate) fn loading(&self) -> PathBuf {
         self.path.join("member.loading")
     }
 
@@ -90,7 +90,7 @@ impl DataDirectory {
     }
 
     /// What it holds. This changes nothing.
-    pub(super) fn observe(&self, config: &MemberConfig) -> Found {
+    pub(crate) fn observe(&self, config: &MemberConfig) -> Found {
         let content = match RestoredMember::read(&self.member(), config.flags.wal_dir.as_deref()) {
             Ok(Some(restored)) => Content::Restored(restored),
             Ok(None) => self.own_content(config).unwrap_or_else(Content::Unreadable),
@@ -119,7 +119,7 @@ impl DataDirectory {
     }
 
     /// Removes a home in which no role has run, so that a refused start leaves nothing behind.
-    pub(super) fn remove_if_unused(&self, home: &Path) {
+    pub(crate) fn remove_if_unused(&self, home: &Path) {
         if roles_in(home).is_empty() {
             for file in OWN_FILES.map(|name| home.join(name)) {
                 let _may_be_absent = fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file));
@@ -136,14 +136,14 @@ impl DataDirectory {
         paths.find(|path| path.symlink_metadata().is_err()).expect("the numbers don't end")
     }
 
-    pub(super) fn set_aside(&self, directory: &Path, label: &str) -> Result<()> {
+    pub(crate) fn set_aside(&self, directory: &Path, label: &str) -> Result<()> {
         let to = self.unused_name(label);
         info!("renames {} to {}", directory.display(), to.display());
         rename(directory, &to)
     }
 
     /// Lets the loaded home take the place of all else. It may be interrupted and repeated.
-    pub(super) fn install_loaded(&self) -> Result<()> {
+    pub(crate) fn install_loaded(&self) -> Result<()> {
         // Only a forced start has it.
         let _ = fs::remove_file(self.loading().join(RESCUE_FILE));
         let member = self.member();

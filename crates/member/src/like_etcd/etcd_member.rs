@@ -64,19 +64,19 @@ struct AddedMember {
 
 /// What `etcdutl snapshot restore` has made.
 #[derive(Debug, Default)]
-pub(super) struct RestoredMember {
-    pub(super) database: PathBuf,
+pub(crate) struct RestoredMember {
+    pub(crate) database: PathBuf,
     /// Tells this restore from another one of the same snapshot.
-    pub(super) fingerprint: String,
-    pub(super) cluster_id: u64,
-    pub(super) member_id: u64,
+    pub(crate) fingerprint: String,
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
     /// The members, without numbers.
-    pub(super) members: Vec<Entry>,
+    pub(crate) members: Vec<Entry>,
 }
 
 impl RestoredMember {
     /// `None` if `member` has no file of etcd's. `wal` is `--wal-dir`.
-    pub(super) fn read(member: &Path, wal: Option<&str>) -> Result<Option<RestoredMember>> {
+    pub(crate) fn read(member: &Path, wal: Option<&str>) -> Result<Option<RestoredMember>> {
         let has_files = |name: &str| match fs::read_dir(member.join(name)) {
             Ok(mut files) => files.next().is_some(),
             Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),

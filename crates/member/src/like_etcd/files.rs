@@ -40,7 +40,7 @@ pub(super) fn write_private(path: &Path, text: &str) -> Result<()> {
 #[cfg(test)]
 thread_local! {
     /// Is called wherever a crash would leave another state behind.
-    pub(super) static AFTER_EACH: std::cell::Cell<fn()> = const { std::cell::Cell::new(|| ()) };
+    pub(crate) static AFTER_EACH: std::cell::Cell<fn()> = const { std::cell::Cell::new(|| ()) };
 }
 
 fn done(result: io::Result<()>) -> io::Result<()> {

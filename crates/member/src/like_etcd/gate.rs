@@ -22,9 +22,10 @@ use sha2::{Digest, Sha256};
 use synod_client::{Client, Consistency, Options};
 use synod_daemon::{Access, Caller, Gate, recorded_cluster_version};
 use synod_link::{Affiliation, facts_at, with_timeout};
-use synod_protocol::member_key::{MemberKey, PublicFacts};
+use synod_protocol::member_key::{MemberKey, PublicFacts, Trailer};
 use synod_protocol::transport::handshake::HandshakeRefusal;
 use synod_protocol::{AcceptorId, Cluster, ClusterVersion, NodeId};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -33,7 +34,7 @@ use super::flags::Flags;
 use super::home::Home;
 use super::plan;
 use crate::member_list::{Entry, Registry};
-use crate::syntax::{is_https, socket_path};
+use crate::syntax::{address, is_https, socket_path};
 
 /// Time between two reviews of the open connections.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,9 +73,14 @@ pub(super) struct PeerGate {
     /// The digests of the members' keys, by their numbers.
     digests: Mutex<BTreeMap<u16, String>>,
     admitted: Mutex<Vec<(Caller, Reason)>>,
+    /// The keys that members have shown, and that aren't confirmed yet.
+    shown_keys: Mutex<BTreeMap<u16, MemberKey>>,
+    has_shown_keys: Notify,
+    /// The URLs at which members with confirmed keys say that they run.
+    moves: Mutex<BTreeMap<u16, String>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -95,6 +101,9 @@ impl PeerGate {
             open_ports: urls.iter().map(|url| plan::listen_address(url)).collect(),
             digests: Mutex::new(home.record.key_digests.clone()),
             admitted: Mutex::default(),
+            shown_keys: Mutex::default(),
+            has_shown_keys: Notify::new(),
+            moves: Mutex::default(),
             home,
             cluster,
             registry,
@@ -131,12 +140,60 @@ impl PeerGate {
         let list = self.registry.list();
         let asked = list.voters().filter(|other| other.number != number).map(|other| async move {
             let [(_, theirs), ..] = other.roles();
-            let reply =
-                with_timeout(2 * DIGEST_TIMEOUT, facts_at(&self.cluster, &theirs, Some(number))).await;
+            let reply = with_timeout(
+                2 * DIGEST_TIMEOUT,
+                facts_at(&self.cluster, &theirs, Some(Trailer::LookFor(number))),
+            )
+            .await;
             reply.is_ok_and(|facts| facts.map_or(is_advertised, |facts| facts.found == *expected))
         });
         let asked = FuturesUnordered::from_iter(asked);
         self.digest_at(address).await == Some(self.own_digest()) || asked.any(std::future::ready).await
+    }
+
+    /// Tells the other voters that this member runs at `url`.
+    pub(super) async fn tell_of_move(&self, url: &str) {
+        let Some(key) = self.cluster.member_key() else { return };
+        let list = self.registry.list();
+        let told = list.voters().filter(|other| other.number != key.number).map(|other| async move {
+            let [(_, theirs), ..] = other.roles();
+            with_timeout(
+                DIGEST_TIMEOUT,
+                facts_at(&self.cluster, &theirs, Some(Trailer::Moved(key, url.into()))),
+            )
+            .await
+        });
+        join_all(Vec::from_iter(told)).await;
+    }
+
+    /// The members whose keys answer at the URLs that they have told, and not at their listed ones.
+    /// With peer certificates, an answer also proves the host.
+    pub(super) async fn verify_moves(&self) -> BTreeMap<u16, String> {
+        let list = self.registry.list();
+        let digests = self.digests();
+        let mut verified = lock(&self.moves).clone();
+
+        for (number, url) in verified.clone() {
+            if let Some((member, digest)) = list.by_number(number).zip(digests.get(&number))
+                && list.at(std::slice::from_ref(&url)).next().is_none()
+                && self.digest_at(address(&url)).await.as_ref() == Some(digest)
+                && self.digest_at(&member.roles()[0].1).await.as_ref() != Some(digest)
+            {
+                continue;
+            }
+            verified.remove(&number);
+            lock(&self.moves).remove(&number);
+        }
+        verified
+    }
+
+    /// Confirms the members' keys while their listed URLs still lead to them.
+    pub(super) async fn confirm_shown_keys(&self) -> Infallible {
+        loop {
+            self.has_shown_keys.notified().await;
+            let keys = std::mem::take(&mut *lock(&self.shown_keys));
+            join_all(keys.into_values().map(|key| self.confirm(key))).await;
+        }
     }
 
     /// The member with this role. The own roles may have learned of it a moment ago.
@@ -208,6 +265,15 @@ impl PeerGate {
         if evidence.dialed.is_none() || is_own {
             return None;
         }
+
+        // A role needs no key to get in, but its member will need it after a mistyped move.
+        if let Some(key) = evidence.key.filter(|key| !self.is_known(*key))
+            && self.registry.list().with_role(*from).is_some_and(|member| member.number == key.number)
+        {
+            lock(&self.shown_keys).insert(key.number, key);
+            self.has_shown_keys.notify_one();
+        }
+
         if self.has_authority {
             return (!evidence.named.is_empty()).then(|| Reason::Member(evidence.named.clone()));
         }
@@ -302,7 +368,16 @@ impl Gate for PeerGate {
         self.has_authority || reaches(&self.open_ports, address, dialed)
     }
 
-    fn facts(&self, look_for: Option<u16>) -> BoxFuture<'_, PublicFacts> {
+    fn facts(&self, trailer: Option<Trailer>) -> BoxFuture<'_, PublicFacts> {
+        let mut look_for = None;
+        match trailer {
+            Some(Trailer::LookFor(number)) => look_for = Some(number),
+            Some(Trailer::Moved(key, url)) if self.is_known(key) => {
+                drop(lock(&self.moves).insert(key.number, url))
+            }
+            Some(_) | None => {}
+        }
+
         Box::pin(async move {
             let look = async {
                 let [(acceptor, address), ..] = self.registry.list().by_number(look_for?)?.roles();

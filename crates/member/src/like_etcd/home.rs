@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use synod_daemon::Failure;
 use synod_link::host;
-use synod_protocol::advice::LIKE_ETCD;
+use synod_protocol::advice::{Deployment, LIKE_ETCD, Remedy};
 use synod_protocol::cluster::{Protection, Settings};
 use synod_protocol::member_key::MemberKey;
 use synod_protocol::{Cluster, NodeId, Predecessors, Slot, wire};
@@ -23,49 +23,49 @@ use super::files::write_private;
 use super::plan;
 use crate::member_list::{Entry, Known, MemberList};
 
-pub(super) const RECORD_FILE: &str = "member.json";
-pub(super) const CLUSTER_FILE: &str = "cluster.toml";
+pub(crate) const RECORD_FILE: &str = "member.json";
+pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
 /// The version of the record's format.
 const FORMAT: u32 = 1;
 /// The file in `member` at which etcd refuses to start, since it needs a directory of this name.
-pub(super) const GUARD_FILE: &str = "snap";
+pub(crate) const GUARD_FILE: &str = "snap";
 const GUARD_TEXT: &str =
     "This data directory is Synod's. This file keeps etcd from starting here with an empty store.\n";
 
 /// What a member remembers beside its roles' data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     format: u32,
     /// The member's number in the list.
-    pub(super) number: u16,
-    pub(super) known: Known,
+    pub(crate) number: u16,
+    pub(crate) known: Known,
     /// The cluster's largest value.
-    pub(super) value_bytes: u64,
+    pub(crate) value_bytes: u64,
     /// The hash of all on which the first members must agree.
-    pub(super) formation: u64,
+    pub(crate) formation: u64,
     /// Identifies what the cluster is loaded from, if it is.
-    pub(super) source: Option<String>,
+    pub(crate) source: Option<String>,
     /// The clusters whose members stop at the one that is being loaded.
     #[serde(skip_serializing_if = "Predecessors::is_empty")]
-    pub(super) predecessors: Predecessors,
+    pub(crate) predecessors: Predecessors,
     #[serde(flatten)]
-    pub(super) stage: Stage,
+    pub(crate) stage: Stage,
     /// A slot that it may have served before its own disks had it.
-    pub(super) served: Slot,
+    pub(crate) served: Slot,
     /// Whether the last start had `--force-new-cluster`, which counts only once.
-    pub(super) was_forced: bool,
+    pub(crate) was_forced: bool,
     /// The last `--quota-backend-bytes` that needs no further command.
-    pub(super) quota_bytes: u64,
+    pub(crate) quota_bytes: u64,
     /// The digests of the other members' keys, by their numbers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) key_digests: BTreeMap<u16, String>,
+    pub(crate) key_digests: BTreeMap<u16, String>,
 }
 
 /// The last turn that a member's life has taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StageFields", into = "StageFields")]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     #[default]
     Begun,
     /// Its cluster has all of the source.
@@ -111,17 +111,17 @@ impl From<Stage> for StageFields {
 }
 
 /// The refusal of a directory whose record is lost. `what` says how.
-pub(super) fn without_record(what: String) -> Failure {
+pub(crate) fn without_record(what: String) -> Failure {
+    let replace = Remedy::Replace(None).worded(Deployment::LikeEtcd);
     Failure::data(format!(
-        "{what}; nothing was changed. Check the mount first, and put that file back if you can. If the other members serve, run \
-         `etcdctl member remove` and `etcdctl member add` for this one, and start it with an empty data directory. If they are \
+        "{what}; nothing was changed. Check the mount first, and put that file back if you can. If the other members serve, {replace}. If they are \
          gone for good, `synod --cluster DIR/member/cluster.toml admin recover --save FILE DIR/member` reads it"
     ))
 }
 
 impl Record {
     /// The record of a member of a cluster that exists. That keeps its quota.
-    pub(super) fn in_cluster(config: &MemberConfig, number: u16, known: Known, value_bytes: u64) -> Record {
+    pub(crate) fn in_cluster(config: &MemberConfig, number: u16, known: Known, value_bytes: u64) -> Record {
         Record {
             format: FORMAT,
             number,
@@ -133,7 +133,7 @@ impl Record {
     }
 
     /// The record of a member of a new cluster. `content` is the hash of its first state.
-    pub(super) fn of_founder(
+    pub(crate) fn of_founder(
         config: &MemberConfig,
         (list, number): (MemberList, u16),
         content: u128,
@@ -150,12 +150,12 @@ impl Record {
     }
 
     /// The record of a member of the empty cluster that the flags describe.
-    pub(super) fn of_flags(config: &MemberConfig) -> Result<Record> {
+    pub(crate) fn of_flags(config: &MemberConfig) -> Result<Record> {
         Record::of_founder(config, plan::first_members(&config.flags)?, 0)
     }
 
     /// Reads the record in a directory, if it has one.
-    pub(super) fn read(directory: &Path) -> Result<Option<Record>> {
+    pub(crate) fn read(directory: &Path) -> Result<Option<Record>> {
         let path = directory.join(RECORD_FILE);
         let text = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -168,44 +168,49 @@ impl Record {
         Ok(Some(record))
     }
 
-    pub(super) fn own(&self) -> &Entry {
+    pub(crate) fn own(&self) -> &Entry {
         self.known.list.by_number(self.number).expect("a record's list has its member")
     }
 
-    pub(super) fn is_sole_voter(&self) -> bool {
+    /// Whether this member has founded its cluster from flags alone, with no state to load.
+    pub(crate) fn is_unattended(&self) -> bool {
+        self.formation != 0 && self.source.is_none()
+    }
+
+    pub(crate) fn is_sole_voter(&self) -> bool {
         self.known.list.is_sole_voter(self.number)
     }
 }
 
 /// A member's directory, with its record.
 #[derive(Clone, Debug)]
-pub(super) struct Home {
-    pub(super) path: PathBuf,
-    pub(super) record: Record,
+pub(crate) struct Home {
+    pub(crate) path: PathBuf,
+    pub(crate) record: Record,
     /// Whether release 0.1.1 has made it.
-    pub(super) is_legacy: bool,
+    pub(crate) is_legacy: bool,
     /// Where programs on this host reach a sole voter, whose advertised URL needn't work.
-    pub(super) local_address: Option<String>,
+    pub(crate) local_address: Option<String>,
 }
 
 impl Home {
-    pub(super) fn new(path: PathBuf, record: Record) -> Home {
+    pub(crate) fn new(path: PathBuf, record: Record) -> Home {
         Home { path, record, is_legacy: false, local_address: None }
     }
 
-    pub(super) fn create(path: PathBuf, record: Record) -> Result<Home> {
+    pub(crate) fn create(path: PathBuf, record: Record) -> Result<Home> {
         keep_etcd_out(&path)?;
         let home = Home::new(path, record);
         home.save_record()?;
         Ok(home)
     }
 
-    pub(super) fn directory_of(&self, node: NodeId) -> PathBuf {
+    pub(crate) fn directory_of(&self, node: NodeId) -> PathBuf {
         self.path.join(node.to_string())
     }
 
     /// Reads its key, or makes one.
-    pub(super) fn key(&self) -> MemberKey {
+    pub(crate) fn key(&self) -> MemberKey {
         let path = self.path.join(MemberKey::FILE);
         let number = self.record.number;
         let key = MemberKey::read(&path).filter(|key| key.number == number);
@@ -220,11 +225,11 @@ impl Home {
     }
 
     /// Whether its cluster is known to exist.
-    pub(super) fn is_formed(&self) -> bool {
+    pub(crate) fn is_formed(&self) -> bool {
         self.record.known.cluster.is_some() || self.is_legacy
     }
 
-    pub(super) fn save_record(&self) -> Result<()> {
+    pub(crate) fn save_record(&self) -> Result<()> {
         // An earlier release has spelled it differently, and the disk may be full.
         if Record::read(&self.path).is_ok_and(|saved| saved.as_ref() == Some(&self.record)) {
             return Ok(());
@@ -233,13 +238,13 @@ impl Home {
     }
 
     /// Writes the record, and the cluster file for the `synod` command.
-    pub(super) fn save(&self, security: &PeerSecurity) -> Result<()> {
+    pub(crate) fn save(&self, security: &PeerSecurity) -> Result<()> {
         self.save_record()?;
         write_private(&self.path.join(CLUSTER_FILE), &self.cluster_text(security)?)
     }
 
     /// The cluster of the voters. Until it is admitted, this member is an observer.
-    pub(super) fn cluster(
+    pub(crate) fn cluster(
         &self,
         config: &MemberConfig,
         security: &PeerSecurity,
@@ -281,7 +286,7 @@ impl Home {
 }
 
 /// Makes a directory that etcd refuses as its `member`.
-pub(super) fn keep_etcd_out(member: &Path) -> Result<()> {
+pub(crate) fn keep_etcd_out(member: &Path) -> Result<()> {
     // A script may have made etcd's directories in advance.
     let _unless_it_has_files = fs::remove_dir(member.join(GUARD_FILE));
     write_private(&member.join(GUARD_FILE), GUARD_TEXT)

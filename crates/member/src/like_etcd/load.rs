@@ -17,11 +17,11 @@ use synod_journal::directory::{LOCK, LockedFile};
 use synod_link::host;
 use synod_operator::backup::Reader;
 use synod_operator::restore::{self, LoadError, LoadOptions, RestoreError};
-use synod_operator::rpc;
+use synod_operator::{LogReport, rpc};
 use synod_protocol::{Cluster, ClusterId, DiskId, LearnerId, ProposerId, Stage, wire};
 use synod_recovery::Rescue;
 use tokio::time::sleep;
-use tracing::{error, info, warn};
+use tracing::{error, warn};
 
 use super::certificates::PeerSecurity;
 use super::config::MemberConfig;
@@ -29,11 +29,11 @@ use super::decision::OWN_STATE;
 use super::directory::RESCUE_FILE;
 use super::etcd_member::RestoredMember;
 use super::files::make_directory;
-use super::home::{self, Home, Record};
+use super::home::{Home, Record};
 use super::plan::{self, DEFAULT_PEER_URL};
-use super::roles::{Formed, MemberRoles};
-use crate::composition::Waiting;
+use super::roles::MemberRoles;
 use crate::member_list::{Entry, MemberList};
+use crate::wait::{Wait, Waiting};
 
 /// How long the member's own learner may take to reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,12 +41,18 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the new cluster is loaded from.
-pub(super) enum Source {
+#[derive(Debug)]
+pub(crate) enum Source {
     Snapshot(RestoredMember),
     OwnState(Box<Home>),
 }
 
 impl Source {
+    /// The cluster whose members stop when they meet the new one.
+    pub(super) fn replaces(&self) -> Option<ClusterId> {
+        if let Source::OwnState(old) = self { old.record.known.cluster } else { None }
+    }
+
     fn fingerprint(&self) -> String {
         match self {
             Source::Snapshot(restored) => restored.fingerprint.clone(),
@@ -55,7 +61,7 @@ impl Source {
     }
 
     /// Makes the new home at `path`.
-    async fn prepare(&self, config: &MemberConfig, path: PathBuf) -> Result<Home> {
+    pub(super) async fn prepare(&self, config: &MemberConfig, path: PathBuf) -> Result<Home> {
         let mut record = match self {
             Source::Snapshot(restored) => {
                 let database = restored.database.clone();
@@ -73,33 +79,7 @@ impl Source {
     }
 }
 
-/// Loads `source` into a home at `path`, which it may have `begun`. Returns `None` after `stop`.
-pub(super) async fn run(
-    config: &MemberConfig,
-    source: Source,
-    path: PathBuf,
-    begun: Option<Box<Home>>,
-    mut stop: impl Future<Output = ()> + Unpin,
-) -> Result<Option<()>> {
-    let home = match begun {
-        Some(home) => *home,
-        None => tokio::select! {
-            biased;
-            () = &mut stop => return Ok(None),
-            home = still_starting(source.prepare(config, path)) => home?,
-        },
-    };
-    let roles = MemberRoles::start(config, home).await?;
-    let ended = roles.run(load(&roles, &source), stop).await;
-    let MemberRoles { server, mut home, .. } = roles;
-    let Some(cluster) = server.finish(ended).await? else { return Ok(None) };
-    wait_until_closed(&home).await;
-    home.record.known.cluster = cluster;
-    home.record.stage = home::Stage::Loaded;
-    home.save_record().map(Some)
-}
-
-async fn wait_until_closed(home: &Home) {
+pub(super) async fn wait_until_closed(home: &Home) {
     for (node, _) in home.record.own().roles() {
         wait_until_unlocked(&home.directory_of(node)).await;
     }
@@ -113,7 +93,7 @@ async fn wait_until_unlocked(directory: &Path) {
     let mut waiting = Waiting::begin();
     while is_locked(directory) || is_locked(&directory.join(LOCK)) {
         synod_console::still_starting();
-        waiting.pause(format!("{} is still being written", directory.display())).await;
+        waiting.pause(Wait::Locked(directory.into())).await;
     }
 }
 
@@ -202,18 +182,11 @@ fn examine(cluster: &Cluster, paths: &[PathBuf]) -> Result<Rescue> {
     std::thread::scope(|scope| scope.spawn(work).join()).expect("a panic ends the process")
 }
 
-/// Forms the cluster, and waits until this member's learner has all of its state.
-async fn load(roles: &MemberRoles, source: &Source) -> Result<Option<ClusterId>> {
-    let (file, replaces) = match source {
-        Source::Snapshot(restored) => (restored.database.clone(), None),
-        Source::OwnState(old) => (roles.home.path.join(RESCUE_FILE), old.record.known.cluster),
-    };
-    let Formed::With(members) = roles.form(replaces, None).await? else {
-        bail!(
-            "this member has a restored snapshot, but others run a cluster that was formed without it; nothing was changed. To join \
-             them, run `etcdctl member add`, and start with an empty data directory. To give up all that they have instead, stop all \
-             members, restore the same snapshot on each, and start them again"
-        );
+/// Fills the formed cluster, and waits until this member's learner has all of its state.
+pub(super) async fn load(roles: &MemberRoles, source: &Source) -> Result<()> {
+    let file = match source {
+        Source::Snapshot(restored) => restored.database.clone(),
+        Source::OwnState(_) => roles.home.path.join(RESCUE_FILE),
     };
     roles.start_role(LearnerId);
     roles.start_role(ProposerId);
@@ -225,9 +198,9 @@ async fn load(roles: &MemberRoles, source: &Source) -> Result<Option<ClusterId>>
             has_to_send = !still_starting(send(roles.server.own_cluster(), &file)).await?;
         }
         synod_console::still_starting();
-        waiting.pause(format!("{} loads the cluster", record.known.list.members[0].name)).await;
+        waiting.pause(Wait::Load(record.known.list.members[0].name.clone())).await;
     }
-    Ok(members.cluster)
+    Ok(())
 }
 
 async fn is_loaded(cluster: &Cluster, learner: LearnerId) -> bool {
@@ -240,11 +213,7 @@ async fn send(cluster: &Cluster, file: &Path) -> Result<bool> {
     let client = Client::connect(cluster.clone(), Options::default());
     let mut options = LoadOptions::default();
     options.has_empty_wal = true;
-    let report = |line: &str| match line.strip_prefix("warning: ") {
-        Some(warning) => warn!("{warning}"),
-        None => info!("{line}"),
-    };
-    match restore::load(&client, &cluster.limits, File::open(file)?, options, report).await {
+    match restore::load_reporting(&client, &cluster.limits, File::open(file)?, options, LogReport).await {
         Ok(_) | Err(LoadError::WrittenSince(_)) => Ok(true),
         Err(LoadError::Restore(RestoreError::NoAnswer(_))) => Ok(false),
         Err(error) => Err(error).with_context(|| format!("cannot load {}", file.display())),
@@ -252,7 +221,7 @@ async fn send(cluster: &Cluster, file: &Path) -> Result<bool> {
 }
 
 /// Asks the service manager to wait for `work`.
-async fn still_starting<T>(work: impl Future<Output = T>) -> T {
+pub(super) async fn still_starting<T>(work: impl Future<Output = T>) -> T {
     let mut work = Box::pin(work);
     loop {
         synod_console::still_starting();

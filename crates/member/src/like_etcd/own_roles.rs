@@ -12,25 +12,25 @@ use tokio::time::sleep;
 const USUAL_LAG: Duration = Duration::from_millis(100);
 
 /// The roles of the member with this number.
-pub(super) struct OwnRoles<'a> {
-    pub(super) probes: &'a Probes,
-    pub(super) number: u16,
+pub(crate) struct OwnRoles<'a> {
+    pub(crate) probes: &'a Probes,
+    pub(crate) number: u16,
 }
 
 impl OwnRoles<'_> {
-    pub(super) async fn acceptor(&self) -> Option<AcceptorStatus> {
+    pub(crate) async fn acceptor(&self) -> Option<AcceptorStatus> {
         let report = self.probes.report_of(AcceptorId(self.number).into()).await?;
         if let Status::Acceptor(status) = report.status { Some(status) } else { None }
     }
 
-    pub(super) async fn learner(&self) -> Option<LearnerStatus> {
+    pub(crate) async fn learner(&self) -> Option<LearnerStatus> {
         let report = self.probes.report_of(LearnerId(self.number).into()).await?;
         if let Status::Learner(status) = report.status { Some(status) } else { None }
     }
 
     /// Why a voter isn't ready that has found its cluster at `slot`: it is unhealthy, or its disks
     /// lack slots up to there.
-    pub(super) async fn why_unready(&self, slot: Slot) -> Option<String> {
+    pub(crate) async fn why_unready(&self, slot: Slot) -> Option<String> {
         let condition = self.probes.condition().await;
         if let Some(defect) = condition.defects().into_iter().next() {
             return Some(defect);
@@ -46,7 +46,7 @@ impl OwnRoles<'_> {
 
     /// The last chosen slot, if neither disk shows that it exists. A recovery reports any other gap
     /// by itself.
-    pub(super) async fn unrecorded(&self) -> Option<Slot> {
+    pub(crate) async fn unrecorded(&self) -> Option<Slot> {
         let learner = self.learner().await?;
         let is_shown = |acceptor: Option<AcceptorStatus>| {
             learner.synced >= learner.known || acceptor.is_some_and(|it| it.highest >= learner.known)

@@ -1,64 +1,59 @@
-//! A member's roles behind its peer port, and the formation of a new cluster.
+//! A member's roles behind its peer port, and the record that follows what they learn.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use synod_daemon::RolePort;
 use synod_link::{Affiliation, host};
-use synod_operator::bootstrap::{FormError, UnattendedFormation};
 use synod_operator::rpc;
 use synod_protocol::cluster::{Settings, is_loopback};
 use synod_protocol::member_key::KeySource;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{
-    AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Profile, ProposerId, advice,
-};
-use tokio::time::{Instant, sleep};
+use synod_protocol::{AcceptorId, ClientId, Cluster, LearnerId, NodeId, Profile, ProposerId};
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::certificates::PeerSecurity;
 use super::config::MemberConfig;
-use super::gate::PeerGate;
-use super::home::Home;
-use super::join::first_report;
-use super::loss::{Others, lost_vote};
+use super::gate::{PeerGate, lock};
+use super::home::{Home, Record};
+use super::join::{first_report, settle};
+use super::own_roles::OwnRoles;
 use super::plan;
-use crate::composition::{Calls, Composition, Waiting, open_port};
-use crate::member_list::{MemberList, Registry};
+use crate::composition::{Composition, Founding, REPLY_TIMEOUT, open_port};
+use crate::member_list::{Known, MemberList, Registry};
 use crate::syntax::{address, is_connectable, is_https, socket_path};
 
-/// How long a process may take to reply.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a member that disagrees with the others still answers, so that they notice it too.
-const LINGER: Duration = Duration::from_secs(2);
-
-/// How a formation has ended for this member.
-pub(super) enum Formed {
-    /// It is one of this cluster's voters.
-    With(Members),
-    /// This cluster was formed without its disk.
-    Without(Members),
-}
+/// Time between two looks at the roster.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The age at which generated certificates are renewed.
+const CERT_RENEW_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The server of a member.
-pub(super) struct MemberRoles {
-    pub(super) server: Composition,
+pub(crate) struct MemberRoles {
+    pub(crate) server: Composition,
     /// As it was at the start.
-    pub(super) home: Home,
-    pub(super) security: PeerSecurity,
-    pub(super) cluster: Cluster,
-    pub(super) settings: Settings,
-    pub(super) registry: Arc<Registry>,
+    pub(crate) home: Home,
+    security: PeerSecurity,
+    pub(crate) cluster: Cluster,
+    pub(crate) settings: Settings,
+    pub(crate) registry: Arc<Registry>,
     pub(super) gate: Arc<PeerGate>,
+    /// The home as it is on disk.
+    saved: Arc<tokio::sync::Mutex<Home>>,
+    started: Mutex<BTreeSet<NodeId>>,
+    /// The URLs of the members that aren't at their listed ones, by their numbers.
+    moved: Mutex<BTreeMap<u16, String>>,
 }
 
 impl MemberRoles {
     /// Opens the peer ports, and starts the acceptor.
-    pub(super) async fn start(config: &MemberConfig, mut home: Home) -> Result<MemberRoles> {
+    pub(crate) async fn start(config: &MemberConfig, mut home: Home) -> Result<MemberRoles> {
         let number = home.record.number;
         // A sole voter is wherever its flags say, since nobody else has to find it.
         let is_alone = home.record.is_sole_voter() && home.record.own().separate.is_none();
@@ -100,7 +95,6 @@ impl MemberRoles {
             &config.flags.host_whitelist,
             config.engine,
         );
-        server.roles().admit_hosts_of(everybody);
         let own = server.own_cluster();
         let registry =
             Arc::new(Registry::new(own.clone(), number, home.record.known.clone(), config.max_learners));
@@ -112,106 +106,155 @@ impl MemberRoles {
             Arc::clone(&registry),
         ));
         server.roles().set_gate(gate.clone());
-        let roles = MemberRoles { server, home, security, cluster, settings, registry, gate };
+
+        let saved = Arc::new(home.clone().into());
+        let roles = MemberRoles {
+            server,
+            home,
+            security,
+            cluster,
+            settings,
+            registry,
+            gate,
+            saved,
+            started: Mutex::default(),
+            moved: Mutex::default(),
+        };
         roles.start_role(AcceptorId);
         Ok(roles)
     }
 
-    /// Runs `work` until the member must end. Returns `None` after `stop`.
-    pub(super) async fn run<T>(
-        &self,
-        work: impl Future<Output = Result<T>>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<Option<T>> {
-        tokio::select! {
-            biased;
-            ended = self.server.run(is_vital, work, stop) => ended,
-            never = self.gate.review() => match never {},
+    /// Starts this member's role of a kind, unless it was started before.
+    pub(crate) fn start_role<Id: Into<NodeId>>(&self, kind: fn(u16) -> Id) {
+        let node = kind(self.home.record.number).into();
+        if lock(&self.started).insert(node) {
+            // The role takes further acceptors from these.
+            self.admit_hosts();
+            self.server.start(node, self.home.directory_of(node));
         }
     }
 
-    /// Starts this member's role of a kind.
-    pub(super) fn start_role<Id: Into<NodeId>>(&self, kind: fn(u16) -> Id) {
-        let node = kind(self.home.record.number).into();
-        self.server.start(node, self.home.directory_of(node));
+    pub(crate) fn own(&self) -> OwnRoles<'_> {
+        OwnRoles { probes: self.server.roles().probes(), number: self.home.record.number }
     }
 
-    /// Forms the cluster with the other members. Each prepares its own acceptor, so they must agree
-    /// on members, token and snapshot. The cluster that it `replaces` stops when it meets this one.
-    /// With `calls`, it forms no twin of a cluster that calls.
-    pub(super) async fn form(
-        &self,
-        replaces: Option<ClusterId>,
-        mut calls: Option<Calls<'_>>,
-    ) -> Result<Formed> {
-        let MemberRoles { cluster, home: Home { record, .. }, .. } = self;
-        let own = AcceptorId(record.number);
-        let formation = UnattendedFormation {
-            formation: record.formation.into(),
-            only: Some(own),
-            annotation: Some(record.known.list.annotation()),
-            is_for_load: record.source.is_some(),
-            replaces,
-            predecessors: record.predecessors.clone(),
-        };
-        let client = ClientId(host::random()).into();
-        let mut waiting = Waiting::begin();
-        let mut called_since = None;
+    /// Lets the certificates of these members name the hosts of these URLs.
+    pub(super) fn admit_moved(&self, moved: BTreeMap<u16, String>) {
+        *lock(&self.moved) = moved;
+        self.admit_hosts();
+    }
+
+    fn admit_hosts(&self) {
+        let mut list = self.registry.list();
+        for member in &mut list.members {
+            if let Some(url) = lock(&self.moved).get(&member.number) {
+                member.peer_urls = vec![url.clone()];
+            }
+        }
+        self.server.roles().admit_hosts_of(with_announced(&self.cluster, &list));
+    }
+
+    /// Changes the record on disk. The disk may be stuck, so another thread writes. That holds the
+    /// lock, so that a cancelled change can't overtake the next one.
+    pub(super) async fn update(&self, edit: impl FnOnce(&mut Record)) -> Result<()> {
+        let mut saved = Arc::clone(&self.saved).lock_owned().await;
+        let mut home = saved.clone();
+        edit(&mut home.record);
+        if home.record == saved.record {
+            return Ok(());
+        }
+
+        let security = self.security.clone();
+        host::spawn_blocking(move || home.save(&security).map(|()| *saved = home)).await?
+    }
+
+    /// The list, once its roster isn't the one that was `seen`, or after a while.
+    pub(crate) async fn next_list(&self, seen: Option<u64>) -> Known {
+        let mut changes = self.registry.subscribe();
+        // An unchanged list is an answer too.
+        let _ = timeout(POLL_INTERVAL, changes.wait_for(|known| Some(known.roster) != seen)).await;
+        self.registry.known()
+    }
+
+    /// Keeps the list, the record and the certificates up to date.
+    pub(super) async fn follow(&self) -> Infallible {
+        let mut changes = self.registry.subscribe();
+        let mut installed_at = Instant::now();
+        let mut is_saved = true;
+
         loop {
-            let mut acceptors =
-                Cluster { proposers: BTreeMap::new(), learners: BTreeMap::new(), ..cluster.clone() };
-            let state = rpc::form(cluster, own, FormStep::Query, REPLY_TIMEOUT).await.map(|(state, _)| state);
-            if let Ok(Formation::Open { .. }) = state {
-                acceptors.acceptors.retain(|id, _| *id == own);
+            let known = changes.borrow_and_update().clone();
+            let Some(is_admitted) = known.list.by_number(self.home.record.number).map(|own| own.is_admitted)
+            else {
+                // It was removed, and no later list has its number.
+                return std::future::pending().await;
+            };
+
+            self.admit_hosts();
+            if installed_at.elapsed() > CERT_RENEW_AGE {
+                installed_at = Instant::now();
+                if let Err(error) = self.security.install(&with_announced(&self.cluster, &known.list)) {
+                    warn!("cannot renew the peers' certificates: {error:#}");
+                }
             }
-            let has_begun = state.as_ref().is_ok_and(|state| state.disk().is_some());
-            match (state, synod_link::discover_members(&acceptors, client, REPLY_TIMEOUT).await) {
-                (Ok(Formation::Open { .. }), Some(members)) => {
-                    self.registry.adopt(&members);
-                    self.gate.close_outdated().await;
-                    return Ok(Formed::With(members));
-                }
-                (Ok(state), Some(members))
-                    if state.disk().is_none_or(|disk| !members.rosters.now.is_member((own, disk))) =>
-                {
-                    return Ok(Formed::Without(members));
-                }
-                _ => {}
+
+            let unrecorded = if is_admitted { self.own().unrecorded().await } else { None };
+            let saved = self.update(|record| {
+                record.known = known;
+                record.key_digests = self.gate.digests();
+                record.served = record.served.max(unrecorded.unwrap_or_default());
+            });
+            let saved = saved.await;
+            if is_saved && let Err(error) = &saved {
+                warn!("cannot record the members, and keeps trying: {error:#}");
             }
-            if !has_begun && let Some(members) = self.cluster_of_replacements().await {
-                return Ok(Formed::Without(members));
+            is_saved = saved.is_ok();
+
+            // An announced member may be promoted at any moment.
+            let pause = if is_admitted { POLL_INTERVAL } else { POLL_INTERVAL / 4 };
+            if timeout(pause, changes.changed()).await.is_err() {
+                self.registry.refresh().await;
             }
-            if !has_begun
-                && let Some(calls) = &mut calls
-                && let Some(why) = calls.objection().await
-            {
-                let why = format!("{why} (to begin anew, stop the other members first)");
-                if record.is_sole_voter()
-                    || called_since.get_or_insert_with(Instant::now).elapsed() > 5 * REPLY_TIMEOUT
-                {
-                    return Err(lost_vote(&why, record.own(), Others::NotAsked));
-                }
-                // Another founder may still tell of the cluster.
-                waiting.pause(why).await;
-                continue;
+        }
+    }
+
+    /// How far the formation is for this member, which prepares only its own acceptor. Once that is
+    /// open, its cluster is the member's.
+    pub(super) async fn survey(&self) -> Founding {
+        let cluster = &self.cluster;
+        let own = AcceptorId(self.home.record.number);
+        let state =
+            rpc::form(cluster, own, FormStep::Query, REPLY_TIMEOUT).await.ok().map(|(state, _)| state);
+        let is_open = matches!(state, Some(Formation::Open { .. }));
+        let disk = state.as_ref().and_then(Formation::disk);
+
+        let mut asked = Cluster { proposers: BTreeMap::new(), learners: BTreeMap::new(), ..cluster.clone() };
+        asked.acceptors.retain(|id, _| *id == own || !is_open);
+        let has_disk =
+            |members: &Members| disk.is_some_and(|disk| members.rosters.now.is_member((own, disk)));
+
+        let others = match synod_link::discover_members(
+            &asked,
+            ClientId(host::random()).into(),
+            REPLY_TIMEOUT,
+        )
+        .await
+        {
+            Some(members) if is_open => {
+                self.registry.adopt(&members);
+                Profile::of(&members)
+                    .inspect(|own| Affiliation::of_or_new(self.server.own_cluster()).bind(own));
+                self.gate.close_outdated().await;
+                return Founding::Done;
             }
-            match formation.step(cluster, &self.settings).await {
-                Err(FormError::Mixed(_)) => {
-                    sleep(LINGER).await;
-                    bail!(
-                        "the members don't agree on their new cluster, and none was formed: all need the same --initial-cluster and \
-                         --initial-cluster-token, and either all have restored the same snapshot in the same way, or none has"
-                    );
-                }
-                Err(FormError::Mismatch(error)) => {
-                    waiting.pause(format!("all members need the same --initial-cluster, --max-request-bytes and kind of peer TLS: {error}")).await;
-                }
-                Err(FormError::NoAnswer(silent)) => {
-                    waiting.pause(self.describe_wait(&silent.to_string())).await;
-                }
-                Err(error) => waiting.pause(advice::fitted(&error.to_string(), &cluster.name)).await,
-                Ok(_) => waiting.after_step(None).await,
-            }
+            Some(members) if state.is_some() && !has_disk(&members) => Some(members),
+            _ if disk.is_some() => return Founding::Begun,
+            _ => self.cluster_of_replacements().await,
+        };
+
+        match others {
+            Some(members) => Founding::Without(settle(cluster, &members).await),
+            None => Founding::Untouched,
         }
     }
 
@@ -224,39 +267,10 @@ impl MemberRoles {
         // With a first roster, it may be the one that is being formed.
         (members.rosters.now.number > 1 && has_own(&MemberList::of(&members.rosters.now)?)).then_some(members)
     }
-
-    /// Whom a formation waits for, and how to go on without them. `silent` names their acceptors.
-    fn describe_wait(&self, silent: &str) -> String {
-        let record = &self.home.record;
-        let words = Vec::from_iter(silent.split([' ', ':', ',', ';']));
-        let missing = record
-            .known
-            .list
-            .members
-            .iter()
-            .filter(|it| words.contains(&&*AcceptorId(it.number).to_string()));
-        let missing =
-            Vec::from_iter(missing.map(|member| format!("{} at {}", member.name, member.peer_urls[0])))
-                .join(", ");
-        let remedy = if record.source.is_some() {
-            "stop the others, start one member with --force-new-cluster, and bring the rest in with `etcdctl member add`, each \
-             with an empty data directory"
-        } else {
-            "leave them out of every member's --initial-cluster"
-        };
-        format!(
-            "a new cluster forms once all its members answer, and these don't: {missing} ({silent}). To go on without them, {remedy}"
-        )
-    }
-}
-
-/// Whether a member ends with this role.
-fn is_vital(node: NodeId) -> bool {
-    matches!(node, NodeId::Acceptor(_))
 }
 
 /// The cluster with all members of `list` at their listed addresses, whether they vote or not.
-pub(super) fn with_announced(cluster: &Cluster, list: &MemberList) -> Cluster {
+fn with_announced(cluster: &Cluster, list: &MemberList) -> Cluster {
     let of_role = |index: usize| {
         list.members.iter().map(move |member| (member.number, member.roles()[index].1.clone()))
     };

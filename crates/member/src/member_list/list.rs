@@ -2,6 +2,7 @@
 //! texts, because kubeadm branches on them.
 
 use serde::{Deserialize, Serialize};
+use synod_protocol::advice::EtcdMember;
 use synod_protocol::cluster::port_of;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId, Roster};
 use xxhash_rust::xxh3::xxh3_64;
@@ -46,6 +47,10 @@ impl Entry {
             (ProposerId(number).into(), proposer),
             (LearnerId(number).into(), learner),
         ]
+    }
+
+    pub(crate) fn for_advice(&self) -> EtcdMember<'_> {
+        EtcdMember { id: self.id, name: &self.name, peer_urls: &self.peer_urls }
     }
 
     /// Whether its id is final. A member of release 0.1.1 derives it from its client URL.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use synod_client::Client;
 use synod_link::{Affiliation, facts_at, host, with_timeout};
 use synod_operator::rpc;
+use synod_protocol::member_key::Trailer;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Roster, Rosters};
@@ -43,6 +44,14 @@ pub struct Known {
     /// Whether the list is that roster's. Below cluster version 4, it is only this member's.
     pub is_replicated: bool,
     pub(crate) list: MemberList,
+}
+
+/// The newest list that other members report.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) known: Known,
+    /// Whether a quorum has confirmed it.
+    pub(crate) has_quorum: bool,
 }
 
 /// One member's view of the list. All threads share it.
@@ -228,7 +237,9 @@ impl Registry {
         let mut replies = FuturesUnordered::from_iter(others.map(|other| async move {
             let [(_, theirs), ..] = other.roles();
             let facts =
-                with_timeout(REPLY_TIMEOUT, facts_at(&self.file, &theirs, Some(number))).await.ok()??;
+                with_timeout(REPLY_TIMEOUT, facts_at(&self.file, &theirs, Some(Trailer::LookFor(number))))
+                    .await
+                    .ok()??;
             let ((found_at, _), (id, roster)) = facts.found.zip(facts.found_roster)?;
             (found_at == address && Some(id) == cluster).then_some(roster)
         }));

@@ -20,13 +20,13 @@ forced      NoteForce        NoteForce        Resume           Resume
 sole        Resume           Resume           NoteForce        Force
 outdated    Refuse(Outdated  Refuse(Outdated  Force            Force
 removed     Refuse(Removed   Refuse(Removed   Force            Force
-peers       Refuse(Anothers  Refuse(Anothers  Force            Force
+peers       Refuse(OtherOwn  Refuse(OtherOwn  Force            Force
 restored    Load             Load             Load             Load
 etcds       Refuse(Unusable  Refuse(Unusable  Refuse(Unusable  Refuse(Unusable
 unreadable  Refuse(Unusable  Refuse(Unusable  Refuse(Unusable  Refuse(Unusable
 ";
 
-fn home(kind: &str) -> Box<Home> {
+pub(crate) fn home(kind: &str) -> Box<Home> {
     let entry = |name: &str| Entry {
         name: name.into(),
         peer_urls: vec![format!("http://{name}:1")],
@@ -78,6 +78,7 @@ fn decision(content: &str, loading: &str, flags: &str) -> String {
     };
     match decide(Found { content, loading }, &intent) {
         Decision::Load(_, Some(_)) | Decision::Force(_, Some(_)) => "goes on".into(),
+        Decision::Tidy(chore) => format!("{chore:?}"),
         decision => format!("{decision:?}"),
     }
 }

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::gateway::{Beside, Gateway};
+use crate::like_etcd::files;
 use crate::member_list::{Change, Entry, change};
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released");
@@ -120,7 +121,8 @@ impl Machine {
         let config =
             MemberConfig::read(&arguments, &[("SYNOD_SEGMENT_BYTES".into(), "65536".into())].into()).unwrap();
         let (ports, mut opened) = mpsc::unbounded_channel();
-        let member = self.host.spawn(run(config, Box::new(Ports(ports)), Box::pin(std::future::pending())));
+        let member =
+            self.host.spawn(run_like_etcd(config, Box::new(Ports(ports)), Box::pin(std::future::pending())));
         match timeout(Duration::from_secs(60), opened.recv()).await.expect("it never serves") {
             Some(beside) => beside,
             None => panic!("it doesn't start: {:?}", member.await),

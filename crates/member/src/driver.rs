@@ -1,0 +1,188 @@
+//! Does the I/O for the machine of a server's life, and decides nothing.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::info;
+
+use crate::composition::{Calls, Composition, Stop, is_unattended};
+use crate::from_file::{FileServer, ServerPlan};
+use crate::gateway::ClientPorts;
+use crate::like_etcd::decision::Intent;
+use crate::like_etcd::directory::DataDirectory;
+use crate::like_etcd::{Member, MemberConfig};
+pub use crate::machine::Removed;
+use crate::machine::{Action, End, Event, Machine, Reason, Task};
+use crate::wait::Waiting;
+
+/// How long a founder may take to answer before a restore names it.
+const PROMPT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+enum Server<'a> {
+    File(&'a FileServer),
+    Flags(&'a Member<'a>),
+}
+
+impl<'a> Server<'a> {
+    fn composition(self) -> &'a Composition {
+        match self {
+            Server::File(server) => server.composition(),
+            Server::Flags(member) => &member.roles().server,
+        }
+    }
+}
+
+/// Runs a server with a cluster file until `stop` completes, or it can't go on. The future is
+/// boxed, so that it is compiled once and not in each caller.
+///
+/// # Errors
+/// With a [`synod_daemon::Failure`] if a role has ended it.
+pub fn run_from_file(plan: ServerPlan, mut stop: Stop) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let server = FileServer::open(plan).await?;
+        let ended = drive(&mut Machine::new(None), Server::File(&server), &mut stop).await;
+        server.finish(ended.map(drop)).await
+    })
+}
+
+/// Runs a member with etcd's flags until `stop` completes.
+///
+/// # Errors
+/// If it can't start or go on, or has been [`Removed`].
+pub fn run_like_etcd(
+    config: MemberConfig,
+    ports: Box<dyn ClientPorts>,
+    mut stop: Stop,
+) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        config.warn();
+        let directory = DataDirectory::lock(&config)?;
+        let mut machine = Machine::new(Some(Intent::of(&config)));
+
+        loop {
+            let member = Member::new(&config, &*ports, &directory);
+            match drive(&mut machine, Server::Flags(&member), &mut stop).await {
+                Ok(Some(End::Loaded)) => member.finish_load().await?,
+                Ok(Some(End::Retry)) => member.finish(Ok(())).await?,
+                ended => return member.finish(ended.map(drop)).await,
+            }
+        }
+    })
+}
+
+/// Runs the machine until the roles must stop. Returns `None` after `stop`.
+async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Result<Option<End>> {
+    let began = Instant::now();
+    let mut tasks = FuturesUnordered::new();
+    let mut waiting = Waiting::begin();
+    let mut event = Some(Event::Begin);
+
+    loop {
+        if let Some(Event::Started(_)) = event {
+            waiting = Waiting::begin();
+        }
+
+        for action in event.map(|event| machine.on(began.elapsed(), event)).unwrap_or_default() {
+            match action {
+                Action::Do(task) => tasks.push(perform(server, task)),
+                Action::Wait(why) => tasks.push(perform(server, Task::Sleep(waiting.note(&why)))),
+                Action::Cancel => tasks.clear(),
+                Action::End(End::Stop(reason)) => {
+                    // A task may hold the record's lock.
+                    tasks.clear();
+                    return Err(record(server, *reason).await.into_error(machine.deployment()));
+                }
+                Action::End(end) => return Ok(Some(end)),
+            }
+        }
+
+        event = tokio::select! {
+            biased;
+            () = &mut *stop => return Ok(None),
+            done = tasks.next() => done.expect("each state waits for a task")?,
+        };
+    }
+}
+
+/// Writes down what the next start must know of this end.
+async fn record(server: Server<'_>, reason: Reason) -> Reason {
+    if let (Server::Flags(member), Some(stage)) = (server, reason.stage()) {
+        member.record_stage(stage).await;
+    }
+
+    match reason {
+        Reason::Twin(halt) => Reason::Twin(server.composition().roles().stop_for_good(halt)),
+        other => other,
+    }
+}
+
+async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
+    let calls = || Calls::listen(server.composition());
+    Ok(Some(match (task, server) {
+        (Task::Sleep(time), _) => {
+            sleep(time).await;
+            Event::Timer
+        }
+        (Task::LookAround, _) => {
+            server.composition().roles().look_around();
+            return Ok(None);
+        }
+        (Task::AwaitRoleStop, _) => Event::RoleStopped(server.composition().roles().next_stop().await),
+        (Task::AwaitClaim, _) => Event::Claimed(calls().until_claimed().await.into()),
+        (Task::AwaitTwin, _) => {
+            let twin = calls().until_twin(|own| match server {
+                Server::File(server) => is_unattended(server.founder().cluster, own),
+                Server::Flags(member) => member.roles().home.record.is_unattended(),
+            });
+            Event::Twin(Box::pin(twin).await.into())
+        }
+
+        (Task::Start(None), Server::File(server)) => Event::Started(server.start().await?),
+        (Task::Survey, Server::File(server)) => Event::Surveyed(Box::pin(server.survey()).await),
+        (Task::Form, Server::File(server)) => Event::Blocked(Box::pin(server.founder().step()).await),
+        (Task::Serve, Server::File(server)) => match server.serve().await {},
+
+        (Task::Observe(chore), Server::Flags(member)) => Event::Found(member.observe(chore)?),
+        (Task::AskSeeds(home), Server::Flags(member)) => {
+            let reply = Box::pin(member.ask_seeds(home.as_deref())).await?;
+            reply.map_or_else(Event::Blocked, |(seed, report)| Event::Seed(seed, report))
+        }
+        (Task::Start(Some(origin)), Server::Flags(member)) => {
+            Box::pin(member.start(origin)).await?.map_or_else(Event::Blocked, Event::Started)
+        }
+        (Task::CallRoll, Server::Flags(member)) => {
+            Box::pin(member.founder().call_roll(PROMPT)).await.inspect(|why| info!("waits: {why}"));
+            return Ok(None);
+        }
+        (Task::Survey, Server::Flags(member)) => Event::Surveyed(Box::pin(member.survey()).await?),
+        (Task::Form, Server::Flags(member)) => Event::Blocked(Box::pin(member.founder().step()).await),
+        (Task::Load, Server::Flags(member)) => Box::pin(member.load()).await.map(|()| Event::Loaded)?,
+        (Task::Serve, Server::Flags(member)) => match Box::pin(member.serve()).await? {},
+        (Task::TendPeers, Server::Flags(member)) => match Box::pin(member.tend_peers()).await {},
+        (Task::Propose, Server::Flags(member)) => {
+            member.roles().start_role(synod_protocol::ProposerId);
+            return Ok(None);
+        }
+        (Task::Look(seen), Server::Flags(member)) => {
+            let known = member.roles().next_list(seen).await;
+            Event::Listed(known, member.roles().own().acceptor().await.map(|status| status.formation))
+        }
+        (Task::Settle(limit), Server::Flags(member)) => {
+            let registry = &member.roles().registry;
+            Event::Settled(timeout(limit, Box::pin(registry.settled())).await.ok().map(|_| registry.known()))
+        }
+        (Task::AwaitForgotten, Server::Flags(member)) => {
+            Box::pin(calls().until_forgotten(&member.roles().registry)).await;
+            Event::Forgotten
+        }
+
+        (task, _) => unreachable!("{task:?} is for the other kind of server"),
+    }))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,470 @@
+//! The life of a server as a state machine without I/O, for a cluster file and for etcd's flags.
+//!
+//! | state | the server | on | it goes to |
+//! |---|---|---|---|
+//! | `Observing` | reads its directory | what that holds | `Joining`, `Checking`, `Starting` |
+//! | `Joining` | looks for itself in a cluster's list | its started roles | `Serving` |
+//! | `Checking` | asks whose directory it has | no objection | `Starting` |
+//! | `Starting` | opens its ports | its started roles | `Forming`, `Listening`, `Serving` |
+//! | `Forming` | founds a cluster with the others | the formed cluster | `Loading`, `Serving` |
+//! | | | founders that disagree | `Lingering` |
+//! | `Lingering` | lets the others see that too | its timer | the end |
+//! | `Loading` | fills the new cluster | the loaded state | `Observing` |
+//! | `Listening` | waits for members that it has forgotten | silence | `Serving` |
+//! | `Serving` | serves, and follows the list | a lost vote | `Explaining` |
+//! | `Explaining` | asks whether the others serve | their answer | the end, `Observing` |
+//!
+//! Each state can also end for a [`Reason`]. A server with a cluster file begins in `Starting`,
+//! since its operator has said which roles it runs.
+//!
+//! The driver runs all [`Action`]s side by side, and each yields at most one [`Event`]. An event
+//! that a state doesn't expect answers an action of an earlier state, and is dropped.
+
+mod reason;
+
+use std::time::Duration;
+
+use synod_daemon::RoleStop;
+use synod_protocol::advice::Deployment;
+use synod_protocol::message::Formation;
+use synod_protocol::{HaltCause, NodeId};
+
+use crate::composition::{Claim, Founding, Twin};
+use crate::like_etcd::decision::{Chore, Decision, Found, Intent, Refusal, decide};
+use crate::like_etcd::home::Home;
+use crate::like_etcd::load::Source;
+use crate::like_etcd::{Origin, Started};
+use crate::member_list::{Entry, Known, Report};
+use crate::wait::Wait;
+pub(crate) use reason::Reason;
+pub use reason::Removed;
+use reason::{Loss, Others};
+
+/// How long a voter without data waits for a quorum, which may know that it was replaced.
+const QUORUM_WAIT: Duration = Duration::from_secs(10);
+/// How long a sole voter waits for its own acceptor, whose roster is compared with a caller's.
+const ACCEPTOR_WAIT: Duration = Duration::from_secs(5);
+/// How long a member that must end still talks with the others.
+const FAREWELL: Duration = Duration::from_secs(2);
+
+/// What a server learns.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// No role runs: this is the start, or a restart.
+    Begin,
+    Found(Found),
+    /// The member at this address of `--initial-cluster` has reported its cluster.
+    Seed(String, Report),
+    /// An attempt has come no further than this.
+    Blocked(Wait),
+    Started(Started),
+    Surveyed(Founding),
+    Claimed(Box<Claim>),
+    Loaded,
+    /// The newest list, and the disk of the own acceptor if that answers.
+    Listed(Known, Option<Formation>),
+    /// The list that a quorum has confirmed in time.
+    Settled(Option<Known>),
+    Twin(Box<Twin>),
+    /// A caller knows a roster that this sole voter has forgotten.
+    Forgotten,
+    RoleStopped(RoleStop),
+    Timer,
+}
+
+/// What a server does.
+#[derive(Debug)]
+pub(crate) enum Action {
+    Do(Task),
+    /// It logs the reason from time to time, and pauses until an [`Event::Timer`].
+    Wait(Wait),
+    /// It drops all tasks. The roles go on.
+    Cancel,
+    /// It stops its roles too.
+    End(End),
+}
+
+/// A piece of I/O.
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// Reads the directory, perhaps after this change.
+    Observe(Option<Chore>),
+    /// Asks the members of `--initial-cluster`: as one that joins, or from this home.
+    AskSeeds(Option<Box<Home>>),
+    /// Starts the first roles, from this origin or as the cluster file says.
+    Start(Option<Origin>),
+    /// Names the founders that don't answer promptly.
+    CallRoll,
+    Survey,
+    Form,
+    Load,
+    Serve,
+    /// Lets a voter's proposer run.
+    Propose,
+    /// Reads the list once it has another roster than this, or after a while.
+    Look(Option<u64>),
+    Settle(Duration),
+    LookAround,
+    Sleep(Duration),
+    /// Keeps the peer port, and the members' whereabouts, up to date.
+    TendPeers,
+    AwaitClaim,
+    AwaitTwin,
+    AwaitForgotten,
+    AwaitRoleStop,
+}
+
+/// Why the roles are stopped.
+#[derive(Debug)]
+pub(crate) enum End {
+    /// The new home is complete, and the server begins again.
+    Loaded,
+    /// The server begins again, to force a new cluster.
+    Retry,
+    Stop(Box<Reason>),
+}
+
+#[derive(Debug)]
+enum State {
+    Observing,
+    /// It has found itself listed as a voter since this time.
+    Joining(Option<Duration>),
+    Checking(Box<Home>),
+    Starting,
+    Forming(Forming),
+    Lingering,
+    Loading,
+    Listening,
+    Serving,
+    Explaining(Loss),
+    Ended,
+}
+
+/// What a founder has heard of a running cluster whose twin it would form (S13).
+#[derive(Debug, Default)]
+struct Forming {
+    /// It agrees to nothing before this time.
+    listens_until: Duration,
+    /// A call since the last survey.
+    claim: Option<Box<Claim>>,
+    claimed_since: Option<Duration>,
+}
+
+/// Decides what a server does. Times are durations since any fixed moment.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    state: State,
+    /// What etcd's flags say. Absent with a cluster file.
+    intent: Option<Intent>,
+    /// The running roles. Their home has the newest list that has this member.
+    roles: Started,
+}
+
+fn tasks<const N: usize>(tasks: [Task; N]) -> Vec<Action> {
+    tasks.map(Action::Do).into()
+}
+
+impl Machine {
+    pub(crate) fn new(intent: Option<Intent>) -> Machine {
+        Machine { state: State::Ended, intent, roles: Started::default() }
+    }
+
+    pub(crate) fn deployment(&self) -> Deployment {
+        if self.intent.is_some() { Deployment::LikeEtcd } else { Deployment::Server }
+    }
+
+    pub(crate) fn on(&mut self, now: Duration, event: Event) -> Vec<Action> {
+        use State::{
+            Checking, Ended, Explaining, Forming, Joining, Lingering, Listening, Loading, Observing, Serving,
+            Starting,
+        };
+
+        let has_flags = self.intent.is_some();
+        match (&mut self.state, event) {
+            (Ended, Event::Begin) if has_flags => self.enter(Observing, Task::Observe(None)),
+            (Ended, Event::Begin) => self.enter(Starting, Task::Start(None)),
+            (Observing, Event::Found(found)) => self.on_found(found),
+
+            (Joining(_), Event::Seed(seed, report)) => self.on_seed_of_joiner(now, seed, report),
+            (Joining(_), Event::Timer) => tasks([Task::AskSeeds(None)]),
+            (Checking(_), Event::Seed(_, report)) => self.check_owner(Some(report)),
+            // As in etcd, a member with data needs no usable `--initial-cluster`.
+            (Checking(_), Event::Blocked(_)) => self.check_owner(None),
+            (Joining(_) | Starting, Event::Started(roles)) => self.on_started(now, roles),
+
+            (Forming(_), Event::Timer) => tasks([Task::Survey]),
+            (Forming(_), Event::Surveyed(founding)) => self.on_surveyed(now, founding),
+            (Forming(forming), Event::Claimed(claim)) => {
+                forming.listens_until = now + self.roles.listening_time.unwrap_or_default();
+                forming.claim = Some(claim);
+                tasks([Task::AwaitClaim])
+            }
+            (Forming(_), Event::Blocked(Wait::Disagreement(_))) if has_flags => {
+                self.enter(Lingering, Task::Sleep(FAREWELL))
+            }
+            (Joining(_) | Forming(_), Event::Blocked(why)) => vec![Action::Wait(why)],
+            (Lingering, Event::Timer) => self.stop(Reason::Disagreement),
+            (Loading, Event::Loaded) => self.end(End::Loaded),
+
+            (Listening, Event::Timer) => tasks([Task::Settle(ACCEPTOR_WAIT)]),
+            (Listening, Event::Settled(_)) => self.serve(),
+            (Serving, Event::Listed(known, disk)) => self.on_listed(known, disk),
+            (Serving | Explaining(_), Event::Settled(known)) => self.on_settled(known),
+
+            (Listening | Serving, Event::Forgotten) => self.stop(Reason::Outdated(self.own())),
+            (Forming(_) | Listening | Serving, Event::Twin(twin)) => {
+                self.stop(Reason::twin(&twin, self.roles.home.as_ref().map(|home| home.record.own())))
+            }
+            (Forming(_) | Lingering | Loading | Listening | Serving, Event::RoleStopped(stop)) => {
+                self.on_role_stopped(stop)
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn on_found(&mut self, found: Found) -> Vec<Action> {
+        let origin = match decide(found, self.intent()) {
+            Decision::Tidy(chore) => return tasks([Task::Observe(Some(chore))]),
+            Decision::Refuse(refusal) => return self.refuse(refusal),
+            Decision::Join => return self.enter(State::Joining(None), Task::AskSeeds(None)),
+            Decision::Resume(home) if self.intent().is_elsewhere(&home) => {
+                return self.enter(State::Checking(home.clone()), Task::AskSeeds(Some(home)));
+            }
+            Decision::Resume(home) => Origin::Home(home),
+            Decision::Form => Origin::Flags,
+            Decision::Load(restored, begun) => Origin::Load(Source::Snapshot(restored), begun),
+            Decision::Force(home, begun) => Origin::Load(Source::OwnState(home), begun),
+        };
+
+        if let (Origin::Load(..), Some(intent)) = (&origin, &mut self.intent) {
+            intent.has_lost_vote = false;
+        }
+        self.enter(State::Starting, Task::Start(Some(origin)))
+    }
+
+    fn refuse(&mut self, refusal: Refusal) -> Vec<Action> {
+        self.stop(match refusal {
+            Refusal::Unusable(why) => Reason::Unusable(why),
+            Refusal::Removed => Reason::RemovedEarlier,
+            Refusal::Outdated(home) => Reason::Outdated(home.record.own().clone()),
+            Refusal::OtherOwner(home, own) => {
+                Reason::LostVote(Loss::OtherOwner(home), *own, Others::NotAsked)
+            }
+        })
+    }
+
+    /// A member without data may join only as one that is announced, and has never voted (S12).
+    fn on_seed_of_joiner(&mut self, now: Duration, seed: String, report: Report) -> Vec<Action> {
+        let wanted = self.intent().entry();
+        let State::Joining(listed_since) = &mut self.state else { unreachable!("the caller has matched it") };
+        let listed = report.known.list.at(&wanted.peer_urls).max_by_key(|member| member.is_admitted).cloned();
+
+        match listed {
+            Some(own)
+                if own.is_admitted
+                    && (report.has_quorum || now > *listed_since.get_or_insert(now) + QUORUM_WAIT) =>
+            {
+                self.stop(Reason::LostVote(Loss::Empty, own, Others::of(&report)))
+            }
+            // A minority may be a stale part of the cluster, so it proves nothing.
+            _ if !report.has_quorum => vec![Action::Wait(Wait::SeedsWithoutQuorum)],
+            Some(own) => tasks([Task::Start(Some(Origin::Announced {
+                seed,
+                number: own.number,
+                known: report.known,
+            }))]),
+            None => self.stop(Reason::NotAnnounced(wanted)),
+        }
+    }
+
+    /// The home was made for another URL. That is a move, unless a quorum expects another member
+    /// at the URL of the flags.
+    fn check_owner(&mut self, report: Option<Report>) -> Vec<Action> {
+        let State::Checking(home) = std::mem::replace(&mut self.state, State::Starting) else {
+            unreachable!("the caller has matched it")
+        };
+
+        let list = report.filter(|report| report.has_quorum).unwrap_or_default().known.list;
+        let expected =
+            list.at(&self.intent().entry().peer_urls).find(|it| it.id != home.record.own().id).cloned();
+        match expected {
+            Some(own) => self.stop(Reason::LostVote(Loss::OtherOwner(home), own, Others::Serve)),
+            None => tasks([Task::Start(Some(Origin::Home(home)))]),
+        }
+    }
+
+    fn on_started(&mut self, now: Duration, roles: Started) -> Vec<Action> {
+        self.roles = roles;
+        let Started { ref home, needs_formation, is_load, listening_time } = self.roles;
+        let is_sole_voter = home.as_ref().is_some_and(|home| home.record.is_sole_voter());
+
+        let mut actions = match home {
+            // Its roles and its gateway wait for a cluster by themselves.
+            None => tasks([Task::Serve, Task::AwaitTwin]),
+            Some(_) if is_load => tasks([Task::TendPeers, Task::CallRoll]),
+            Some(_) => tasks([Task::TendPeers, Task::AwaitForgotten, Task::AwaitTwin]),
+        };
+
+        if needs_formation {
+            // A load is meant to take the place of any cluster that still calls.
+            let listening_time = if is_load { None } else { listening_time };
+            let listens_until = now + listening_time.unwrap_or_default();
+            actions.extend(listening_time.map(|_| Action::Do(Task::AwaitClaim)));
+            actions.extend(
+                self.enter(State::Forming(Forming { listens_until, ..Forming::default() }), Task::Survey),
+            );
+        } else if is_sole_voter && let Some(time) = listening_time {
+            // Its directory may be a copy from before the cluster has grown. It would be a quorum
+            // of its own, so nobody could stop it (S12). But the others keep dialing it.
+            actions.extend(self.enter(State::Listening, Task::Sleep(time)));
+        } else {
+            actions.extend(self.serve());
+        }
+
+        // This comes last, so that a role which has stopped already doesn't look like the last one.
+        actions.push(Action::Do(Task::AwaitRoleStop));
+        actions
+    }
+
+    fn on_surveyed(&mut self, now: Duration, founding: Founding) -> Vec<Action> {
+        match founding {
+            Founding::Untouched => self.consent(now),
+            Founding::Begun => tasks([Task::Form]),
+            Founding::Done if self.roles.is_load => self.enter(State::Loading, Task::Load),
+            Founding::Done => self.serve(),
+            Founding::Without(_) if self.roles.is_load => self.stop(Reason::LoadOvertaken),
+            Founding::Without(report) => {
+                let listed = report.known.list.at(&self.own().peer_urls).next().cloned();
+                self.stop(match listed {
+                    Some(own) if own.is_admitted => Reason::LostVote(Loss::LeftOut, own, Others::of(&report)),
+                    Some(_) => Reason::AnnouncedFounder,
+                    None => Reason::UnlistedFounder,
+                })
+            }
+        }
+    }
+
+    /// Takes the first step of a formation, unless a running cluster calls this member its own.
+    fn consent(&mut self, now: Duration) -> Vec<Action> {
+        let State::Forming(forming) = &mut self.state else { unreachable!("the caller has matched it") };
+        let Some(claim) = forming.claim.take() else {
+            let left = forming.listens_until.saturating_sub(now);
+            return tasks([if left.is_zero() { Task::Form } else { Task::Sleep(left) }]);
+        };
+
+        // Another founder may still tell of that cluster. With a cluster file, the acceptor must
+        // run to be replaced.
+        let has_waited = now > *forming.claimed_since.get_or_insert(now) + QUORUM_WAIT;
+        if self.roles.home.as_ref().is_some_and(|home| has_waited || home.record.is_sole_voter()) {
+            return self.stop(Reason::LostVote(Loss::Claimed(claim), self.own(), Others::NotAsked));
+        }
+        vec![Action::Wait(Wait::Claimed(claim.to_string(), self.deployment()))]
+    }
+
+    fn serve(&mut self) -> Vec<Action> {
+        self.state = State::Serving;
+        if self.intent.is_some() { tasks([Task::Serve, Task::Look(None)]) } else { Vec::new() }
+    }
+
+    fn on_listed(&mut self, known: Known, disk: Option<Formation>) -> Vec<Action> {
+        let record = &mut self.roles.home.as_mut().expect("only a member has a list").record;
+        // Its acceptor may be needed until its removal is settled (M10).
+        if known.list.by_number(record.number).is_none() {
+            return tasks([Task::Settle(Duration::MAX)]);
+        }
+
+        let look = Task::Look(Some(known.roster));
+        record.known = known;
+        if !record.own().is_admitted {
+            return tasks([look]);
+        }
+
+        // Without a replicated list, an empty acceptor must run to be replaced.
+        match disk.map(|disk| disk.cluster()) {
+            Some(cluster) if record.known.is_replicated && cluster != record.known.cluster => {
+                self.explain(cluster.map_or(Loss::Empty, Loss::OtherCluster))
+            }
+            Some(_) | None => tasks([Task::Propose, look]),
+        }
+    }
+
+    fn on_role_stopped(&mut self, RoleStop { node, halt, is_last }: RoleStop) -> Vec<Action> {
+        let is_acceptor = matches!(node, NodeId::Acceptor(_));
+        let is_displaced = halt.cause == HaltCause::Displaced;
+        // A failed disk ends the whole process (S3), and so does a cluster that gives way (S13).
+        if !halt.cause.is_of_data() || is_displaced && (is_acceptor || is_last) {
+            return self.stop(Reason::Role(halt));
+        }
+
+        // An acceptor dials nobody, so it would never meet the other cluster by itself.
+        if is_displaced {
+            return tasks([Task::LookAround, Task::AwaitRoleStop]);
+        }
+
+        // As in etcd, a member exits without its vote: some managers take any member that answers a
+        // get for healthy.
+        let is_vital = self.intent.is_some() && is_acceptor && halt.cause != HaltCause::Removed;
+        if !is_vital && !is_last {
+            tasks([Task::AwaitRoleStop])
+        } else if self.intent.is_none() || self.roles.is_load {
+            self.stop(Reason::Role(halt))
+        } else {
+            self.explain(Loss::Halted(halt.fact))
+        }
+    }
+
+    /// This directory may be the best that is left, so the advice depends on the other members.
+    fn explain(&mut self, loss: Loss) -> Vec<Action> {
+        self.state = State::Explaining(loss);
+        vec![Action::Cancel, Action::Do(Task::Settle(FAREWELL))]
+    }
+
+    fn on_settled(&mut self, settled: Option<Known>) -> Vec<Action> {
+        let home = self.roles.home.as_ref().expect("only a member has a list");
+        let others = match settled {
+            // A removed member's roles may end before it has seen the new list.
+            Some(known) if known.list.by_number(home.record.number).is_none() => {
+                return self.stop(Reason::Removed);
+            }
+            Some(known) if known.is_replicated => Others::Serve,
+            Some(_) => Others::ServeWithoutList,
+            None if home.is_formed() => Others::HaveNoQuorum,
+            None => Others::NotAsked,
+        };
+        let State::Explaining(loss) = std::mem::replace(&mut self.state, State::Serving) else {
+            return tasks([Task::Look(None)]);
+        };
+
+        // Only its acceptor can tell that a sole member needs `--force-new-cluster`.
+        if let Some(intent) = self.intent.as_mut().filter(|intent| intent.forces_without_vote(home)) {
+            intent.has_lost_vote = true;
+            return self.end(End::Retry);
+        }
+        self.stop(Reason::LostVote(loss, self.own(), others))
+    }
+
+    fn intent(&self) -> &Intent {
+        self.intent.as_ref().expect("only a member with etcd's flags gets into this state")
+    }
+
+    fn own(&self) -> Entry {
+        self.roles.home.as_ref().expect("only a member's tasks yield this event").record.own().clone()
+    }
+
+    fn enter(&mut self, state: State, task: Task) -> Vec<Action> {
+        self.state = state;
+        tasks([task])
+    }
+
+    fn stop(&mut self, reason: Reason) -> Vec<Action> {
+        self.end(End::Stop(reason.into()))
+    }
+
+    fn end(&mut self, end: End) -> Vec<Action> {
+        self.state = State::Ended;
+        vec![Action::End(end)]
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,184 @@
+//! Why a server stops by itself, and the error that says so.
+
+use anyhow::{Error, anyhow};
+use synod_daemon::Failure;
+use synod_protocol::advice::{Deployment, Remedy};
+use synod_protocol::{AcceptorId, ClusterId, Halt, HaltCause};
+
+use crate::composition::{Claim, Twin};
+use crate::like_etcd::home::{Home, Stage};
+use crate::member_list::{Entry, Report};
+
+/// Why a server stops. An entry in it is the server's own.
+#[derive(Debug)]
+pub(crate) enum Reason {
+    Unusable(Error),
+    Role(Halt),
+    /// Its cluster is a twin, and later starts must end with this halt too.
+    Twin(Halt),
+    Removed,
+    RemovedEarlier,
+    /// Its directory is a copy from before the cluster has grown.
+    Outdated(Entry),
+    LostVote(Loss, Entry, Others),
+    NotAnnounced(Entry),
+    /// It has a founder's flags, but the others' cluster has added it.
+    AnnouncedFounder,
+    UnlistedFounder,
+    Disagreement,
+    LoadOvertaken,
+}
+
+/// How a voter knows that its directory lacks its votes.
+#[derive(Debug)]
+pub(crate) enum Loss {
+    Empty,
+    /// It is empty, and was about to found the cluster again.
+    LeftOut,
+    Claimed(Box<Claim>),
+    OtherOwner(Box<Home>),
+    OtherCluster(ClusterId),
+    /// Its acceptor has stopped, with this fact.
+    Halted(String),
+}
+
+/// What is known of the other members.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Others {
+    Serve,
+    /// They serve, but can't change their member list below cluster version 4.
+    ServeWithoutList,
+    HaveNoQuorum,
+    NotAsked,
+}
+
+impl Others {
+    pub(super) fn of(report: &Report) -> Others {
+        if report.has_quorum { Others::Serve } else { Others::HaveNoQuorum }
+    }
+}
+
+/// The end of a member that was removed while it ran. Scripts wait for etcd's first words.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the member has been permanently removed from the cluster; its data directory isn't needed any more. To bring this host back, {}",
+    for_member(Remedy::Add)
+)]
+pub struct Removed;
+
+fn for_member(remedy: Remedy<'_>) -> String {
+    remedy.worded(Deployment::LikeEtcd)
+}
+
+impl Reason {
+    pub(super) fn twin(Twin { own, caller }: &Twin, member: Option<&Entry>) -> Reason {
+        let remedy = Remedy::Replace(member.map(Entry::for_advice)).worded(Deployment::Server);
+        Reason::Twin(HaltCause::Displaced.because(format!(
+            "S13: cluster {own} was formed here, empty, while the other members of {caller} were away. Those serve again, so this \
+             server stops. Its data directory has only what was written here meanwhile, and is unchanged. Give it its former \
+             directory back, or {remedy}. To go on with this data instead, stop the other cluster"
+        )))
+    }
+
+    /// What the member's record must tell its next start.
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        match self {
+            Reason::Removed => Some(Stage::Removed),
+            Reason::Outdated(_) => Some(Stage::Outdated),
+            Reason::LostVote(Loss::LeftOut, ..) | Reason::AnnouncedFounder | Reason::UnlistedFounder => {
+                Some(Stage::LeftOut)
+            }
+            _ => None,
+        }
+    }
+
+    /// A [`Failure`] has an exit code of its own.
+    pub(crate) fn into_error(self, deployment: Deployment) -> Error {
+        let add = for_member(Remedy::Add);
+        match self {
+            Reason::Unusable(why) => why,
+            Reason::Role(halt)
+                if halt.cause == HaltCause::Displaced && deployment == Deployment::LikeEtcd =>
+            {
+                Failure::data(format!("{}. To join that cluster, {add}", halt.fact)).into()
+            }
+            Reason::Role(halt) | Reason::Twin(halt) => Failure::of_halt(&halt, deployment).into(),
+            Reason::Removed => Removed.into(),
+            Reason::RemovedEarlier => Failure::data(Removed).into(),
+            Reason::LostVote(loss, own, others) => Failure::data(lost_vote(loss, &own, others)).into(),
+            Reason::Outdated(own) => Error::new(Failure::data(format!(
+                "S12: this data directory is from before its cluster has grown, and would be a second cluster. Check its mount, and \
+                 give the member its newest directory back, or {}. If all other members are gone for good, --force-new-cluster goes \
+                 on from this one; if the last start had that flag too, start once without it",
+                for_member(Remedy::Replace(Some(own.for_advice())))
+            ))),
+            Reason::NotAnnounced(own) => anyhow!(
+                "the cluster has no member at {}; nothing was changed: {}",
+                own.peer_urls.join(","),
+                for_member(Remedy::AddMember(own.for_advice()))
+            ),
+            Reason::AnnouncedFounder => anyhow!(
+                "the other members run a cluster that has added this one: start it with --initial-cluster-state existing"
+            ),
+            Reason::UnlistedFounder => anyhow!(
+                "the other members run a cluster that isn't the one of this --initial-cluster and --initial-cluster-token, or \
+                 that has removed this member. To join it, {add}"
+            ),
+            Reason::Disagreement => anyhow!(
+                "the members don't agree on their new cluster, and none was formed: all need the same --initial-cluster and \
+                 --initial-cluster-token, and either all have restored the same snapshot in the same way, or none has"
+            ),
+            Reason::LoadOvertaken => anyhow!(
+                "this member has a restored snapshot, but others run a cluster that was formed without it; nothing was changed. To \
+                 join them, {add}. To give up all that they have instead, stop all members, restore the same snapshot on each, and \
+                 start them again"
+            ),
+        }
+    }
+}
+
+/// It advises a replacement only if the others may serve.
+fn lost_vote(loss: Loss, own: &Entry, others: Others) -> String {
+    let why = match loss {
+        // These begin with etcd's words, for which scripts wait.
+        Loss::Empty | Loss::LeftOut => {
+            format!(
+                "member {:x} has already been bootstrapped, and this data directory lacks its votes",
+                own.id
+            )
+        }
+        Loss::Claimed(claim) => claim.to_string(),
+        Loss::OtherOwner(home) => {
+            let Entry { name, peer_urls, .. } = home.record.own();
+            let cluster = home.record.known.list.cluster_id;
+            format!(
+                "it is that of {name} at {}, in cluster {cluster:x}, and not of {}",
+                peer_urls[0], own.name
+            )
+        }
+        Loss::OtherCluster(other) => format!("its acceptor's directory belongs to another cluster, {other}"),
+        Loss::Halted(fact) => fact,
+    };
+
+    let recover = for_member(Remedy::Recover);
+    let replace = for_member(match others {
+        Others::ServeWithoutList => Remedy::ReplaceWithoutList(AcceptorId(own.number)),
+        _ => Remedy::Replace(Some(own.for_advice())),
+    });
+    let otherwise = match others {
+        Others::Serve | Others::ServeWithoutList => {
+            format!("The other members serve, so if that is lost, {replace}")
+        }
+        Others::HaveNoQuorum => format!(
+            "No quorum answers without this member, so keep every directory. If none can come back, {recover}"
+        ),
+        Others::NotAsked => format!(
+            "If that is lost and the other members serve, {replace}. If they are gone for good, {recover}"
+        ),
+    };
+
+    format!(
+        "this member can't vote with this data directory: {why}. Nothing was deleted. Check the mount first: with its own \
+         directory, it starts as usual. {otherwise}"
+    )
+}

@@ -1,0 +1,75 @@
+//! What a server waits for, and how its log says so.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use synod_protocol::advice::{Deployment, ROUTINE_WAIT, Remedy};
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+/// How long a wait lasts before it is logged.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+
+/// Why a server can't go on yet. The texts in it are details for people.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Wait {
+    #[error("a new cluster forms once all its members answer, and these don't: {}. To go on without them, {}", .0.join(", "), .1.worded(*.2))]
+    SilentFounders(Vec<String>, Remedy<'static>, Deployment),
+    #[error("all members need the same --initial-cluster, --max-request-bytes and kind of peer TLS: {0}")]
+    OtherFlags(String),
+    #[error("{0}")]
+    Disagreement(String),
+    #[error("{0}")]
+    StepRefused(String),
+    #[error("the cluster is being formed")]
+    Formation,
+    #[error("{}. Give it its own directory back, or {}", .0, Remedy::Replace(None).worded(*.1))]
+    Claimed(String, Deployment),
+    #[error("the members of --initial-cluster don't tell their cluster: {0}")]
+    SilentSeeds(String),
+    #[error("the members of --initial-cluster don't tell their cluster: no quorum answers")]
+    SeedsWithoutQuorum,
+    #[error("{seed} refuses this member: {why}; a peer certificate must name the host of {url}")]
+    RefusedBySeed { seed: String, why: String, url: String },
+    #[error("{} is still being written", .0.display())]
+    Locked(PathBuf),
+    #[error("{0} loads the cluster")]
+    Load(String),
+    #[error("the cluster hasn't recorded this member yet")]
+    Unrecorded,
+    #[error("it catches up, or the leader doesn't reach its peer URL ({0})")]
+    Unadmitted(String),
+    #[error("the cluster has no leader, or no learner that has loaded its keys")]
+    NoLeader,
+    #[error("{0}")]
+    Unhealthy(String),
+    #[error("--quota-backend-bytes: {0}")]
+    Quota(String),
+}
+
+/// A wait for other servers, which may start much later.
+pub(crate) struct Waiting {
+    began: Instant,
+    log_at: Instant,
+}
+
+impl Waiting {
+    pub(crate) fn begin() -> Waiting {
+        Waiting { began: Instant::now(), log_at: Instant::now() + QUIET_TIME }
+    }
+
+    /// Logs the reason from time to time. Returns the pause before the next attempt.
+    pub(crate) fn note(&mut self, why: &Wait) -> Duration {
+        let waited = self.began.elapsed();
+        if Instant::now() >= self.log_at {
+            self.log_at = Instant::now() + ROUTINE_WAIT;
+            if waited < ROUTINE_WAIT { info!("waits: {why}") } else { warn!("waits: {why}") }
+        }
+
+        (waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(500))
+    }
+
+    pub(crate) async fn pause(&mut self, why: Wait) {
+        sleep(self.note(&why)).await;
+    }
+}
