@@ -63,6 +63,8 @@ fn decode_released(text: &str) -> Halt {
         HaltCause::Displaced.because(text)
     } else if text.starts_with("M10: ") {
         HaltCause::Removed.because(text)
+    } else if text.is_empty() {
+        HaltCause::LostVotes.because("its cluster has stopped it, and the disk was too full for the reason")
     } else {
         HaltCause::LostVotes.because(text.trim_end_matches(NEW_DISK_ADVICE).trim_end_matches("; "))
     }
