@@ -13,6 +13,7 @@ mod member_calls;
 mod mishaps;
 mod neighbours;
 mod peer_port;
+mod quiet;
 #[path = "../../src/restored.rs"]
 mod restored;
 
