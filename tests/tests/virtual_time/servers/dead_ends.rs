@@ -85,11 +85,45 @@ fn a_mistyped_move_is_corrected_although_the_member_has_missed_roots_password() 
         let log_in = async || {
             first.call_within(10 * SECOND, "", "auth/authenticate", root.clone()).await["token"].take()
         };
-        assert!(!update(first, "", &right).await && log_in().await.is_null());
-        assert!(!update(second, "", &right).await, "only root changes the list");
         until("a quorum", async || log_in().await.is_string()).await;
+        for member in [first, second] {
+            assert!(!update(member, "", &right).await, "only root changes the list");
+        }
+        assert!(!second.is_healthy().await, "it isn't where the list says");
         let token = log_in().await;
         until("the correction", async || update(first, token.as_str().unwrap(), &right).await).await;
+    });
+}
+
+#[test]
+fn a_member_is_taken_at_an_unlisted_url_only_with_its_key_and_while_the_listed_one_is_silent() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        let [first, second, other] = &all;
+        found(&all[..2], "").await;
+        sleep(2 * SECOND).await;
+        let is_taken = || first.log().contains("reached at the URLs of their flags");
+        let key = other.directory().join("member/member.key");
+
+        // A copy runs beside the member, and then without the key in its place.
+        copy(&second.directory(), &other.directory());
+        other.restart("");
+        sleep(10 * SECOND).await;
+        assert!(!is_taken(), "a copy has displaced a member that runs");
+
+        other.kill();
+        second.terminate().await;
+        copy(&second.directory(), &other.directory());
+        std::fs::remove_file(&key).unwrap();
+        other.restart("");
+        sleep(10 * SECOND).await;
+        assert!(!is_taken() && !first.is_healthy().await, "it was taken without its key");
+
+        other.kill();
+        std::fs::copy(second.directory().join("member/member.key"), key).unwrap();
+        other.restart("");
+        first.ready().await;
+        assert!(is_taken());
     });
 }
 
@@ -108,6 +142,7 @@ fn a_damaged_member_that_is_needed_advises_no_replacement_and_can_be_forced() {
             first.restart("");
             let error = first.ended().await;
             assert!(error.contains(FORCE) && !error.contains("member remove"), "{error}");
+            assert!(error.contains("never restore it from a copy"), "{error}");
             second.kill();
             first.restart(FORCE);
             first.ready().await;
