@@ -136,6 +136,7 @@ impl Composition {
         if ended.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Failure::Fatal(_)))) {
             return ended;
         }
+
         OptionFuture::from(self.gateway.into_inner().map(Gateway::drain)).await;
         let stopped = self.roles.stop().await;
         ended.and_then(|()| Ok(stopped?))

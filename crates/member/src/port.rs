@@ -14,6 +14,7 @@ pub async fn bind_tcp(address: &str) -> io::Result<Listener> {
     let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) else {
         return Listener::bind(address).await;
     };
+
     let dual_stack =
         if host::is_virtual() { Err(ErrorKind::Unsupported.into()) } else { bind_dual_stack(port) };
     match dual_stack {

@@ -21,12 +21,14 @@ pub type Stop = futures::future::BoxFuture<'static, ()>;
 pub fn run_program(name: &str, work: impl Future<Output = Result<()>>) -> ExitCode {
     synod_console::randomize_caps();
     synod_console::reuse_large_buffers();
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
         let result = runtime.block_on(work);
         synod_link::host::shut_down(runtime);
         result
     });
+
     let code = result.err().map_or(0, |error| {
         fail(name, error.as_ref());
         let is_config_error = error.is::<ClusterFileError>() || error.is::<CredentialsError>();
@@ -36,6 +38,7 @@ pub fn run_program(name: &str, work: impl Future<Output = Result<()>>) -> ExitCo
             None => 1,
         }
     });
+
     log::flush();
     code.into()
 }

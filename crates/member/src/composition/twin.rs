@@ -83,6 +83,7 @@ impl Calls<'_> {
             let is_listed = introduction.as_ref().is_none_or(|it| it.lists_receiver);
             let caller =
                 introduction.and_then(|it| it.profile()).or(hello.standing.cluster.map(Profile::new));
+
             if let Some(caller) = caller
                 && relation(&caller, &planned, is_listed) == Relation::Twin
             {
@@ -121,6 +122,7 @@ impl Calls<'_> {
             let (Some(caller), Some(own)) = (introduction.profile(), self.affiliation.own()) else {
                 continue;
             };
+
             let own = Profile { is_unattended: is_unattended(&own), ..own };
             if introduction.has_quorum
                 && relation(&caller, &own, introduction.lists_receiver) == Relation::Twin
@@ -140,6 +142,7 @@ impl Calls<'_> {
         if shared * 2 < cluster.acceptors.len() {
             return false;
         }
+
         let cluster = &cluster;
         let votes = |id: AcceptorId| async move {
             rpc::connect(cluster, id.into(), REPLY_TIMEOUT).await.is_ok_and(|it| it.cluster() == Some(own.id))

@@ -61,6 +61,7 @@ impl PeerSecurity {
         let own = list.by_number(number);
         // The addresses that release 0.1.1 has given its roles are in no certificate.
         let is_separate = own.is_some_and(|own| own.separate.is_some());
+
         if let (Some(identity), Some(authority), false) = (
             identity("peer-", flags.peer_cert_file.as_deref(), flags.peer_key_file.as_deref())?,
             path("peer-trusted-ca-file", flags.peer_trusted_ca_file.as_deref())?,
@@ -81,6 +82,8 @@ impl PeerSecurity {
                 ..algorithms(flags)?
             })));
         }
+
+        // A flag that restricts peers is never ignored: a sole voter then lets nobody in.
         if let Some(flag) = flags.first_in_use(&PEER_FLAGS) {
             ensure!(
                 is_alone || !is_separate,
@@ -92,6 +95,7 @@ impl PeerSecurity {
             );
             return Ok(PeerSecurity::Private);
         }
+
         let own_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
         if flags.peer_auto_tls.is_on() || flags.listen_peer_urls.or(&own_urls).iter().any(|url| is_https(url))
         {
@@ -107,6 +111,7 @@ impl PeerSecurity {
             ensure!(list.members.len() == 1, obstacle);
             return Ok(PeerSecurity::Private);
         }
+
         if (flags.insecure.is_on() || exposed_url(flags).is_some()) && !is_separate {
             return Ok(PeerSecurity::Insecure);
         }
@@ -145,6 +150,7 @@ impl PeerSecurity {
         if let PeerSecurity::External(external) = self {
             return refer_to(external, directory);
         }
+
         remove(&directory.join(ExternalCertificates::FILE))?;
         if let PeerSecurity::FromToken(token) = self {
             let key =
@@ -160,6 +166,7 @@ impl PeerSecurity {
                 remove(&directory.join(file))?;
             }
         }
+
         certificates::make(cluster, directory, SystemTime::now())?;
         Ok(())
     }
@@ -178,12 +185,14 @@ pub fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
         identity.is_some() || flags.auto_tls.is_on(),
         "https:// needs --cert-file and --key-file, or --auto-tls"
     );
+
     let authority = path("trusted-ca-file", flags.trusted_ca_file.as_deref())?;
     if let Some(flag) =
         flags.first_in_use(&["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"])
     {
         ensure!(authority.is_some(), "--{flag} needs --trusted-ca-file");
     }
+
     Ok(ExternalCertificates {
         identity: identity.unwrap_or_default(),
         authority,
@@ -202,6 +211,7 @@ pub fn install_for_clients(flags: &Flags, directory: &Path) -> Result<()> {
         write_private(&file, &(made.cert.pem() + &made.signing_key.serialize_pem()))?;
         external.identity = [file.clone(), file];
     }
+
     refer_to(&external, directory)
 }
 

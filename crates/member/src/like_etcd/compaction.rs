@@ -62,10 +62,12 @@ impl AutoCompaction {
         };
         let mut samples: VecDeque<(Instant, Revision)> = VecDeque::new();
         let mut compacted = Revision::ZERO;
+
         loop {
             sleep(pause).await;
             let Ok(read) = client.record("", Consistency::Stale).await else { continue };
             samples.push_back((Instant::now(), Revision(read.value.revision.0.saturating_sub(revisions))));
+
             let due = samples.iter().take_while(|(at, _)| at.elapsed() >= age).count();
             let Some((_, revision)) = samples.drain(..due).next_back() else { continue };
             // After a failure, the next sample is tried.

@@ -159,6 +159,7 @@ pub(crate) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
             matches!(content, Content::Restored(new) if begun.source.as_ref() != Some(&new.fingerprint));
         begun.stage == Stage::Loaded && !is_overtaken
     };
+
     match (loading, content) {
         (Loading::Unreadable(why), _) | (_, Content::UsedByEtcd(why)) => {
             Decision::Refuse(Refusal::Unusable(why))

@@ -63,6 +63,7 @@ impl DataDirectory {
         let _lock = lock
             .map(LockedFile)
             .with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
+
         let file = Cluster::read(path.join(CLUSTER_FILE));
         let is_foreign = match file {
             Ok(cluster) => cluster.name != LIKE_ETCD,
@@ -74,6 +75,7 @@ impl DataDirectory {
              choose another --data-dir",
             path.display()
         );
+
         Ok(DataDirectory { path, _lock })
     }
 
@@ -96,6 +98,7 @@ impl DataDirectory {
             Ok(None) => self.own_content(config).unwrap_or_else(Content::Unreadable),
             Err(why) => Content::UsedByEtcd(why),
         };
+
         let loading = match Record::read(&self.loading()) {
             Ok(Some(record)) => Loading::Begun(Home::new(self.loading(), record).into()),
             Ok(None) if self.loading().exists() => Loading::WithoutRecord,
@@ -121,11 +124,12 @@ impl DataDirectory {
     /// Removes a home in which no role has run, so that a refused start leaves nothing behind.
     pub(crate) fn remove_if_unused(&self, home: &Path) {
         if roles_in(home).is_empty() {
+            // What is absent, is etcd's, or has more in it fails to be removed, as it should.
             for file in OWN_FILES.map(|name| home.join(name)) {
-                let _may_be_absent = fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file));
+                let _ = fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file));
             }
-            let _unless_it_is_etcds = fs::remove_file(home.join(GUARD_FILE));
-            let _unless_it_has_more = fs::remove_dir(home);
+            let _ = fs::remove_file(home.join(GUARD_FILE));
+            let _ = fs::remove_dir(home);
         }
     }
 
@@ -148,6 +152,7 @@ impl DataDirectory {
         let _ = fs::remove_file(self.loading().join(RESCUE_FILE));
         let member = self.member();
         let is_etcds = member.join(GUARD_FILE).is_dir();
+
         // etcd's files may have been copied into a home.
         let mixed =
             [(&self.path, self.is_legacy()), (&member, is_etcds && member.join(CLUSTER_FILE).exists())];
@@ -161,6 +166,7 @@ impl DataDirectory {
                 }
             }
         }
+
         if member.exists() {
             self.set_aside(&member, if is_etcds { "etcd" } else { "replaced" })?;
         }

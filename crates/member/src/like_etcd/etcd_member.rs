@@ -84,6 +84,7 @@ impl RestoredMember {
         if !["snap", "wal", "member"].into_iter().any(has_files) {
             return Ok(None);
         }
+
         let wal = wal.map(PathBuf::from).filter(|wal| wal.exists() && !has_files("wal"));
         let restored = RestoredMember::read_files(member, &wal.unwrap_or_else(|| member.join("wal")));
         restored.map(Some).map_err(|why| {
@@ -103,10 +104,12 @@ impl RestoredMember {
         let file = fs::metadata(&database).context("snap/db")?;
         let fingerprint = format!("{} bytes at {}.{}", file.len(), file.mtime(), file.mtime_nsec());
         let mut restored = RestoredMember { database, fingerprint, ..RestoredMember::default() };
+
         for file in fs::read_dir(wal).with_context(|| wal.display().to_string())? {
             let path = file?.path();
             ensure!(path.extension() != Some("wal".as_ref()) || path.ends_with(FIRST_WAL), HAS_SERVED);
         }
+
         let mut input = BufReader::new(File::open(wal.join(FIRST_WAL)).context("its WAL")?);
         while let Some(record) = next_record(&mut input)? {
             if record.kind == METADATA {
@@ -114,6 +117,8 @@ impl RestoredMember {
                     Metadata::decode(&*record.data)?;
             } else if record.kind == ENTRY {
                 let entry = RaftEntry::decode(&*record.data)?;
+
+                // A restore writes only term 1; any later one needs an election.
                 ensure!(entry.term == 1, HAS_SERVED);
                 let AddedMember { id, name, peer_urls } =
                     serde_json::from_slice(&ConfChange::decode(&*entry.data)?.context)?;
@@ -121,6 +126,7 @@ impl RestoredMember {
                 restored.members.push(Entry { id, name, peer_urls, ..Entry::default() });
             }
         }
+
         // A member that has joined a cluster begins without these entries.
         ensure!(restored.members.iter().any(|member| member.id == restored.member_id), HAS_SERVED);
         Ok(restored)
@@ -134,11 +140,13 @@ fn next_record(input: &mut impl Read) -> Result<Option<WalRecord>> {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
         read => read?,
     }
+
     let padding = usize::from(std::mem::take(&mut head[7]) & 7);
     let length = u64::from_le_bytes(head);
     if length == 0 {
         return Ok(None);
     }
+
     ensure!(length <= MAX_RECORD_BYTES, "its WAL is damaged, or {HAS_SERVED}");
     let mut frame = vec![0; length as usize + padding];
     input.read_exact(&mut frame).context("its WAL is cut")?;

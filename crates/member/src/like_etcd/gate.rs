@@ -147,6 +147,7 @@ impl PeerGate {
             .await;
             reply.is_ok_and(|facts| facts.map_or(is_advertised, |facts| facts.found == *expected))
         });
+
         let asked = FuturesUnordered::from_iter(asked);
         self.digest_at(address).await == Some(self.own_digest()) || asked.any(std::future::ready).await
     }
@@ -215,6 +216,7 @@ impl PeerGate {
             // Numbers aren't reused, so a higher one may be that of a new member.
             return if key.number > self.registry.list().last_number { Err(()) } else { Ok(false) };
         };
+
         if !self.is_known(key) {
             let [(_, address), ..] = member.roles();
             let digest = self.digest(key);
@@ -251,6 +253,7 @@ impl PeerGate {
         if !caller.evidence.dialed.is_some_and(|dialed| reaches(&self.open_ports, caller.address, dialed)) {
             return refuse(HAS_NO_KEY);
         }
+
         match self.client.rights_of("", Consistency::Linearizable).await {
             Ok(rights) if rights.login => refuse(NEEDS_LOGIN),
             Ok(_) => Access::Full,
@@ -284,10 +287,12 @@ impl PeerGate {
         if let NodeId::Proposer(_) = from {
             return None;
         }
+
         let confirmed = if let Some(key) = evidence.key { self.confirm(key).await } else { Ok(false) };
         if confirmed == Ok(true) {
             return evidence.key.map(Reason::Key);
         }
+
         let access = self.access_of_outsider(caller).await;
         // A member's gateway must try again, and not serve its users with fewer rights.
         if confirmed.is_err() && access != Access::Full {
@@ -328,6 +333,7 @@ impl PeerGate {
         let admitted = lock(&self.admitted).clone();
         let verdicts =
             join_all(admitted.iter().map(|(caller, reason)| self.still_holds(caller, reason))).await;
+
         let ended = admitted.iter().zip(verdicts).filter(|(_, holds)| !holds);
         let count = ended.inspect(|((caller, _), _)| caller.evidence.disconnect()).count();
         if count > 0 {
@@ -385,6 +391,7 @@ impl Gate for PeerGate {
                     tokio::join!(biased; self.digest_at(&address), self.registry.ask(acceptor, &address));
                 Some(((address, digest?), self.registry.known().cluster.zip(rosters.map(|it| it.now.number))))
             };
+
             let (found, found_roster) = look.await.unzip();
             PublicFacts {
                 found,

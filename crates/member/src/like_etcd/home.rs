@@ -161,6 +161,7 @@ impl Record {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.with_context(|| format!("cannot read {}", path.display()))?,
         };
+
         let damaged = || without_record(format!("{} is damaged", path.display()));
         let record: Record = serde_json::from_slice(&text).with_context(damaged)?;
         ensure!(record.format <= FORMAT, "{} is of a newer release: start that one", path.display());
@@ -215,6 +216,7 @@ impl Home {
         let number = self.record.number;
         let key = MemberKey::read(&path).filter(|key| key.number == number);
         let key = key.unwrap_or_else(|| MemberKey { number, secret: host::random() });
+
         // A full disk must not prevent the start.
         if let Err(error) = write_private(&path, &key.text()) {
             warn!(
@@ -252,6 +254,7 @@ impl Home {
         let text = self.cluster_text(security)?;
         let cluster = Cluster::parse(&text, &config.overrides)?;
         let mut settings = Settings::parse_with(&text, &config.overrides)?;
+
         if let Some(compaction) = config.compaction
             && !self.is_legacy
         {
@@ -267,6 +270,7 @@ impl Home {
             writeln!(text, "tls = {PEER_TLS_DIR:?}")?;
         }
         writeln!(text, "[limits]\nvalue_bytes = {value_bytes}")?;
+
         let local = if self.record.is_sole_voter() { self.local_address.as_ref() } else { None };
         let mut table = |name: &str, member: &Entry, address: &String| {
             writeln!(text, "[[{name}]]\nid = {}\naddress = {:?}", member.number, local.unwrap_or(address))
@@ -277,6 +281,7 @@ impl Home {
                 table(name, member, &address)?;
             }
         }
+
         let own = self.record.own();
         if !own.is_admitted {
             table("observers", own, &own.roles()[2].1)?;
@@ -288,6 +293,6 @@ impl Home {
 /// Makes a directory that etcd refuses as its `member`.
 pub(crate) fn keep_etcd_out(member: &Path) -> Result<()> {
     // A script may have made etcd's directories in advance.
-    let _unless_it_has_files = fs::remove_dir(member.join(GUARD_FILE));
+    let _ = fs::remove_dir(member.join(GUARD_FILE));
     write_private(&member.join(GUARD_FILE), GUARD_TEXT)
 }

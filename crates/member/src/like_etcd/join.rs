@@ -110,6 +110,7 @@ pub(super) async fn first_report(
     let earlier =
         urls.clone().filter(|url| is_loopback(address(url))).map(|url| legacy::addresses(url)[0].clone());
     let seeds = BTreeSet::from_iter(urls.map(|url| address(url).to_string()).chain(earlier));
+
     let asked = Vec::from_iter(seeds.iter().map(|seed| Box::pin(ask(file, seed, &expected))));
     Ok(timeout(TIMEOUT, select_ok(asked)).await.context("none answers")??.0)
 }
@@ -133,6 +134,7 @@ async fn ask(
         .await
         .with_context(|| seed.to_string())?;
     let reported = reported.with_context(|| format!("{seed} is in no cluster yet"))?;
+
     if !expected(&MemberList::of(&reported.rosters.now).unwrap_or_default()) {
         sleep_until(synod_link::last_call(began)).await;
     }

@@ -48,6 +48,7 @@ fn position(list: &MemberList, url: &str) -> Option<usize> {
 /// Opens such a directory. Until its list is replicated, `--initial-cluster` names the members.
 pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
     let mut record = Record::read(path)?.map_or_else(|| first_record(config, path), Ok)?;
+
     let listed = config.flags.initial_cluster.clone();
     let list = &mut record.known.list;
     if !record.known.is_replicated && listed.len() == list.members.len() {
@@ -62,6 +63,7 @@ pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
             member.peer_urls = peer_urls;
         }
     }
+
     let is_alone = record.is_sole_voter();
     let own = record.known.list.by_number_mut(record.number).expect("a record's list has its member");
     own.name = plan::name(&config.flags).into();
@@ -74,6 +76,7 @@ pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
             addresses(&listen)
         });
     }
+
     Ok(Home { is_legacy: true, ..Home::new(path.into(), record) })
 }
 
@@ -87,6 +90,7 @@ fn first_record(config: &MemberConfig, path: &Path) -> Result<Record> {
         ..Entry::default()
     });
     let list = MemberList::of_founders(stable_id(&cluster, ""), members.collect());
+
     let has_data =
         |member: &Entry| member.roles().iter().any(|(node, _)| path.join(node.to_string()).exists());
     let by_url =
@@ -95,6 +99,7 @@ fn first_record(config: &MemberConfig, path: &Path) -> Result<Record> {
     let index = index.context(
         "the cluster in --data-dir has no member at this peer URL: name its members with --initial-cluster",
     )?;
+
     let number = list.members[index].number;
     Ok(Record::in_cluster(config, number, Known { list, ..Known::default() }, cluster.limits.value_bytes))
 }

@@ -74,6 +74,7 @@ impl Source {
             }
             Source::OwnState(old) => recover(config, old, &path).await?,
         };
+
         record.source = Some(self.fingerprint());
         Home::create(path, record)
     }
@@ -90,6 +91,7 @@ async fn wait_until_unlocked(directory: &Path) {
     let is_locked = |path: &Path| {
         File::open(path).is_ok_and(|it| matches!(LockedFile(it).0.try_lock(), Err(TryLockError::WouldBlock)))
     };
+
     let mut waiting = Waiting::begin();
     while is_locked(directory) || is_locked(&directory.join(LOCK)) {
         synod_console::still_starting();
@@ -119,6 +121,7 @@ fn content_hash(database: &Path, value_bytes: u64) -> Result<u128> {
         hash = records.iter().fold(hash, |hash, record| wire::hash_of(&(hash, record)));
     }
     hash = wire::hash_of(&(hash, reader.leases(), reader.rights()));
+
     let verified = reader.finish()?;
     if verified.longest_value > value_bytes {
         bail!(
@@ -135,11 +138,14 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     wait_until_closed(old).await;
     let own = old.record.own();
     let (file, _) = old.cluster(config, &PeerSecurity::OwnHost)?;
+
+    // A file without members keeps the recovery from asking any process.
     let (acceptors, proposers, learners) = Default::default();
     let nobody = Cluster { acceptors, proposers, learners, observers: BTreeMap::new(), ..file };
     let paths = Vec::from_iter(
         own.roles().map(|(node, _)| old.directory_of(node)).into_iter().filter(|it| it.exists()),
     );
+
     let rescue = host::spawn_blocking(move || examine(&nobody, &paths)).await?.map_err(|error| {
         let outcome = match error.downcast_ref() {
             Some(synod_recovery::RecoveryError::NoState(_)) => {
@@ -150,6 +156,7 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
         };
         error.context(outcome)
     })?;
+
     warn!("--force-new-cluster drops the other members, which must stay stopped:\n{}", rescue.report());
     if old.record.served > rescue.last_slot() {
         error!(
@@ -159,11 +166,13 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
             old.record.served
         );
     }
+
     let mut predecessors = rescue.predecessors().clone();
     // The new disk names the old cluster too, but may be replaced one day.
     old.record.known.cluster.inspect(|old| predecessors.push(DiskId::succeeding(*old, 0)));
     make_directory(path)?;
     rescue.save(&path.join(RESCUE_FILE))?;
+
     let members = vec![Entry { is_learner: false, is_admitted: true, separate: None, ..own.clone() }];
     let mut record =
         Record::of_founder(config, (MemberList { members, ..old.record.known.list }, own.number), 0)?;
@@ -190,6 +199,8 @@ pub(super) async fn load(roles: &MemberRoles, source: &Source) -> Result<()> {
     };
     roles.start_role(LearnerId);
     roles.start_role(ProposerId);
+
+    // All have the same content, so the first member sends it.
     let record = &roles.home.record;
     let mut has_to_send = record.known.list.members[0].number == record.number;
     let mut waiting = Waiting::begin();

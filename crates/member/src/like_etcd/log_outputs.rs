@@ -42,6 +42,7 @@ impl LogOutputs {
         if rotation.is_some_and(|rotation| rotation.compress) {
             warnings.push("--log-rotation-config-json: rotated files aren't compressed".into());
         }
+
         let mut outputs = Vec::new();
         let mut uses_stderr = false;
         let names = if flags.log_outputs.is_empty() { &flags.log_output } else { &flags.log_outputs };
@@ -60,6 +61,7 @@ impl LogOutputs {
                 },
             }
         }
+
         if uses_stderr || outputs.is_empty() {
             outputs.push(Output::Stderr);
         }
@@ -91,12 +93,16 @@ impl Rotation {
         if (file.metadata()?.len() + bytes as u64) >> 20 < max_mib {
             return Ok(());
         }
+
         let prefix = format!("{}-", path.file_stem().unwrap_or_default().display());
         let suffix = path.extension().map(|it| format!(".{}", it.display())).unwrap_or_default();
         let time = jiff::Timestamp::now().strftime(TIME_FORMAT);
         let renamed = fs::rename(path, path.with_file_name(format!("{prefix}{time}{suffix}")));
+
+        // It is opened again even if it couldn't be renamed: somebody may have moved it.
         *file = open(path)?;
         renamed?;
+
         let is_backup = |name: &str| {
             let time = name.strip_prefix(&prefix).and_then(|rest| rest.strip_suffix(&suffix));
             time.is_some_and(|time| jiff::civil::DateTime::strptime(TIME_FORMAT, time).is_ok())
@@ -104,6 +110,7 @@ impl Rotation {
         let entries = fs::read_dir(path.with_file_name("."))?.flatten();
         let mut backups = Vec::from_iter(entries.filter(|it| it.file_name().to_str().is_some_and(is_backup)));
         backups.sort_by_key(fs::DirEntry::file_name);
+
         for (newer, backup) in backups.iter().rev().enumerate() {
             let age = backup.metadata()?.modified()?.elapsed().unwrap_or_default();
             if self.maxbackups > 0 && newer >= self.maxbackups || self.maxage > 0 && age > DAY * self.maxage {

@@ -38,6 +38,7 @@ impl OwnRoles<'_> {
         if condition.has(TroubleKind::Corrupt) {
             return Some("its state differs from a peer's: see `synod admin divergence`".into());
         }
+
         let has_all = self.learner().await.zip(self.acceptor().await).is_some_and(|(learner, acceptor)| {
             learner.synced >= slot || acceptor.held >= slot && acceptor.floor <= learner.synced.next()
         });
@@ -54,6 +55,7 @@ impl OwnRoles<'_> {
         if is_shown(self.acceptor().await) {
             return None;
         }
+
         sleep(USUAL_LAG).await;
         (!is_shown(self.acceptor().await)).then_some(learner.known)
     }

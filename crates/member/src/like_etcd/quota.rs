@@ -27,6 +27,7 @@ pub(super) async fn reconcile(
     if named.iter().all(|bytes| bytes.unwrap_or(0) == in_force) {
         return Ok(());
     }
+
     if let (1, Some(Some(bytes))) = (named.len(), named.first()) {
         let client = Client::connect(cluster.clone(), Options::default());
         client.limit_total_bytes(*bytes).await?;

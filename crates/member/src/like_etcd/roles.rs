@@ -63,6 +63,7 @@ impl MemberRoles {
         if is_alone {
             set_urls(&mut home, plan::peer_urls(&config.flags));
         }
+
         let security = PeerSecurity::of(&config.flags, &home.record.known.list, number)?;
         let ports = open_ports(config, &home).await?;
         if is_alone {
@@ -74,10 +75,13 @@ impl MemberRoles {
             }
             home.local_address = (!matches!(security, PeerSecurity::External(_))).then_some(local);
         }
+
+        // A certificate that has served so far must not prevent a restart.
         match security.check_for_peers(home.record.own()) {
             Err(defect) if is_alone || home.is_formed() => warn!("{defect}"),
             checked => checked?,
         }
+
         let (mut cluster, settings) = home.cluster(config, &security)?;
         cluster.set_member_key(KeySource::Own(home.key()));
         let everybody = with_announced(&cluster, &home.record.known.list);
@@ -86,6 +90,7 @@ impl MemberRoles {
             .context("the peer certificates can't be used")?;
         home.save(&security)?;
         synod_daemon::warn_of_settings(&cluster, &settings, &[]);
+
         let affiliation = Affiliation::of_server(&cluster, Some(home.record.known.list.cluster_id));
         home.record.known.cluster.inspect(|id| affiliation.bind(&Profile::new(*id)));
         let server = Composition::new(
@@ -95,6 +100,7 @@ impl MemberRoles {
             &config.flags.host_whitelist,
             config.engine,
         );
+
         let own = server.own_cluster();
         let registry =
             Arc::new(Registry::new(own.clone(), number, home.record.known.clone(), config.max_learners));
@@ -293,11 +299,13 @@ async fn open_ports(config: &MemberConfig, home: &Home) -> Result<Vec<RolePort>>
         }
         return Ok(ports);
     }
+
     // Without the flag, etcd listens on loopback. A sole voter needs no more.
     let mut default = own.peer_urls.join(",");
     if home.record.is_sole_voter() && !is_loopback(address(&own.peer_urls[0])) {
         default = format!("http://127.0.0.1:{}", plan::port(&own.peer_urls[0]).parse().unwrap_or(0_u16));
     }
+
     let mut seen = BTreeSet::new();
     for url in config.flags.listen_peer_urls.or(&default) {
         // Peers don't connect to files, but the `synod` command needs a port.

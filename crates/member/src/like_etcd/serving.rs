@@ -83,10 +83,12 @@ impl Serving<'_> {
             self.insist(&Change::Admit(own.id)).await;
             info!("this member is admitted, and votes");
         }
+
         let client = Client::connect(server.own_cluster().clone(), Options { deadline: REQUEST_TIMEOUT })
             .leaving_idle_sessions();
         let mut served = Box::pin(self.wait_until_served(&client));
         let is_served = timeout(LEADER_WAIT, &mut served).await.is_ok();
+
         let gateway = server.open_gateway(self.ports, Some(Arc::clone(self.registry))).await?;
         own.publish(&gateway.card());
         self.registry.learn_from([gateway.card()].into_iter());
@@ -94,6 +96,7 @@ impl Serving<'_> {
         // Whoever finds the port open finds this member's URLs in the list, if the cluster serves.
         let is_published = is_served
             && timeout(LEADER_WAIT, change(self.registry, &publish)).await.is_ok_and(|it| it.is_ok());
+
         let start = async {
             if !is_served {
                 served.await;
@@ -159,7 +162,9 @@ impl Serving<'_> {
             }
             waiting.pause(Wait::NoLeader).await;
         };
+
         self.wait_until_reliable(slot).await;
+
         let bytes = self.config.quota_bytes;
         if self.roles.home.record.quota_bytes != bytes {
             while let Err(error) = client.limit_total_bytes(bytes).await {
@@ -179,6 +184,7 @@ impl Serving<'_> {
             waiting.pause(Wait::NoLeader).await;
         }
         announce(Some(gateway));
+
         // A cluster of release 0.1.1 gets its list once it is upgraded.
         while let Some(publish) = unpublished
             && change(self.registry, publish).await.is_err()

@@ -224,6 +224,7 @@ impl MemberList {
             if self.at(urls).any(|member| member.id != *id) {
                 return Err(precondition("Peer URLs already exists"));
             }
+
             let mut others = self.members.iter().filter(|member| member.id != *id).flat_map(Entry::roles);
             match others.find(|(_, taken)| taken == address(&urls[0])) {
                 Some((node, taken)) => Err(precondition(&format!(
@@ -232,6 +233,7 @@ impl MemberList {
                 None => Ok(()),
             }
         };
+
         match change {
             Change::Add { id, peer_urls, is_learner } => {
                 check_unused(id, peer_urls)?;
@@ -240,6 +242,7 @@ impl MemberList {
                 {
                     return Err(precondition("too many learner members in cluster"));
                 }
+
                 next.last_number = self.last_number.checked_add(1).ok_or_else(|| {
                     precondition("this cluster has had 65,535 members: restore a snapshot into a new one")
                 })?;
@@ -265,6 +268,7 @@ impl MemberList {
                 {
                     return Err(invalid_urls());
                 }
+
                 member.peer_urls.clone_from(peer_urls);
                 member.separate = None;
             }
@@ -288,6 +292,7 @@ impl MemberList {
                 }
             }
         }
+
         if next.annotation().len() > MAX_BYTES {
             return Err(ChangeError::Invalid("request is too large"));
         }

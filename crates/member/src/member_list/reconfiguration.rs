@@ -48,6 +48,7 @@ pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
     {
         return;
     }
+
     registry.expect_at(&places);
     let places = &places;
     let tell = |(node, address): (NodeId, String)| async move {
@@ -64,12 +65,14 @@ async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList
     {
         reach_moved(registry, *id, peer_urls).await;
     }
+
     let began = Instant::now();
     let mut request: Option<ReconfigRequest> = None;
     loop {
         if !registry.known().is_replicated {
             check_version(registry).await?;
         }
+
         let rosters = registry.settled().await;
         let replicated = MemberList::of(&rosters.now);
         let list = replicated.clone().unwrap_or_else(|| registry.list());
@@ -80,6 +83,8 @@ async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList
         if replicated.as_ref() == Some(&next) {
             return Ok(next);
         }
+
+        // The same request is repeated while it fits, so that the leader goes on with it.
         let current = match request.take().filter(|request| request.heir.number == rosters.now.number + 1) {
             Some(current) => current,
             // The joint step waits for a quorum, so no member has to answer that is down.
@@ -88,6 +93,7 @@ async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList
                 without: rosters.acceptors(),
             },
         };
+
         match ask_leader(registry, request.insert(current)).await {
             Some(ReconfigReply::UnderWay(progress))
                 if !progress.silent.is_empty() && began.elapsed() > SILENCE_TIMEOUT =>
@@ -123,6 +129,7 @@ async fn next_roster(
         roster.disks.remove(&AcceptorId(gone.number));
         gone.roles().iter().for_each(|(node, _)| drop(roster.addresses.remove(node)));
     }
+
     let mut moved = None;
     for member in next.voters() {
         let is_sole = next.is_sole_voter(member.number);
@@ -144,6 +151,7 @@ async fn next_roster(
             Some(_) => {}
         }
     }
+
     let announced = next.members.iter().filter(|member| !member.is_admitted);
     roster.annotate(next.annotation(), announced.map(|member| AcceptorId(member.number)));
     if roster.disks.len() != now.disks.len() {
@@ -166,6 +174,7 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
     if member.name.is_empty() || is_behind || status.transfer.is_some() {
         return Err(not_in_sync());
     }
+
     let cluster = registry.known().cluster.expect("a settled roster has a cluster");
     let step = FormStep::Join { disk: DiskId(host::random()), cluster, rosters: rosters.in_force().into() };
     match rpc::form(&registry.with_node(acceptor, &address), AcceptorId(member.number), step, REPLY_TIMEOUT)
@@ -195,10 +204,12 @@ async fn check_quorum(
         }
         registry.ask(node, &address).await.map(|_| node)
     };
+
     let mut replies = FuturesUnordered::new();
     for place in places {
         replies.extend([ask(place.clone(), false), ask(place, true)]);
     }
+
     let mut answered = BTreeSet::new();
     while let Some(reply) = replies.next().await {
         answered.extend(reply);
@@ -217,6 +228,7 @@ async fn ask_leader(registry: &Registry, request: &ReconfigRequest) -> Option<Re
             .await
             .ok()
     };
+
     let mut replies: FuturesUnordered<_> = registry.addresses().into_iter().map(ask).collect();
     while let Some(reply) = replies.next().await {
         if !matches!(reply, None | Some(ReconfigReply::NotLeading { .. })) {

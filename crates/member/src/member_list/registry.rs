@@ -135,6 +135,7 @@ impl Registry {
             if known.is_replicated {
                 return false;
             }
+
             let before = known.list.clone();
             for card in cards {
                 let named = known.list.members.iter().find(|member| member.name == card.name);
@@ -168,6 +169,7 @@ impl Registry {
                 });
                 addresses.extend(roster.nodes().map(|(node, address)| (*node, address.clone())));
             }
+
             if roster.number <= known.roster {
                 return false;
             }
@@ -234,6 +236,7 @@ impl Registry {
         let Known { cluster, list, .. } = self.known();
         let number = list.with_role(acceptor)?.number;
         let others = list.voters().filter(|other| ![self.number, number].contains(&other.number));
+
         let mut replies = FuturesUnordered::from_iter(others.map(|other| async move {
             let [(_, theirs), ..] = other.roles();
             let facts =
@@ -254,7 +257,8 @@ impl Registry {
     /// roles come first, since all others that it knows may have left.
     pub(crate) async fn refresh(&self) {
         if !self.ask_own_roles().await {
-            let _or_timed_out = timeout(REPLY_TIMEOUT, self.settled()).await;
+            // Without a quorum, the list stays as it is known.
+            let _ = timeout(REPLY_TIMEOUT, self.settled()).await;
         }
     }
 
@@ -262,6 +266,7 @@ impl Registry {
     pub(crate) async fn ask_own_roles(&self) -> bool {
         let [acceptor, learner] = [AcceptorId(self.number).into(), LearnerId(self.number).into()];
         let address = |node| self.file.address(node).or(self.file.address(learner)).unwrap_or_default();
+
         let is_open = self.ask(acceptor, address(acceptor)).await.is_some();
         let votes = is_open && self.own().is_some_and(|own| own.is_admitted);
         if !votes {
@@ -276,6 +281,7 @@ impl Registry {
             let status = rpc::status(&self.with_node(node, &address), node, REPLY_TIMEOUT).await;
             matches!(status, Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading)
         };
+
         let mut proposers = self.addresses();
         proposers.retain(|(node, _)| matches!(node, NodeId::Proposer(_)));
         let replies: FuturesUnordered<_> = proposers.into_iter().map(leads).collect();
@@ -316,17 +322,20 @@ impl Registry {
             };
             ((node, address), is_relayed, reply)
         };
+
         let mut asked = BTreeSet::new();
         let mut replies = FuturesUnordered::new();
         let mut recorded = BTreeMap::new();
         let mut newest: Option<Rosters> = None;
         loop {
+            // Each reply may have taught it further addresses.
             for place in self.addresses().into_iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)))
             {
                 if asked.insert(place.clone()) {
                     replies.extend([false, true].map(|is_relayed| ask(place.clone(), is_relayed, None)));
                 }
             }
+
             let (place, is_relayed, reply) = replies.next().await.expect("a roster has an acceptor");
             if let Some((number, rosters)) = reply {
                 recorded.insert(place.0, number);
@@ -340,6 +349,7 @@ impl Registry {
                     return rosters;
                 }
             }
+
             replies.push(ask(place, is_relayed, Some(pause_since(began))));
         }
     }
