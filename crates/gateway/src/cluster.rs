@@ -38,14 +38,17 @@ impl CallContext {
             let client = self.admin_client.with_deadline(REFRESH_TIMEOUT);
             Ok(self.membership.poller().has_leader() && registry.is_current(&client).await)
         };
+
         // These share one quorum read.
         let (known, current, is_current) = try_join3(self.refresh_status(), current, is_current).await?;
         let revision = current.unwrap_or(known.value);
+
         if !is_current && let Some(registry) = registry {
             if request.linearizable {
                 timeout(REQUEST_TIMEOUT, registry.catch_up()).await.map_err(|_| EtcdError::TimedOut)?;
             } else if self.membership.poller().has_leader() {
-                let _or_as_known = timeout(REFRESH_TIMEOUT, registry.catch_up()).await;
+                // After a timeout, the known list will do for a serializable call.
+                let _ = timeout(REFRESH_TIMEOUT, registry.catch_up()).await;
             }
         }
 
@@ -82,6 +85,7 @@ impl CallContext {
         request: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse, EtcdError> {
         let peer_urls = checked_urls(&request.peer_ur_ls)?;
+
         // Without this member there may be no quorum to ask for the caller's rights. Anybody may
         // have it looked for where its own flags say; only the change of the list needs root.
         let repeats_flags = |registry: &Registry| {
@@ -94,6 +98,7 @@ impl CallContext {
         {
             reach_moved(registry, request.id, &peer_urls).await;
         }
+
         let update = Change::Update { id: request.id, peer_urls };
         let (header, members) = self.change_members(update).await?;
         Ok(MemberUpdateResponse { header, members })

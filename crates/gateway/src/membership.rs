@@ -117,14 +117,17 @@ async fn advertised_address(cluster: &Cluster, bound: SocketAddr) -> String {
             .flatten()
             .filter(|candidate| candidate.port() == bound.port())
         {
+            // Only this host's own addresses can be bound.
             if candidate == bound || (is_wildcard && UdpSocket::bind((candidate.ip(), 0)).await.is_ok()) {
                 return listed.clone();
             }
         }
     }
+
     if !is_wildcard {
         return bound.to_string();
     }
+
     // Use the local address of the route to a learner. Connecting a UDP socket sends nothing.
     for learner in cluster.learners.values() {
         if let Ok(socket) = UdpSocket::bind((bound.ip(), 0)).await
@@ -152,8 +155,10 @@ impl Membership {
         if urls.is_empty() {
             urls.push(format!("{scheme}://{}", advertised_address(cluster, bound).await));
         }
+
         let host = synod_console::host_check::own_name();
         let names = [&urls[..], &cluster.gateways, &settings.host_whitelist, &[host]].concat();
+
         let mut card = member(cluster, urls);
         card.name = settings.name.clone().unwrap_or(card.name);
         if !settings.peer_urls.is_empty() && settings.peer_urls.iter().all(|url| is_connectable(url)) {
@@ -162,6 +167,7 @@ impl Membership {
         if let Some(own) = registry.as_ref().and_then(|it| it.own()).filter(|own| own.has_id()) {
             card.id = own.id;
         }
+
         let cluster_id =
             registry.as_ref().map_or_else(|| etcd_cluster_id(cluster), |it| it.list().cluster_id);
         Membership {

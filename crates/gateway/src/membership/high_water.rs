@@ -30,7 +30,8 @@ impl HighWaterMark {
     /// only if the cluster was replaced or rolled back, and then the mark falls too.
     pub(crate) fn confirm(&self, before: Revision, current: Revision) {
         if current < before {
-            let _raised_meanwhile = self.0.compare_exchange(before.0, current.0, Relaxed, Relaxed);
+            // If the mark was raised meanwhile, it is newer than this read, and stays.
+            let _ = self.0.compare_exchange(before.0, current.0, Relaxed, Relaxed);
         }
         self.raise(current);
     }

@@ -118,18 +118,21 @@ impl LearnerReports {
     /// Merges a learner's cards. Returns whether tokens have ended: a lasting key has gone, or the
     /// last gateway without keys.
     fn merge_cards(&mut self, cards: Vec<Bytes>) -> bool {
-        let (had_keyless, now) = (self.has_keyless_gateway(), Instant::now());
+        let had_keyless = self.has_keyless_gateway();
+        let now = Instant::now();
         if self.clusters.is_empty() {
             // No learner was connected, so the other gateways need time to come back too.
             self.cards.values_mut().for_each(|(_, seen_at)| *seen_at = now);
         }
         cards.into_iter().for_each(|card| self.cards.entry(card).or_insert((now, now)).1 = now);
+
         let lasting = self.lasting_keys();
         self.cards.retain(|_, (_, seen_at)| seen_at.elapsed() < POLL_TIMEOUT);
         let has_lost_key = lasting != self.lasting_keys();
         if self.has_keyless_gateway() {
             return has_lost_key;
         }
+
         // A gateway without keys may have just started, and not have sent its card yet.
         self.all_signed_at = unix_seconds().saturating_sub(POLL_TIMEOUT.as_secs());
         had_keyless || has_lost_key
@@ -180,9 +183,12 @@ pub(crate) struct ClusterPoller {
 
 impl ClusterPoller {
     pub(crate) fn new() -> ClusterPoller {
-        let (leader_seen_at, has_leader) = (watch::Sender::new(Instant::now()), watch::Sender::new(true));
+        let leader_seen_at = watch::Sender::new(Instant::now());
+        let has_leader = watch::Sender::new(true);
         let (reports, poll_requested, epoch, round, successful_probes, high_water) = Default::default();
-        let (keys, term) = (KeyRing::new(), NO_TERM.into());
+        let keys = KeyRing::new();
+        let term = NO_TERM.into();
+
         ClusterPoller {
             reports,
             poll_requested,
@@ -228,9 +234,11 @@ impl ClusterPoller {
             let _heard = self.reports.subscribe().wait_for(|reports| reports.has_stage).await.is_ok();
             Ok(())
         };
-        let _or_no_leader = self.while_has_leader(first_report).await;
+        // Without a leader or a reply, the call goes on with the term that is known.
+        let _ = self.while_has_leader(first_report).await;
+
         if self.is_unsettled() {
-            let _or_timed_out = timeout(POLL_INTERVAL / 4, self.refresh()).await;
+            let _ = timeout(POLL_INTERVAL / 4, self.refresh()).await;
         }
     }
 
@@ -400,7 +408,8 @@ impl ClusterPoller {
     pub(crate) async fn refresh(&self) {
         let mut reports = self.reports.subscribe();
         self.poll_requested.send_replace(());
-        let _or_timed_out = timeout(POLL_INTERVAL, reports.changed()).await;
+        // After a timeout, the last reports must do.
+        let _ = timeout(POLL_INTERVAL, reports.changed()).await;
     }
 
     /// Like [`ClusterPoller::refresh`], at a limited rate: each poll wakes every process (A8).
@@ -415,16 +424,20 @@ impl ClusterPoller {
     pub(crate) async fn run(&self, file: &Cluster, member: &[u8], proposer: Option<ProposerId>) {
         let (connected, node_failed) = Default::default();
         let polls = Polls { poller: self, member, proposer, connected, node_failed };
+
         let (rosters, clusters) = futures::channel::mpsc::unbounded();
         let discover = async {
-            let (mut known, _polled) = (file.clone(), rosters.unbounded_send(file.clone()));
+            let mut known = file.clone();
+            // No send fails, since the receiver lives as long as this future.
+            let _ = rosters.unbounded_send(file.clone());
             loop {
                 let id = ClientId(host::random());
                 if let Some(members) = synod_link::discover_members(&known, id.into(), POLL_TIMEOUT).await {
                     known = synod_link::locate_members(file, &members.rosters, id, POLL_TIMEOUT).await;
-                    let _polled = rosters.unbounded_send(known.clone());
+                    let _ = rosters.unbounded_send(known.clone());
                     self.discovered.send_replace(Some(known.clone()));
                 }
+
                 let failure = async {
                     sleep(DISCOVERY_INTERVAL).await;
                     polls.node_failed.notified().await;
@@ -436,6 +449,7 @@ impl ClusterPoller {
                 }
             }
         };
+
         let is_polled = |node| !matches!(node, NodeId::Acceptor(_));
         tokio::join!(
             self.probe(file),
@@ -448,10 +462,13 @@ impl ClusterPoller {
     async fn probe(&self, cluster: &Cluster) {
         let client =
             Client::connect(cluster.clone(), Options { deadline: POLL_TIMEOUT }).leaving_idle_sessions();
-        let (mut rounds, mut failures) = (self.round.subscribe(), 0);
+        let mut rounds = self.round.subscribe();
+        let mut failures = 0;
         loop {
             self.extra_polls.store(0, Ordering::Relaxed);
-            let (round, mark) = (*rounds.borrow_and_update(), self.high_water.get());
+            let round = *rounds.borrow_and_update();
+            let mark = self.high_water.get();
+
             // A read needs a quorum, but no leader. If no proposer reports that it leads, perhaps
             // only learners can reach the leader: an empty transaction finds out.
             let current = if self.has_recent_leader() {
@@ -461,10 +478,12 @@ impl ClusterPoller {
             };
             if let Ok(Some(current)) = current {
                 self.high_water.confirm(mark, current);
+                // The read vouches only for the round that was known when it began.
                 if round == *rounds.borrow() {
                     self.term.store(round + 1, Ordering::Relaxed);
                 }
             }
+
             let is_unanswered = matches!(
                 current,
                 Err(CallError::Unknown
@@ -474,8 +493,10 @@ impl ClusterPoller {
             failures = if is_unanswered { FAILURE_THRESHOLD.min(failures + 1) } else { 0 };
             self.has_leader
                 .send_if_modified(|has| std::mem::replace(has, failures < FAILURE_THRESHOLD) != *has);
+
             let pause = if is_unanswered { POLL_INTERVAL / 10 } else { POLL_INTERVAL };
-            let _or_timed_out = timeout(pause, rounds.changed()).await;
+            // A new round ends the pause early.
+            let _ = timeout(pause, rounds.changed()).await;
         }
     }
 
@@ -483,9 +504,10 @@ impl ClusterPoller {
     fn on_leader(&self, ballot: Ballot) {
         let mut highest = lock(&self.ballot);
         *highest = ballot.max(*highest);
+
         let round = ballot.round;
         // As a restarted member of etcd does, a gateway begins with a term that may be old.
-        let _is_known = self.term.compare_exchange(NO_TERM, round + 1, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.term.compare_exchange(NO_TERM, round + 1, Ordering::Relaxed, Ordering::Relaxed);
         let is_new = self.round.send_if_modified(|known| std::mem::replace(known, round.max(*known)) < round);
         self.leader_changes.fetch_add(is_new.into(), Ordering::Relaxed);
     }
@@ -510,12 +532,14 @@ impl Polls<'_> {
             proposer: self.proposer.map(|id| id.0.into()),
         };
         let card = poller.keys.card(&[self.member, &heartbeat.encode_to_vec()].concat());
+
         let (status, cards) = connection.status_and_cards(&card).await?;
         let health = if let NodeId::Learner(_) = node { connection.health().await? } else { None };
         let cluster = connection.cluster();
         let needs_stage = matches!(node, NodeId::Learner(_))
             && (cluster.is_none() || poller.reports.borrow().settled != cluster);
         let freshness = if needs_stage { Some(connection.freshness().await?) } else { None };
+
         let leads = matches!(&status, Status::Proposer(proposer) if proposer.phase == PhaseName::Leading);
         lock(&self.connected).insert(node, leads);
         match status {
@@ -524,6 +548,7 @@ impl Polls<'_> {
                 freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
                 poller.epoch.fetch_add(reports.merge_cards(cards).into(), Ordering::Relaxed);
+
                 if let Some(id) = connection.cluster() {
                     reports.clusters.insert(node, id);
                     // Another cluster counts its rounds anew.
@@ -533,6 +558,7 @@ impl Polls<'_> {
                         reports.edits = PlacementEdits::default();
                     }
                 }
+
                 health.iter().for_each(|health| _ = reports.edits.merge(&health.edits));
                 reports.troubles.insert(node, health.map(|health| health.troubles).unwrap_or_default());
                 poller.on_leader(learner.leader);
@@ -553,13 +579,17 @@ impl PollHandler for Polls<'_> {
         if connection.profile().is_none() && self.poller.reports.borrow().last_cluster.is_some() {
             return Err(RpcError::Closed);
         }
+
         loop {
-            let (keys, requested) = (self.poller.keys.keys(), self.poller.poll_requested.subscribe());
+            let keys = self.poller.keys.keys();
+            let requested = self.poller.poll_requested.subscribe();
             self.poll_once(node, connection).await?;
+
             // A learner names its cluster only in its hello, and may not have known it then.
             if matches!(node, NodeId::Learner(_)) && connection.cluster().is_none() {
                 return Err(RpcError::Closed);
             }
+
             // New keys are sent at once, because a learner keeps the last card of a gateway that
             // dies.
             if keys == self.poller.keys.keys() && !requested.has_changed().unwrap_or(false) {
@@ -587,12 +617,14 @@ impl PollHandler for Polls<'_> {
         if !lock(&self.connected).contains_key(&node) {
             sleep(POLL_INTERVAL / 10).await;
         }
+
         // During an election, the new term is due at any moment.
         let is_candidate = matches!(node, NodeId::Proposer(_)) && {
             let connected = lock(&self.connected);
             connected.contains_key(&node) && !connected.values().any(|leads| *leads)
         };
         let interval = if is_candidate { POLL_INTERVAL / 10 } else { POLL_INTERVAL };
-        let _or_timed_out = timeout(interval, requested.changed()).await;
+        // A request ends the pause early.
+        let _ = timeout(interval, requested.changed()).await;
     }
 }
