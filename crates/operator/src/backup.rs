@@ -180,7 +180,8 @@ enum Attempt {
 
 impl<R: FnMut(&str)> Download<R> {
     pub(crate) fn new(source: Source, min_slot: Slot, report: R) -> Download<R> {
-        let (source, waiter) = (source.with_observers(), Waiter::new());
+        let source = source.with_observers();
+        let waiter = Waiter::new();
         Download { source, waiter, min_slot, has_contact: false, report }
     }
 
@@ -193,6 +194,7 @@ impl<R: FnMut(&str)> Download<R> {
         if self.min_slot == Slot::ZERO {
             self.find_newest().await?;
         }
+
         for _ in 0..MAX_ATTEMPTS {
             let attempt;
             (target, attempt) = self.transfer(target, interval).await?;
@@ -222,12 +224,14 @@ impl<R: FnMut(&str)> Download<R> {
                 self.min_slot = newest;
                 break;
             }
+
             // No learner has this slot, but the replies say what is wrong with each.
             let mut probe = SnapshotTransfer::new(Slot(u64::MAX));
             if let Err(replies) = self.source.fetch(&mut probe, Slot::FIRST, |_| None::<()>).await {
                 self.wait(replies).await?;
             }
         }
+
         for learner in self.source.unusable() {
             let why = self.source.obstacle(learner).unwrap_or("it doesn't answer");
             (self.report)(&format!("{learner} may have a newer state, but {why}"));
@@ -241,8 +245,12 @@ impl<R: FnMut(&str)> Download<R> {
         mut target: Target,
         interval: Duration,
     ) -> Result<(Target, Attempt), BackUpError> {
-        let (mut transfer, mut contents) = (SnapshotTransfer::new(self.min_slot), SnapshotReader::new());
-        let (mut sender, mut keys, mut bytes, mut reported_at) = (None, 0, 0, Instant::now());
+        let mut transfer = SnapshotTransfer::new(self.min_slot);
+        let mut contents = SnapshotReader::new();
+        let mut sender = None;
+        let mut keys = 0;
+        let mut bytes = 0;
+        let mut reported_at = Instant::now();
         loop {
             let accept = |reply: &ChunkReply| {
                 if let ChunkReply::Chunk(chunk) = reply { Some(chunk.clone()) } else { None }
@@ -257,11 +265,13 @@ impl<R: FnMut(&str)> Download<R> {
                     }
                 },
             };
+
             let learner = *sender.insert(self.source.learner());
             match contents.read_chunk(&chunk.bytes) {
                 Ok(records) => (keys, bytes) = (keys + records.len(), bytes + chunk.bytes.len()),
                 Err(error) => return Ok((target, Attempt::Lost(learner, error.to_string()))),
             }
+
             target = self.write(target, chunk.bytes).await?;
             self.has_contact = true;
             self.waiter.on_progress(&mut self.report);
@@ -269,6 +279,7 @@ impl<R: FnMut(&str)> Download<R> {
                 let lost = |error| Attempt::Lost(learner, format!("{error}"));
                 return Ok((target, contents.finish().map_or_else(lost, Attempt::Complete)));
             }
+
             if reported_at.elapsed() >= interval {
                 reported_at = Instant::now();
                 (self.report)(&format!(
@@ -327,9 +338,11 @@ impl<R: FnMut(&str)> Download<R> {
         {
             return Err(BackUpError::Restoring);
         }
+
         if self.source.is_catching_up(self.min_slot) || is_deferred {
             self.waiter.extend();
         }
+
         self.has_contact |=
             is_deferred || replies.values().any(|reply| matches!(reply, Ok(_) | Err(RpcError::Silent(_))));
         let is_hopeless = !self.has_contact && self.waiter.elapsed() >= CONTACT_TIMEOUT;

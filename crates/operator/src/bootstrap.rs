@@ -299,6 +299,7 @@ async fn set_version(
     const OLDER: &str = "runs an older release: the cluster begins at that release's cluster version";
     let poller = StatusPoller::new(cluster, cluster.acceptors.keys().copied(), RPC_TIMEOUT);
     let ask = |mut connection: Connection| async { Ok((connection.versions().await?, connection)) };
+
     let mut version = wanted;
     let mut all = Vec::new();
     for (id, answer) in poller.once(ask).await {
@@ -317,6 +318,7 @@ async fn set_version(
             Err(error) => return collect_states(vec![(id, Err(error))], report).map(drop),
         }
     }
+
     let set = async |(id, mut connection): (AcceptorId, Connection)| {
         connection.push_control(&Control::ClusterVersion(Some(version)));
         // The reply to this query proves that the control message before it has arrived.

@@ -130,16 +130,20 @@ pub async fn discover(file: &Cluster, timeout: Duration) -> Result<Membership, R
     let began = Instant::now();
     let affiliation = synod_link::Affiliation::of_or_new(file);
     let file = &affiliation.attached_to(file);
+
     let Some(known) = synod_link::discover_members(file, client_id, timeout).await else {
         if let Some(why) = affiliation.doubt() {
             return Err(ReconfigurationError::Mismatch(RpcError::Link(std::io::Error::other(why).into())));
         }
+
+        // Discovery hides refusals. A handshake shows a wrong file or certificate.
         let remaining = timeout.saturating_sub(began.elapsed());
         let handshakes = StatusPoller::members(file, remaining).once(|_| async { Ok(()) }).await;
         let mismatch =
             handshakes.into_iter().filter_map(|(_, reply)| reply.err()).find(RpcError::is_mismatch);
         return Err(mismatch.map_or(ReconfigurationError::Unknown, ReconfigurationError::Mismatch));
     };
+
     let id = known.cluster.ok_or(ReconfigurationError::Unknown)?;
     let cluster = synod_link::locate_members(file, &known.rosters, ClientId(host::random()), timeout).await;
     Ok(Membership { cluster, id, rosters: known.rosters })

@@ -236,15 +236,18 @@ pub async fn load_reporting(
 ) -> Result<Loaded, LoadError> {
     let RestoreOptions { replay, without_leases, skipped_revisions } = options.restore;
     let unusable = |error| RestoreError::Unusable { error };
+    // The first pass only verifies, so that a bad file changes nothing.
     let mut reader = Reader::of_file(rewound(&file)?).map_err(unusable)?.with_replay(replay.clone());
     if options.has_empty_wal {
         reader.assume_empty_wal();
     }
+
     let mut misfits = Misfits::new(limits);
     while let Some(records) = reader.records().map_err(unusable)? {
         misfits.name(&records, |line| report.line(Level::Info, line));
     }
     reader.leveled_notes().iter().for_each(|(level, note)| report.line(*level, note));
+
     let known_term = reader.etcd_term().max(reader.lineage().map(|it| it.base_round)).unwrap_or(0);
     let files_bump = reader.bump();
     let etcd_passwords = reader.etcd_passwords();
@@ -252,6 +255,7 @@ pub async fn load_reporting(
     let total_bytes = reader.total_bytes();
     let origin = reader.origin();
     let rights = reader.rights().clone();
+
     let verified = reader.finish().map_err(unusable)?;
     misfits.check(&rights, if without_leases { 0 } else { leases.len() })?;
     let mut summary = verified.summary;
@@ -268,15 +272,18 @@ pub async fn load_reporting(
     // The option is part of the restore's id: one that began with leases must not end without them.
     let checksum = verified.checksum ^ u64::from(without_leases && !leases.is_empty());
     let mut wanted = Lineage::of_etcd(checksum, summary.revision, known_term);
+
     // No file knows the terms of the clusters that were restored since it was made. The clock is
     // above them all, since no cluster elects a leader each millisecond.
     let now_ms = host::unix_time().as_millis() as u64;
     if known_term < now_ms {
         wanted.base_round = now_ms;
     }
+
     wanted.source = origin.cluster_id;
     wanted.is_recovery = options.is_recovery || origin.is_rescued;
     wanted.skip = skipped_revisions.max(origin.skip).max(if wanted.is_recovery { RECOVERY_SKIP } else { 0 });
+
     if let Some(settings) = &options.settings {
         // Only a recovery stops the old members: a restored cluster may be a copy of one that goes
         // on.
@@ -285,7 +292,9 @@ pub async fn load_reporting(
             Some((checksum, reported)) if *checksum == wanted.checksum && wanted.is_recovery => reported,
             Some(_) | None => {
                 if origin.is_rescued && !options.is_recovery {
-                    report.line(Level::Warning, "this file's .report isn't beside it, so members that an earlier recovery has dropped won't stop by themselves",
+                    report.line(
+                        Level::Warning,
+                        "this file's .report isn't beside it, so members that an earlier recovery has dropped won't stop by themselves",
                     );
                 }
                 &options.predecessors
@@ -293,6 +302,7 @@ pub async fn load_reporting(
         };
         formation::form_if_new(client.cluster(), settings, &wanted, old, earlier, &mut report).await?;
     }
+
     let mut progress = Progress::begin(client, report).await;
     let content = Content { rights: &rights, leases: &leases };
     let (backup, lineage) = match lineage::begin(client, wanted, content, &mut progress).await? {
@@ -305,6 +315,7 @@ pub async fn load_reporting(
     for line in bump::advice(lineage.skip.saturating_add(files_bump), lineage.loaded_revision()) {
         progress.warn(&line);
     }
+
     // The backup's size quota takes the place of the cluster's at the end. It may be too small for
     // the keys, if an earlier run has set it.
     if total_bytes.is_some() {
@@ -313,6 +324,7 @@ pub async fn load_reporting(
     if !without_leases {
         pipeline::grant(client, backup, &leases, &mut progress).await?;
     }
+
     // If the file was replaced after verification, that is noticed below, and the restore is left
     // unfinished.
     let changed = |error: ReadError| RestoreError::Changed(error.to_string());
@@ -328,6 +340,7 @@ pub async fn load_reporting(
     if reader.finish().map_err(changed)? != verified {
         return Err(RestoreError::Changed("it isn't the file that was checked".into()).into());
     }
+
     if rights != Rights::default() {
         let rights = without_tokens(rights);
         progress.retry(|| client.change_rights(RightsChange::Restore(rights.clone()))).await?;
@@ -340,6 +353,7 @@ pub async fn load_reporting(
             kept => kept?,
         }
     }
+
     if let Some(bytes) = total_bytes {
         progress.retry(|| client.limit_total_bytes(bytes)).await?;
     }
@@ -365,6 +379,7 @@ pub async fn load_reporting(
             if lineage.is_recovery { "as a recovery does" } else { "as the restore was told when it began" };
         progress.report(&format!("skipped {} revisions, {why}", lineage.skip));
     }
+
     summary.keys = keys;
     summary.revision = lineage.loaded_revision();
     Ok(Loaded { backup: Verified { summary, checksum, ..verified }, was_finished: false })

@@ -59,10 +59,12 @@ impl Meta {
         file.read_exact_at(&mut page, offset).ok()?;
         let body = &page[PAGE_HEADER_BYTES..];
         let field = |offset, size| number(body, offset, size).ok();
+
         // FNV-1a.
         let checksum = body[..META_BYTES].iter().fold(0xcbf2_9ce4_8422_2325_u64, |checksum, byte| {
             (checksum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
         });
+
         let meta = Meta {
             page_bytes: field(8, 4)?,
             root: field(16, 8)?,
@@ -97,8 +99,11 @@ impl Database {
             |offset| Meta::read(&file, offset).ok_or_else(|| damaged("a meta page is wrong or missing"));
         let first = read(0)?;
         let second = read(first.page_bytes)?;
+        // Commits write the two meta pages in turn.
         let meta = if second.transaction > first.transaction { second } else { first };
-        let (found, needed) = (file.metadata()?.len(), meta.pages.saturating_mul(meta.page_bytes));
+
+        let found = file.metadata()?.len();
+        let needed = meta.pages.saturating_mul(meta.page_bytes);
         if found < needed {
             let text =
                 format!("etcd's file is cut after {found} of {needed} bytes: it was copied only in part");
@@ -131,8 +136,10 @@ impl Database {
         })
         .tree(self.meta.root, 0)?;
         let Some(Entry { value, offset, .. }) = bucket else { return Ok(false) };
+
         let mut walk = Walk::new(self, &mut visit);
         match number(&value, 0, 8)? {
+            // A small bucket has no root page: its only leaf follows its header.
             0 => {
                 let page = value.slice(BUCKET_HEADER_BYTES.min(value.len())..);
                 walk.leaf(&page, offset + BUCKET_HEADER_BYTES as u64)?;
@@ -178,9 +185,11 @@ impl<'a> Walk<'a> {
     fn read_page(&mut self, id: u64) -> io::Result<Bytes> {
         let Database { file, meta: Meta { page_bytes, pages, .. } } = self.database;
         let wrong = || damaged(format_args!("page {id} is wrong or missing"));
+        // The first two pages are the meta pages.
         if !(2..*pages).contains(&id) {
             return Err(wrong());
         }
+
         let mut header = [0; PAGE_HEADER_BYTES];
         file.read_exact_at(&mut header, id * page_bytes)?;
         let count = number(&header, 12, 4)? + 1;
@@ -188,6 +197,8 @@ impl<'a> Walk<'a> {
         if number(&header, 0, 8)? != id || count > pages - id || bytes > MAX_PATH_BYTES - self.path_bytes {
             return Err(wrong());
         }
+
+        // Pages that refer to each other in a circle use up this budget.
         self.pages_left = self.pages_left.checked_sub(count).ok_or_else(wrong)?;
         let mut page = vec![0; bytes as usize];
         file.read_exact_at(&mut page, id * page_bytes)?;
@@ -200,6 +211,7 @@ impl<'a> Walk<'a> {
         if number(page, 8, 2)? != LEAF_PAGE {
             return Err(wrong());
         }
+
         let mut previous_end = 0;
         for index in 0..number(page, 10, 2)? as usize {
             let element = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
@@ -210,10 +222,12 @@ impl<'a> Walk<'a> {
                 return Err(wrong());
             }
             previous_end = end;
+
             let key = page.slice(start as usize..middle as usize);
             if self.last_key.replace(key.clone()).is_some_and(|last| last >= key) {
                 return Err(wrong());
             }
+
             (self.visit)(Entry {
                 key,
                 value: page.slice(middle as usize..end as usize),

@@ -61,6 +61,7 @@ pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io:
         }
         Ok(())
     })?;
+
     database.scan("authRoles", |entry| {
         let name = name("role", &entry.key)?;
         let role = EtcdRole::decode(entry.value).map_err(damaged)?;
@@ -68,6 +69,7 @@ pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io:
         rights.roles.insert(name, grants);
         Ok(())
     })?;
+
     database.scan("authUsers", |entry| {
         let user_name = name("user", &entry.key)?;
         let user = EtcdUser::decode(entry.value).map_err(damaged)?;
@@ -81,13 +83,16 @@ pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io:
                 BCRYPT_COSTS.end()
             )));
         }
+
         let roles = user.roles.iter().map(|role| name("role", role)).collect::<io::Result<_>>()?;
         rights.users.insert(user_name, User { password, since: rights.changes, roles });
         Ok(())
     })?;
+
     if rights.login && !rights.users.get(ROOT).is_some_and(|root| root.roles.contains(ROOT)) {
         return Err(damaged("logins are on without a user root"));
     }
+
     // The restore draws the seal.
     rights.seal = rights.login.then(Secret::default);
     Ok(rights)
@@ -111,19 +116,23 @@ fn grants(name: &str, role: EtcdRole) -> io::Result<Grants> {
             1 => Access::Write,
             2 => Access::ReadWrite,
             _ => {
-                let (name, key) = (escape(name.as_bytes()), escape(&key));
+                let name = escape(name.as_bytes());
+                let key = escape(&key);
                 return Err(unfit(format!(
                     "role \"{name}\" has a right of unknown kind {kind} to \"{key}\""
                 )));
             }
         };
+
         // A copy, so that the right doesn't keep its page in memory.
         let first = Bytes::copy_from_slice(&key);
         let keys = match &range_end[..] {
             [] => KeyRange::one(first),
+            // For etcd, this end means all keys from the first one on.
             [0] => KeyRange { first, end: None },
             end => KeyRange::range(first, end.to_vec()),
         };
+
         // etcd may list a range twice, and then allows what either entry does.
         let known = grants.entry(keys).or_insert(access);
         if *known != access {

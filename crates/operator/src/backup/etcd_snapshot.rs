@@ -143,12 +143,14 @@ impl EtcdSnapshot {
         let mut state = EtcdState::default();
         verify_checksum(&database, &mut state)?;
         state.rights = etcd_rights::read(&database, &mut state.notes)?;
+
         database.scan("lease", |entry| {
             let Lease { id, ttl } = Lease::decode(entry.value).map_err(damaged)?;
             let id = NonZeroU64::new(id).ok_or_else(|| damaged("a lease has no id"))?;
             state.leases.insert(LeaseId(id), ttl.max(1).unsigned_abs().saturating_mul(1_000));
             Ok(())
         })?;
+
         database.scan("meta", |entry| {
             match &entry.key[..] {
                 b"term" => state.term = first_number(&entry.value)?,
@@ -160,6 +162,7 @@ impl EtcdSnapshot {
             }
             Ok(())
         })?;
+
         let mut snapshot = EtcdSnapshot {
             database,
             state,
@@ -259,11 +262,13 @@ impl EtcdSnapshot {
         let EtcdSnapshot { database, state, index, next_pass, .. } = self;
         let mut index_bytes = 0;
         let is_etcds = database.scan("key", |entry| {
+            // The key is a revision, `_`, a number within it, and `t` for a tombstone.
             let is_delete = match entry.key.get(8..) {
                 Some([b'_', _, _, _, _, _, _, _, _]) => false,
                 Some([b'_', _, _, _, _, _, _, _, _, b't']) => true,
                 _ => return Err(damaged("a change has no revision")),
             };
+
             state.revision = state.revision.max(revision(first_number(&entry.key)?)?);
             let place = Place { offset: entry.offset, bytes: entry.value.len() };
             let KeyValue { key, version, .. } = KeyValue::decode(entry.value).map_err(damaged)?;
@@ -272,22 +277,27 @@ impl EtcdSnapshot {
             if !state.is_bumped {
                 state.changed_at = revision(first_number(&entry.key)?)?;
             }
+
             if state.is_bumped || key[..] < *first || next_pass.as_deref().is_some_and(|end| key[..] >= *end)
             {
                 return Ok(());
             }
+
             let bytes = |key: &[u8]| key.len() + INDEX_ENTRY_BYTES;
             if is_delete {
                 index_bytes -= index.remove(&key[..]).map_or(0, |_| bytes(&key));
             } else if index.insert(key[..].into(), place).is_none() {
                 index_bytes += bytes(&key);
             }
+
+            // The highest keys are left to the next pass.
             while index_bytes > INDEX_BYTES.get() && index.len() > 1 {
                 *next_pass = index.pop_last().map(|(key, _)| key);
                 index_bytes -= next_pass.as_deref().map_or(0, bytes);
             }
             Ok(())
         })?;
+
         if is_etcds { Ok(()) } else { Err(io::Error::other("this is a bbolt file, but not one of etcd's")) }
     }
 
@@ -297,7 +307,9 @@ impl EtcdSnapshot {
             let Some(first) = self.next_pass.take() else { return Ok(None) };
             self.index_from(&first)?;
         }
-        let (mut records, mut bytes) = (Vec::new(), 0);
+
+        let mut records = Vec::new();
+        let mut bytes = 0;
         while bytes < CHUNK_BYTES.get()
             && let Some((_, place)) = self.index.pop_first()
         {
@@ -318,6 +330,7 @@ impl EtcdSnapshot {
         if !is_possible {
             return Err(damaged(format_args!("the revisions of key \"{}\" are impossible", escape(&key))));
         }
+
         let named = NonZeroU64::new(lease).map(LeaseId);
         let lease = named.filter(|lease| self.state.leases.contains_key(lease));
         if lease != named && !std::mem::replace(&mut self.has_dangling_lease, true) {
@@ -329,6 +342,7 @@ impl EtcdSnapshot {
                 ),
             ));
         }
+
         Ok((key, Record { stamp: KeyMetadata { created, modified, version }, value, lease }))
     }
 }
@@ -342,8 +356,10 @@ fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()>
         CHECKSUM_BYTES => true,
         _ => return Err(damaged("it is cut, or has bytes after its end")),
     };
+
     let end = if is_snapshot { state.bytes - CHECKSUM_BYTES } else { database.used_bytes() };
-    let (mut hasher, mut buffer) = (Sha256::new(), vec![0; 64 << 10]);
+    let mut hasher = Sha256::new();
+    let mut buffer = vec![0; 64 << 10];
     for offset in (0..end).step_by(buffer.len()) {
         let part = (end - offset).min(buffer.len() as u64) as usize;
         file.read_exact_at(&mut buffer[..part], offset)?;
@@ -351,10 +367,12 @@ fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()>
     }
     let checksum = hasher.finalize();
     state.checksum = first_number(&checksum)?;
+
     if !is_snapshot {
         state.is_database = true;
         return Ok(());
     }
+
     let mut recorded = [0; CHECKSUM_BYTES as usize];
     file.read_exact_at(&mut recorded, end)?;
     if recorded[..] == checksum[..] { Ok(()) } else { Err(damaged("its checksum is wrong")) }

@@ -156,9 +156,12 @@ impl Reader<File> {
 impl<R: Read> Reader<R> {
     /// Begins to read a backup from `input`.
     pub fn new(input: R) -> Result<Reader<R>, ReadError> {
-        let (mut input, mut start) = (Unpacked::new(input).map_err(BackupError::Io)?, Vec::new());
+        let mut input = Unpacked::new(input).map_err(BackupError::Io)?;
+        let mut start = Vec::new();
         input.by_ref().take(SIGNATURE_BYTES as u64).read_to_end(&mut start).map_err(BackupError::Io)?;
+
         if is_bbolt(&start) {
+            // A database is read out of order, which a stream does not allow.
             let snapshot = spool(Cursor::new(start).chain(input)).and_then(EtcdSnapshot::open);
             return Ok(Reader::of(Input::Etcd(snapshot.map_err(BackupError::Io)?.into())));
         }
@@ -219,6 +222,7 @@ impl<R: Read> Reader<R> {
         let Some(EtcdState { revision, leases, rights, notes, is_database, .. }) = self.etcd() else {
             return Vec::new();
         };
+
         let contents = format!(
             "etcd's state at its revision {}, with {} leases, {} users and {} roles; logins are {}",
             revision.next(),
@@ -232,6 +236,7 @@ impl<R: Read> Reader<R> {
              etcd can still run, use `etcdctl snapshot save`"
                 .into()
         });
+
         std::iter::once(contents)
             .chain(of_wal)
             .map(|note| (Level::Info, note))

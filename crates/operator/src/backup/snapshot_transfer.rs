@@ -65,8 +65,9 @@ impl ChunkRequest for SnapshotTransfer {
 
     async fn send(&mut self, learner: &mut Pipeline) -> Result<ChunkReply, RpcError> {
         let message = |fetch| Message::Learner(ToLearner::SnapshotFetch(fetch));
-        let (request, ahead) =
-            (message(self.request()), self.slot.map(SnapshotFetch::next_chunk).map(message));
+        let request = message(self.request());
+        let ahead = self.slot.map(SnapshotFetch::next_chunk).map(message);
+
         let is_wanted =
             |reply: &ToClient| matches!(reply, ToClient::SnapshotChunk(chunk) if self.is_next(chunk));
         let reply = learner.request(&request, ahead, is_wanted).await?;

@@ -93,6 +93,7 @@ impl StateFetch {
             limit: u64::MAX,
             want: QueryKind::Records,
         })));
+
         let mut fetch = StateFetch {
             connection,
             transfer: SnapshotTransfer::new(probe.slot()),

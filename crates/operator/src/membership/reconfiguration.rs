@@ -66,6 +66,7 @@ pub(super) async fn reconfigure_and_move(
         for (node, address) in moves {
             moved.addresses.get_mut(node).ok_or(edit::EditError::NoMember(*node))?.clone_from(address);
         }
+
         refuse_older_releases(&membership, &moved, edit, timeout).await?;
         let disks = join_acceptors(&membership, &moved, edit, timeout, &mut report).await?;
         let next = next_roster(&moved, edit, &disks)?;
@@ -75,6 +76,7 @@ pub(super) async fn reconfigure_and_move(
             let why = "two members would have one address, which needs cluster version 4: `synod admin upgrade` raises it";
             return Err(edit::EditError::Fault(why).into());
         }
+
         let is_same = Roster { number: now.number, ..next.clone() } == **now;
         if is_same && reported_number.is_none() {
             return Ok((membership.rosters, false));
@@ -105,6 +107,7 @@ pub(super) fn keep_member_list(roster: &Roster, edit: &Edit) -> Result<(), edit:
         | NodeId::Learner(LearnerId(id)) => members.iter().any(|member| member["number"] == id),
         NodeId::Client(_) => false,
     };
+
     let only_removes =
         edit.replace.is_empty() && edit.add.is_empty() && edit.moved.is_none() && edit.quorums.is_none();
     if only_removes && !edit.remove.iter().any(is_listed) {
@@ -134,6 +137,7 @@ async fn refuse_older_releases(
         .add
         .iter()
         .filter(|member| !matches!(member.node, NodeId::Acceptor(_)) && !now.contains(member.node));
+
     for (node, address) in acceptors.chain(others.map(|member| (member.node, member.address.clone()))) {
         let mut cluster = membership.cluster.clone();
         match node {
@@ -142,12 +146,14 @@ async fn refuse_older_releases(
             NodeId::Learner(id) => drop(cluster.learners.insert(id, address)),
             NodeId::Client(_) => continue,
         }
+
         // The process may have just been started. If it doesn't reply, a later step reports that.
         wait_until_listening(&cluster, std::iter::once(node), SHORT_TIMEOUT.min(timeout), |_| {}).await;
         let Ok(connection) = rpc::connect(&cluster, node, SHORT_TIMEOUT).await else { continue };
         if connection.protocol() >= ClusterVersion::NEWEST.min_protocol(node) {
             continue;
         }
+
         let version = cluster_version(&membership.cluster).await;
         if let Some(version) = version.filter(|version| connection.protocol() < version.min_protocol(node)) {
             let why = format!(

@@ -27,6 +27,7 @@ pub(super) fn advice(skipped: u64, loaded: Revision) -> Vec<String> {
          restore, recovery or forced start has named since this file was saved, if that is more"
     );
     let later = later_bump_advice(loaded);
+
     match skipped {
         0 => vec![format!(
             "no revisions are skipped. If clients have seen later ones than this file has, fencing tokens fall, and \

@@ -29,6 +29,7 @@ pub(super) async fn form_if_new(
     let ask = |mut connection: Connection| async move { connection.status().await };
     let poller = StatusPoller::members(cluster, STATUS_TIMEOUT);
     let (replies, members) = tokio::join!(poller.once(ask), membership::discover(cluster, DISCOVERY_TIMEOUT));
+
     // The restore's first call says what doesn't match.
     if replies.iter().all(|(_, reply)| reply.is_err())
         && replies.iter().any(|(_, it)| it.as_ref().is_err_and(|it| it.is_mismatch()))
@@ -47,11 +48,13 @@ pub(super) async fn form_if_new(
             Ok(_) | Err(_) => {}
         }
     }
+
     let is_open = formations.iter().any(|formation| formation.cluster().is_some());
     let is_empty = formations.len() == cluster.acceptors.len() && !is_open;
     if is_empty && !learners.is_empty() {
         return Err(LoadError::OldLearners(learners.join(", ")));
     }
+
     // Forming needs every acceptor, but a formed cluster only a quorum. An acceptor that is
     // prepared later on waits to join.
     let is_interrupted = formations.iter().any(|formation| matches!(formation, Formation::Prepared { .. }))
@@ -72,6 +75,7 @@ pub(super) async fn form_if_new(
     if is_formed {
         return Ok(());
     }
+
     if let Some(old) = old
         && claimants(cluster).await.contains(&old)
     {
@@ -80,6 +84,7 @@ pub(super) async fn form_if_new(
              clients to move to this cluster; their logs name the way back. Rehearse only at other addresses"
         ));
     }
+
     // Every step reports every acceptor's state, also if it hasn't changed.
     let mut reported = std::collections::BTreeSet::new();
     let step = |acceptor, line: &str| {
@@ -87,6 +92,7 @@ pub(super) async fn form_if_new(
             report.line(Level::Info, &format!("{acceptor}: {line}"));
         }
     };
+
     // Below cluster version 3, only its revision shows that a cluster was loaded.
     if lineage.loaded_revision() == Revision::ZERO {
         form_successor(cluster, settings, old, bootstrap::STARTUP_TIMEOUT, step).await?;

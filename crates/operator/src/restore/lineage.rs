@@ -58,6 +58,8 @@ pub(super) async fn begin(
     let recorded = found.and_then(|found| found.lineage);
     let own = recorded.filter(|recorded| recorded.checksum == wanted.checksum);
     let revision = found.map_or(read.value.revision, |found| found.revision);
+
+    // An earlier run with this backup has finished.
     if let Some(own) = own
         && found.is_some_and(|found| found.stage == Some(Stage::Serving))
     {
@@ -70,6 +72,7 @@ pub(super) async fn begin(
             Ok(Start::Finished(revision))
         };
     }
+
     if revision > Revision::ZERO {
         return Err(RestoreError::Refused(Refusal::NotEmpty { revision }).into());
     }
@@ -79,6 +82,7 @@ pub(super) async fn begin(
              the clients that may have read that",
         );
     }
+
     let command = AdminCommand::BeginLoad(wanted);
     let under_way = match progress.retry(|| client.administer(&command)).await {
         Ok(()) => {
@@ -92,6 +96,8 @@ pub(super) async fn begin(
         }
         Err(error) => return Err(error.into()),
     };
+
+    // An id doesn't show its skip, so try those that an earlier run may have had.
     match [0, wanted.skip, RECOVERY_SKIP].into_iter().find(|skip| id_of(wanted.checksum, *skip) == under_way)
     {
         Some(skip) => {

@@ -33,13 +33,16 @@ impl Misfits {
     /// Reports those of these records that exceed the limits.
     pub(super) fn name(&mut self, records: &[(Bytes, Record)], mut report: impl FnMut(&str)) {
         for (key, record) in records {
-            let (key_bytes, value_bytes) = (key.len() as u64, record.value.len() as u64);
+            let key_bytes = key.len() as u64;
+            let value_bytes = record.value.len() as u64;
             if key_bytes <= self.limits.key_bytes && value_bytes <= self.limits.value_bytes {
                 continue;
             }
+
             self.longest_key = self.longest_key.max(key_bytes);
             self.longest_value = self.longest_value.max(value_bytes);
             self.count += 1;
+
             if self.count <= MAX_NAMED {
                 let key = excerpt(&escape(key));
                 report(&format!("too long: {key} has {key_bytes} bytes, and its value {value_bytes}"));
@@ -59,7 +62,9 @@ impl Misfits {
                 return Err(RestoreError::TooLong { what, found, limit });
             }
         }
+
         let bytes = wire::encode_opaque(&RightsChange::Restore(rights.clone())).len();
+        // Only its size is checked, so zeros stand in for the command.
         let change = &vec![0; bytes + SEAL_BYTES + USER_BYTES * rights.users.len()][..];
         let text = if wire::encode_opaque(rights).len() > MAX_RIGHTS_BYTES {
             format!(

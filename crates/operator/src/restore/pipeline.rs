@@ -104,13 +104,17 @@ pub(super) async fn send(
     mut next_chunk: impl FnMut() -> Result<Option<Vec<(Bytes, Record)>>, RestoreError>,
     progress: &mut Progress<impl Report>,
 ) -> Result<(), RestoreError> {
-    let (mut waiting, mut is_read, mut failure) = (VecDeque::new(), false, None);
-    let (mut calls, mut in_flight_bytes) = (FuturesUnordered::new(), 0);
+    let mut waiting = VecDeque::new();
+    let mut is_read = false;
+    let mut failure = None;
+    let mut calls = FuturesUnordered::new();
+    let mut in_flight_bytes = 0;
     loop {
         // After a failure, the calls in flight end first. Then one pause serves all their retries.
         if let Some(error) = failure.take_if(|_| calls.is_empty()) {
             progress.wait_before_retry(error).await?;
         }
+
         // Calls that begin together share a proposal, and their replies a message.
         let is_half_empty =
             calls.len() <= MAX_IN_FLIGHT_CALLS.get() / 2 && in_flight_bytes <= progress.window.bytes / 2;
@@ -131,6 +135,7 @@ pub(super) async fn send(
                 },
             }
         }
+
         let Ok(ended) = timeout(SILENCE, calls.next()).await else {
             let reason = match client.with_deadline(SILENCE / 5).record("", Consistency::Linearizable).await {
                 Ok(_) => {
@@ -142,6 +147,7 @@ pub(super) async fn send(
             progress.waiter.explain(&reason, |line| progress.report.line(Level::Info, line));
             continue;
         };
+
         let Some((key, record, result)) = ended else { return Ok(()) };
         let bytes = size(&key, &record);
         in_flight_bytes -= bytes + CALL_BYTES;
@@ -171,7 +177,9 @@ async fn call(
 ) -> (Bytes, Record, Result<Duration, CallError>) {
     // The session retries what is lost. A new call would repeat what is only slow.
     let transfer_time = Duration::from_micros(size(&key, &record) * DEADLINE_US_PER_BYTE);
-    let (client, began) = (client.with_deadline(STALL_TIMEOUT + transfer_time), Instant::now());
+    let client = client.with_deadline(STALL_TIMEOUT + transfer_time);
+    let began = Instant::now();
+
     let result = client.restore(key.clone(), record.clone(), backup).await.map(|_| began.elapsed());
     let result = match (result, record.lease) {
         (Ok(latency), Some(lease)) => {
@@ -213,7 +221,10 @@ impl<R: Report> Progress<R> {
     pub(super) async fn begin(client: &Client, report: R) -> Progress<R> {
         let mut source = Source::new(client.cluster(), None).with_observers();
         source.attach(client, Slot::FIRST).await;
-        let (client, waiter, reported_at) = (client.clone(), Waiter::new(), Instant::now());
+
+        let client = client.clone();
+        let waiter = Waiter::new();
+        let reported_at = Instant::now();
         let window =
             Window { bytes: MIN_WINDOW_BYTES.min(MAX_IN_FLIGHT_BYTES.get()), min_latency: STALL_TIMEOUT };
         Progress { client, source, awaited: None, waiter, window, reported_at, keys: 0, bytes: 0, report }
@@ -297,7 +308,7 @@ impl<R: Report> Progress<R> {
             // Only one copy of the call was refused, or the session has expired. Try again.
             CallError::Failed(Failure::Refused(Refusal::NoSession | Refusal::OutsideWindow)) => {}
             CallError::Failed(Failure::Refused(Refusal::FULL)) => {
-                self.report.line(Level::Info, 
+                self.report.line(Level::Info,
                     "the keys exceed this cluster's size limit: raise it with `synod admin limit`, then run this again",
                 );
                 return Err(RestoreError::Refused(Refusal::FULL));
