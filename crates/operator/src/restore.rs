@@ -294,7 +294,7 @@ pub async fn load_reporting(
                 if origin.is_rescued && !options.is_recovery {
                     report.line(
                         Level::Warning,
-                        "this file's .report isn't beside it, so members that an earlier recovery has dropped won't stop by themselves",
+                        "this file's .report isn't beside it, or is damaged or of a newer release, so members that an earlier recovery has dropped won't stop by themselves",
                     );
                 }
                 &options.predecessors
