@@ -258,7 +258,7 @@ mod tests {
         let moved = directory.with_extension("moved");
         fs::rename(&directory, &moved).unwrap();
         assert!(data.check(start + CHECK_INTERVAL).is_ok(), "not checked again so soon");
-        let text = data.check(start + 2 * CHECK_INTERVAL).unwrap_err().to_string();
+        let text = data.check(start + 2 * CHECK_INTERVAL).unwrap_err().worded(Default::default());
         assert!(text.contains(&directory.display().to_string()) && text.contains("synod status"), "{text}");
         // Another directory with the same name doesn't count.
         fs::create_dir(&directory).unwrap();

@@ -295,7 +295,7 @@ fn read_facts(survivors: &mut Survivors, backup: &Path) -> Result<Option<Facts>,
     match report_file::read(backup) {
         Ok(facts) => Ok(facts),
         Err(error @ FactsError::Newer(_)) if !survivors.leaves_out_path(backup) => {
-            Err(RecoveryError::File(report, std::io::Error::other(error)))
+            Err(RecoveryError::File(report, io::Error::other(error)))
         }
         Err(error) => {
             survivors.skip(&report.display().to_string(), error);

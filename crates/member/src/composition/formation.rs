@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use synod_operator::StatusPoller;
 use synod_operator::bootstrap::{FormError, UnattendedFormation};
-use synod_operator::rpc::RpcError;
+use synod_operator::rpc::{self, RpcError};
 use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation, Status};
@@ -95,8 +96,8 @@ impl<'a> Founder<'a> {
     /// The wait for the founders that don't answer within `limit`, if there are any.
     pub(crate) async fn call_roll(&self, limit: Duration) -> Option<Wait> {
         let others = self.cluster.acceptors.keys().copied().filter(|id| Some(*id) != self.formation.only);
-        let poller = StatusPoller::new(self.cluster, Vec::from_iter(others), limit);
-        let replies = poller.once(|mut acceptor| async move { acceptor.form(FormStep::Query).await }).await;
+        let ask = |id| async move { (id, rpc::form(self.cluster, id, FormStep::Query, limit).await) };
+        let replies = join_all(Vec::from_iter(others.map(ask))).await;
 
         let errors = Vec::from_iter(replies.into_iter().filter_map(|(id, reply)| Some((id, reply.err()?))));
         if errors.is_empty() || errors.iter().any(|(_, error)| error.is_mismatch()) {

@@ -22,18 +22,18 @@ pub struct MemberConfig {
     pub flags: Flags,
     /// What the log must say of flags that aren't obeyed.
     pub warnings: Vec<String>,
-    pub(crate) data_dir: PathBuf,
+    pub(super) data_dir: PathBuf,
     /// Whether a member without data joins a running cluster.
-    pub(crate) joins: bool,
+    pub(super) joins: bool,
     /// The URLs at which the flags say that the others reach it.
-    pub(crate) peer_urls: Vec<String>,
+    pub(super) peer_urls: Vec<String>,
     /// The tuning of `SYNOD_*` variables.
-    pub(crate) overrides: Vec<Override>,
-    pub(crate) engine: Engine,
-    pub(crate) max_learners: usize,
+    pub(super) overrides: Vec<Override>,
+    pub(super) engine: Engine,
+    pub(super) max_learners: usize,
     /// The size quota, or 0 for none.
-    pub(crate) quota_bytes: u64,
-    pub(crate) compaction: Option<AutoCompaction>,
+    pub(super) quota_bytes: u64,
+    pub(super) compaction: Option<AutoCompaction>,
 }
 
 impl MemberConfig {

@@ -240,13 +240,13 @@ impl Home {
     }
 
     /// Writes the record, and the cluster file for the `synod` command.
-    pub(crate) fn save(&self, security: &PeerSecurity) -> Result<()> {
+    pub(super) fn save(&self, security: &PeerSecurity) -> Result<()> {
         self.save_record()?;
         write_private(&self.path.join(CLUSTER_FILE), &self.cluster_text(security)?)
     }
 
     /// The cluster of the voters. Until it is admitted, this member is an observer.
-    pub(crate) fn cluster(
+    pub(super) fn cluster(
         &self,
         config: &MemberConfig,
         security: &PeerSecurity,

@@ -10,7 +10,8 @@ use crate::seeds::for_several_seeds;
 
 /// All but the one about these tests' open ports.
 fn warnings(member: &Etcd) -> Vec<String> {
-    let is_loud = |line: &&str| (line.contains("WARN") || line.contains("ERROR")) && !line.contains("isn't encrypted");
+    let is_loud =
+        |line: &&str| (line.contains("WARN") || line.contains("ERROR")) && !line.contains("isn't encrypted");
     member.log().lines().filter(is_loud).map(String::from).collect()
 }
 
