@@ -25,7 +25,7 @@ use synod_member::member_list::{Entry, MemberList, Registry, stable_id};
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, ProposerId};
 use tokio::net::{UdpSocket, lookup_host};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::api::etcdserverpb::Member;
 use crate::limits::Limiters;
@@ -265,27 +265,19 @@ impl Membership {
             return for_clients(registry.list());
         }
 
-        let mut all = BTreeMap::from_iter(self.running().chain([self.card.clone()]).map(|it| (it.id, it)));
-        let serving = self.serving();
-        let at =
-            |address: &str| member(&self.cluster, vec![format!("{}://{address}", scheme(&self.cluster))]);
+        let mut all = self.live();
+        let mut cards = BTreeMap::from_iter(self.running().map(|it| (it.id, it)));
         for entry in self.cluster.gateways.iter().filter(|entry| is_connectable(entry)) {
-            let listed = at(entry);
-            let current = self.poller.gateway_address(&self.cluster, entry);
-            if current.as_ref() == Some(entry) || serving.iter().any(|it| it.id == listed.id) {
-                all.entry(listed.id).or_insert(listed);
+            let Some(current) = self.poller.gateway_address(&self.cluster, entry) else { continue };
+            // A new host's gateway knows its own port best.
+            if current != *entry
+                && all.values().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current))
+            {
                 continue;
             }
 
-            // Its host was replaced, though its card may linger. The new host's gateway knows its
-            // own port best.
-            all.remove(&listed.id);
-            if let Some(current) = current
-                && !serving.iter().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current))
-            {
-                let successor = at(&current);
-                all.entry(successor.id).or_insert(successor);
-            }
+            let listed = member(&self.cluster, vec![format!("{}://{current}", scheme(&self.cluster))]);
+            all.entry(listed.id).or_insert(cards.remove(&listed.id).unwrap_or(listed));
         }
 
         let mut all = Vec::from_iter(all.into_values());
@@ -299,10 +291,25 @@ impl Membership {
             return;
         }
 
-        let serving = self.serving();
-        if self.all().iter().any(|member| serving.iter().all(|it| it.id != member.id)) {
+        let live = self.live();
+        if self.all().iter().any(|member| !live.contains_key(&member.id)) {
             self.poller.rediscover().await;
         }
+
+        // Only its next heartbeat tells a gateway that the file lacks from one that is lost.
+        let is_unlisted = |card: Member| self.all().iter().all(|member| member.id != card.id);
+        while self.poller.awaits_heartbeats() && self.running().any(is_unlisted) {
+            sleep(POLL_INTERVAL / 10).await;
+        }
+    }
+
+    /// The running gateways by id, without those that hang: learners may keep their cards for long.
+    /// Without a leader all heartbeats stop, so that proves nothing.
+    fn live(&self) -> BTreeMap<u64, Member> {
+        let cards =
+            self.poller.cards().into_iter().filter(|card| !card.is_stale || !self.poller.has_leader());
+        let members = cards.filter_map(|card| Member::decode(card.bytes).ok()).chain([self.card.clone()]);
+        members.map(|member| (member.id, member)).collect()
     }
 
     /// The gateways that run and reach a quorum, and this one. Of a replicated list, only voters.

@@ -26,12 +26,8 @@ until synod status | grep '1 more acceptor may fail'; do sleep 0.2; done
 
 const RUNBOOKS: &str = include_str!("../../../deploy/docs/runbooks.md");
 
-/// The third host falls silent.
-const LOSS: &str = r"
-n=3
-ssh root@s$n.example systemctl stop synod-server
-ip link set to-3 down
-";
+/// The third host hangs, so its connections stay open.
+const LOSS: &str = "\nkill -STOP $(cat ../s3.example/*.pid)\n";
 
 /// What must hold after the runbook for a lost host. The first two hosts keep their old files.
 const AFTER_REPLACEMENT: &str = r#"

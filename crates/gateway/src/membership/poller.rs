@@ -76,6 +76,8 @@ pub(crate) struct Card {
     pub(crate) bytes: Bytes,
     /// Whether it shows that its gateway serves.
     pub(crate) is_serving: bool,
+    /// Whether its gateway has served, and wasn't seen to do so lately.
+    pub(crate) is_stale: bool,
     /// The gateway's random number; 0 for earlier releases.
     pub(crate) instance: u64,
     /// The proposer of its server.
@@ -87,6 +89,8 @@ pub(crate) struct Card {
 struct LearnerReports {
     /// When each card was first and last seen.
     cards: BTreeMap<Bytes, (Instant, Instant)>,
+    /// When the first cards came. Those may have any age.
+    first_cards_at: Option<Instant>,
     /// The operators' edits, which include the target of the last MoveLeader.
     edits: PlacementEdits,
     /// Bytes of keys and values.
@@ -124,6 +128,7 @@ impl LearnerReports {
             // No learner was connected, so the other gateways need time to come back too.
             self.cards.values_mut().for_each(|(_, seen_at)| *seen_at = now);
         }
+        self.first_cards_at.get_or_insert(now);
         cards.into_iter().for_each(|card| self.cards.entry(card).or_insert((now, now)).1 = now);
 
         let lasting = self.lasting_keys();
@@ -356,17 +361,25 @@ impl ClusterPoller {
 
     /// The recent cards of all gateways.
     pub(crate) fn cards(&self) -> Vec<Card> {
+        let reports = self.reports.borrow();
         let card = |(bytes, (since, _)): (&Bytes, &(Instant, Instant))| {
             let Heartbeat { probes, instance, proposer } = Heartbeat::decode(bytes.clone()).ok()?;
             let is_serving = probes.is_none_or(|probes| probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT);
+            let is_news = reports.first_cards_at.is_some_and(|first| *since > first + POLL_INTERVAL / 2);
             Some(Card {
                 bytes: bytes.clone(),
                 is_serving,
+                is_stale: probes > Some(0) && !(is_serving && is_news),
                 instance,
                 proposer: proposer.map(|id| ProposerId(id as u16)),
             })
         };
-        self.reports.borrow().cards.iter().filter_map(card).collect()
+        reports.cards.iter().filter_map(card).collect()
+    }
+
+    /// Whether a card may look stale only because this gateway has just started.
+    pub(crate) fn awaits_heartbeats(&self) -> bool {
+        self.reports.borrow().first_cards_at.is_some_and(|first| first.elapsed() < POLL_TIMEOUT)
     }
 
     /// The proposer that leads, or has led last.
