@@ -34,6 +34,8 @@ pub use crate::compat::restore_aliases::*;
 use crate::report::{Level, Report};
 use crate::waiter::STALL_TIMEOUT;
 #[doc(hidden)]
+pub use absent::absent_founders;
+#[doc(hidden)]
 pub use bump::later_bump_advice;
 #[doc(hidden)]
 pub use first_copy::FirstCopy;

@@ -5,18 +5,46 @@ use std::collections::BTreeMap;
 use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::{Cluster, NodeId};
 
-/// Names the `absent` members of `cluster`, and says what follows.
-pub(super) fn describe(cluster: &Cluster, absent: &[NodeId], is_formed: bool) -> Option<String> {
-    let mut by_address = BTreeMap::<&str, Vec<String>>::new();
-    for (node, address) in cluster.nodes().filter(|(node, _)| absent.contains(node)) {
-        by_address.entry(address).or_default().push(node.to_string());
-    }
-    if by_address.is_empty() {
+use crate::poller::StatusPoller;
+use crate::rpc::STATUS_TIMEOUT;
+
+/// Names the members of a cluster file that don't answer, if a new cluster would wait for them. A
+/// recovery says that at its start, since it examines the survivors long before it restores.
+pub async fn absent_founders(file: &Cluster) -> Option<String> {
+    let file = &synod_link::unaffiliated(file);
+    let replies = StatusPoller::members(file, STATUS_TIMEOUT).once(|_| async { Ok(()) }).await;
+    let absent = Vec::from_iter(replies.iter().filter(|(_, reply)| reply.is_err()).map(|(node, _)| *node));
+
+    // If nothing runs, or members have etcd's flags, this file isn't that of the new cluster.
+    let deployment = Deployment::of(&file.name);
+    let is_target = absent.len() < replies.len() && deployment != Deployment::LikeEtcd;
+    if !is_target || !absent.iter().any(|node| matches!(node, NodeId::Acceptor(_))) {
         return None;
     }
+
+    let places = places(file, &absent)?;
+    let remedy = Remedy::RestoreWithoutSilent.worded(deployment);
+    Some(format!(
+        "no answer from {places}: a new cluster with this file would wait for them. To make it without them, {remedy}"
+    ))
+}
+
+/// These members with their addresses, if there are any.
+fn places(cluster: &Cluster, nodes: &[NodeId]) -> Option<String> {
+    let mut by_address = BTreeMap::<&str, Vec<String>>::new();
+    for (node, address) in cluster.nodes().filter(|(node, _)| nodes.contains(node)) {
+        by_address.entry(address).or_default().push(node.to_string());
+    }
+
     let places = Vec::from_iter(
         by_address.iter().map(|(address, nodes)| format!("{} at {address}", nodes.join(", "))),
     );
+    (!places.is_empty()).then(|| places.join(" and "))
+}
+
+/// Names the `absent` members of `cluster`, and says what follows.
+pub(super) fn describe(cluster: &Cluster, absent: &[NodeId], is_formed: bool) -> Option<String> {
+    let places = places(cluster, absent)?;
 
     let is_up = |node: NodeId| !absent.contains(&node);
     let acceptors = cluster.acceptors.keys().filter(|id| is_up((**id).into())).count();
@@ -37,5 +65,5 @@ pub(super) fn describe(cluster: &Cluster, absent: &[NodeId], is_formed: bool) ->
     } else {
         "goes on without them".into()
     };
-    Some(format!("no answer from {}: {consequence}", places.join(" and ")))
+    Some(format!("no answer from {places}: {consequence}"))
 }

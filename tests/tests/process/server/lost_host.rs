@@ -84,9 +84,11 @@ fn a_restore_names_a_dead_host_and_its_advice_works() {
     let silent = std::net::TcpListener::bind(&at[2]).unwrap();
     let servers = [1, 2].map(|id| server(folder, id, "new"));
     let restore = spawn("synod", folder, "restore saved", folder.join("restore.log"));
+    let recovery = spawn("synod", folder, "admin recover saved", folder.join("recovery.log"));
+    recovery.wait_for("would wait for them");
     restore.wait_for(&format!("a3, p3, l3 at {}", at[2]));
     restore.wait_for("out of the cluster file");
-    drop((restore, servers, silent));
+    drop((restore, recovery, servers, silent));
 
     write_file(folder, &[&at[0], &at[1]]);
     let servers = [1, 2].map(|id| server(folder, id, "new"));
