@@ -287,7 +287,7 @@ impl Membership {
 
     /// If a gateway of the cluster file is missing, finds out whether its host was replaced.
     pub(crate) async fn look_for_replacements(&self) {
-        if self.registry.is_some() || !self.poller.has_leader() {
+        if self.registry.is_some() || self.poller.is_leaderless() {
             return;
         }
 
@@ -307,7 +307,7 @@ impl Membership {
     /// Without a leader all heartbeats stop, so that proves nothing.
     fn live(&self) -> BTreeMap<u64, Member> {
         let cards =
-            self.poller.cards().into_iter().filter(|card| !card.is_stale || !self.poller.has_leader());
+            self.poller.cards().into_iter().filter(|card| !card.is_stale || self.poller.is_leaderless());
         let members = cards.filter_map(|card| Member::decode(card.bytes).ok()).chain([self.card.clone()]);
         members.map(|member| (member.id, member)).collect()
     }

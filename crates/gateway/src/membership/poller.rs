@@ -89,8 +89,8 @@ pub(crate) struct Card {
 struct LearnerReports {
     /// When each card was first and last seen.
     cards: BTreeMap<Bytes, (Instant, Instant)>,
-    /// When the first cards came. Those may have any age.
-    first_cards_at: Option<Instant>,
+    /// When each learner has first reported. The cards that came then may have any age.
+    first_reports: BTreeMap<NodeId, Instant>,
     /// The operators' edits, which include the target of the last MoveLeader.
     edits: PlacementEdits,
     /// Bytes of keys and values.
@@ -121,14 +121,14 @@ impl LearnerReports {
 
     /// Merges a learner's cards. Returns whether tokens have ended: a lasting key has gone, or the
     /// last gateway without keys.
-    fn merge_cards(&mut self, cards: Vec<Bytes>) -> bool {
+    fn merge_cards(&mut self, learner: NodeId, cards: Vec<Bytes>) -> bool {
         let had_keyless = self.has_keyless_gateway();
         let now = Instant::now();
         if self.clusters.is_empty() {
             // No learner was connected, so the other gateways need time to come back too.
             self.cards.values_mut().for_each(|(_, seen_at)| *seen_at = now);
         }
-        self.first_cards_at.get_or_insert(now);
+        self.first_reports.entry(learner).or_insert(now);
         cards.into_iter().for_each(|card| self.cards.entry(card).or_insert((now, now)).1 = now);
 
         let lasting = self.lasting_keys();
@@ -365,7 +365,7 @@ impl ClusterPoller {
         let card = |(bytes, (since, _)): (&Bytes, &(Instant, Instant))| {
             let Heartbeat { probes, instance, proposer } = Heartbeat::decode(bytes.clone()).ok()?;
             let is_serving = probes.is_none_or(|probes| probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT);
-            let is_news = reports.first_cards_at.is_some_and(|first| *since > first + POLL_INTERVAL / 2);
+            let is_news = reports.first_reports.values().all(|first| first != since);
             Some(Card {
                 bytes: bytes.clone(),
                 is_serving,
@@ -379,7 +379,7 @@ impl ClusterPoller {
 
     /// Whether a card may look stale only because this gateway has just started.
     pub(crate) fn awaits_heartbeats(&self) -> bool {
-        self.reports.borrow().first_cards_at.is_some_and(|first| first.elapsed() < POLL_TIMEOUT)
+        self.reports.borrow().first_reports.values().any(|first| first.elapsed() < POLL_TIMEOUT)
     }
 
     /// The proposer that leads, or has led last.
@@ -560,7 +560,7 @@ impl Polls<'_> {
                 reports.bytes = learner.bytes;
                 freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
-                poller.epoch.fetch_add(reports.merge_cards(cards).into(), Ordering::Relaxed);
+                poller.epoch.fetch_add(reports.merge_cards(node, cards).into(), Ordering::Relaxed);
 
                 if let Some(id) = connection.cluster() {
                     reports.clusters.insert(node, id);
