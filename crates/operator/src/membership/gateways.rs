@@ -53,8 +53,12 @@ pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option
 /// The `gateways` for a file of the `current` members. One that runs on without its roles stays.
 pub async fn current_gateways(file: &Cluster, current: &Cluster) -> Vec<String> {
     let locate = |entry: String| async move {
-        let address = gateway_address(file, current, &entry);
-        if address.as_ref() != Some(&entry) && listens(&entry).await { Some(entry) } else { address }
+        match gateway_address(file, current, &entry) {
+            // The new host comes first, since one that hangs still accepts connections.
+            Some(address) if address == entry || listens(&address).await => Some(address),
+            _ if listens(&entry).await => Some(entry),
+            address => address,
+        }
     };
     join_all(file.gateways.iter().cloned().map(locate)).await.into_iter().flatten().collect()
 }
