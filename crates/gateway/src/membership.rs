@@ -269,14 +269,17 @@ impl Membership {
         let mut cards = BTreeMap::from_iter(self.running().map(|it| (it.id, it)));
         for entry in self.cluster.gateways.iter().filter(|entry| is_connectable(entry)) {
             let Some(current) = self.poller.gateway_address(&self.cluster, entry) else { continue };
-            // A new host's gateway knows its own port best.
-            if current != *entry
-                && all.values().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current))
-            {
+            let at =
+                |address: &str| member(&self.cluster, vec![format!("{}://{address}", scheme(&self.cluster))]);
+
+            // A gateway may run on without its roles, and that of a new host knows its port best.
+            let is_at_new_host =
+                all.values().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current));
+            if current != *entry && (is_at_new_host || all.contains_key(&at(entry).id)) {
                 continue;
             }
 
-            let listed = member(&self.cluster, vec![format!("{}://{current}", scheme(&self.cluster))]);
+            let listed = at(&current);
             all.entry(listed.id).or_insert(cards.remove(&listed.id).unwrap_or(listed));
         }
 
