@@ -105,6 +105,21 @@ impl HostReplacement {
             return Err(ReconfigurationError::OtherHost(self.new.clone()).into());
         }
         if !rosters.now.nodes().any(|(_, address)| is_at(address, &self.old)) {
+            // This may repeat an earlier run. While another host is silent, it is likelier a typo.
+            let others = rosters
+                .now
+                .disks
+                .keys()
+                .copied()
+                .filter(|id| !edit.without.contains(id) && !roles.contains_key(&NodeId::from(*id)));
+            let current = file.with_rosters(&rosters.in_force(), None);
+            let replies = StatusPoller::new(&current, Vec::from_iter(others), STATUS_TIMEOUT)
+                .once(|_| async { Ok(()) })
+                .await;
+            if replies.iter().any(|(_, reply)| reply.is_err()) {
+                return Err(self.unknown(&rosters.now));
+            }
+
             report(&format!("no member is at {}, and {} is in the cluster already", self.old, self.new));
         }
 
@@ -131,10 +146,7 @@ impl HostReplacement {
             // The address stays, or an earlier run has changed it.
             Some(_) if old == new || old.is_empty() => Ok(new),
             Some(node) => Err(HostError::Occupied(self.new.clone(), node)),
-            None if old.is_empty() => {
-                let addresses = BTreeSet::from_iter(roster.nodes().map(|(_, address)| address.as_str()));
-                Err(HostError::Unknown(self.old.clone(), Vec::from_iter(addresses).join(", ")))
-            }
+            None if old.is_empty() => Err(self.unknown(roster)),
             None => {
                 for address in old.values_mut() {
                     *address =
@@ -143,6 +155,11 @@ impl HostReplacement {
                 Ok(old)
             }
         }
+    }
+
+    fn unknown(&self, roster: &Roster) -> HostError {
+        let addresses = BTreeSet::from_iter(roster.nodes().map(|(_, address)| address.as_str()));
+        HostError::Unknown(self.old.clone(), Vec::from_iter(addresses).join(", "))
     }
 
     /// Waits a moment for the new host's gateway, and says what is amiss with it. That is no error:
