@@ -144,6 +144,9 @@ async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
         (Task::Start(None), Server::File(server)) => Event::Started(server.start().await?),
         (Task::Survey, Server::File(server)) => Event::Surveyed(Box::pin(server.survey()).await),
         (Task::Form, Server::File(server)) => Event::Blocked(Box::pin(server.founder().step()).await),
+        (Task::AwaitReplacement, Server::File(server)) => {
+            Event::Replaced(Box::pin(server.until_replaced()).await)
+        }
         (Task::Serve, Server::File(server)) => match server.serve().await {},
 
         (Task::Observe(chore), Server::Flags(member)) => Event::Found(member.observe(chore)?),

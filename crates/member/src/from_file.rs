@@ -6,11 +6,15 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use futures::future::OptionFuture;
-use synod_link::Affiliation;
+use synod_link::{Affiliation, host};
+use synod_operator::rpc;
 use synod_protocol::cluster::Settings;
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{ClientId, Cluster, NodeId};
+use tokio::time::sleep;
 
-use crate::composition::{Composition, Engine, Founder, Founding, announce, listening_time, open_port};
+use crate::composition::{
+    Composition, Engine, Founder, Founding, REPLY_TIMEOUT, announce, listening_time, open_port,
+};
 use crate::gateway::{ClientPorts, Gateway};
 use crate::like_etcd::Started;
 
@@ -109,6 +113,35 @@ impl FileServer {
 
         tokio::join!(biased; ready, OptionFuture::from(gateway.map(Gateway::serve)));
         std::future::pending().await
+    }
+
+    /// Completes with the address of another server at which all of these roles answer. The own
+    /// acceptor must have stopped: then that address isn't this one's in another spelling.
+    pub(crate) async fn until_replaced(&self) -> String {
+        loop {
+            if let Some(address) = self.successor().await {
+                return address;
+            }
+            sleep(REPLY_TIMEOUT).await;
+        }
+    }
+
+    async fn successor(&self) -> Option<String> {
+        let file = self.server.own_cluster();
+        let members =
+            synod_link::discover_members(file, ClientId(host::random()).into(), REPLY_TIMEOUT).await?;
+        let addresses = &members.rosters.now.addresses;
+        let address = addresses.get(&self.plan.roles.first()?.node)?;
+
+        let current = file.with_rosters(&members.rosters.in_force(), None);
+        for RolePlan { node, .. } in &self.plan.roles {
+            if addresses.get(node) != Some(address)
+                || rpc::status(&current, *node, REPLY_TIMEOUT).await.is_err()
+            {
+                return None;
+            }
+        }
+        Some(address.clone())
     }
 
     pub(crate) async fn finish(self, ended: Result<()>) -> Result<()> {

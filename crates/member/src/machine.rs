@@ -68,6 +68,8 @@ pub(crate) enum Event {
     Twin(Box<Twin>),
     /// A caller knows a roster that this sole voter has forgotten.
     Forgotten,
+    /// The server at this address has all of its roles.
+    Replaced(String),
     RoleStopped(RoleStop),
     Timer,
 }
@@ -111,6 +113,7 @@ pub(crate) enum Task {
     AwaitClaim,
     AwaitTwin,
     AwaitForgotten,
+    AwaitReplacement,
     AwaitRoleStop,
 }
 
@@ -211,6 +214,7 @@ impl Machine {
             (Serving, Event::Listed(known, disk)) => self.on_listed(known, disk),
             (Serving | Explaining(_), Event::Settled(known)) => self.on_settled(known),
 
+            (Forming(_) | Serving, Event::Replaced(address)) => self.stop(Reason::Replaced(address)),
             (Listening | Serving, Event::Forgotten) => self.stop(Reason::Outdated(self.own())),
             (Forming(_) | Listening | Serving, Event::Twin(twin)) => {
                 self.stop(Reason::twin(&twin, self.roles.home.as_ref().map(|home| home.record.own())))
@@ -399,6 +403,11 @@ impl Machine {
         // An acceptor dials nobody, so it would never meet the other cluster by itself.
         if is_displaced {
             return tasks([Task::LookAround, Task::AwaitRoleStop]);
+        }
+
+        // A replaced host's other roles keep their ids, so no roster tells them to stop.
+        if self.intent.is_none() && is_acceptor && halt.cause == HaltCause::Removed && !is_last {
+            return tasks([Task::AwaitReplacement, Task::AwaitRoleStop]);
         }
 
         // As in etcd, a member exits without its vote: some managers take any member that answers a

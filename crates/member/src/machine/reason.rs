@@ -18,6 +18,8 @@ pub(crate) enum Reason {
     Twin(Halt),
     Removed,
     RemovedEarlier,
+    /// The server at this address has taken its place.
+    Replaced(String),
     /// Its directory is a copy from before the cluster has grown.
     Outdated(Entry),
     LostVote(Loss, Entry, Others),
@@ -103,6 +105,9 @@ impl Reason {
                 Failure::data(format!("{}. To join that cluster, {add}", halt.fact)).into()
             }
             Reason::Role(halt) | Reason::Twin(halt) => Failure::of_halt(&halt, deployment).into(),
+            Reason::Replaced(address) => Error::new(Failure::data(format!(
+                "M10: this host was replaced by the server at {address}, and isn't needed any more; don't start it again"
+            ))),
             Reason::Removed => Removed.into(),
             Reason::RemovedEarlier => Failure::data(Removed).into(),
             Reason::LostVote(loss, own, others) => Failure::data(lost_vote(loss, &own, others)).into(),

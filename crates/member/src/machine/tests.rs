@@ -9,7 +9,8 @@ use crate::like_etcd::MemberConfig;
 use crate::like_etcd::decision::tests::home;
 use crate::like_etcd::decision::{Content, Loading};
 
-/// `states | events | the next state, and the actions`. Any other pair changes nothing.
+/// `states | events | the next state, and the actions`. The first row that fits counts, and any
+/// other pair changes nothing.
 const TABLE: &str = "
 ended | begin | Observing Do(Observe
 file-ended | begin | Starting Do(Start(None
@@ -57,6 +58,8 @@ forming restoring listening serving file-forming file-serving | twin | Ended End
 forming lingering listening serving | damaged last | Explaining(Halted Cancel Do(Settle
 restoring loading | damaged last | Ended End(Stop(Role
 file-forming file-serving | damaged | = Do(AwaitRole
+file-forming file-serving | removed | = Do(AwaitReplacement Do(AwaitRole
+forming restoring serving file-forming file-serving | replaced | Ended End(Stop(Replaced
 file-forming file-serving | last | Ended End(Stop(Role
 forming restoring lingering loading listening serving file-forming file-serving | failed displaced | Ended End(Stop(Role
 forming restoring lingering loading listening serving file-forming file-serving | removed diverged | = Do(AwaitRole
@@ -118,6 +121,7 @@ fn event(name: &str, has_flags: bool) -> Event {
         "diverged" => stopped(learner, HaltCause::Diverged),
         "displaced" => stopped(acceptor, HaltCause::Displaced),
         "succeeded" => stopped(learner, HaltCause::Displaced),
+        "replaced" => Event::Replaced("b:1".into()),
         "timer" => Event::Timer,
         _ => panic!("no event {name}"),
     }

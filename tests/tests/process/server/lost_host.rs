@@ -53,10 +53,18 @@ fn one_command_replaces_a_host_at_its_address_or_another() {
     expect(folder, &replace(4, 3), Err("no member is at"));
 
     drop(third);
+    expect(folder, &replace(4, 1), Err("nothing was changed"));
     write_file(folder, &[&at[0], &at[1], &at[3]]);
     let third = server(folder, 3, "new");
     expect(folder, &replace(2, 3), Ok("done: members number 2"));
     expect(folder, &replace(2, 3), Ok("nothing to do"));
+
+    // The lost host returns with the file that it had.
+    write_file(folder, &[&at[0], &at[1], &at[2]]);
+    let returned = spawn("synod-server", folder, "--id 3 --data-dir old3", folder.join("returned.log"));
+    returned.wait_for(&format!("was replaced by the server at {}", at[3]));
+    drop(returned);
+    write_file(folder, &[&at[0], &at[1], &at[3]]);
 
     drop(second);
     let second = server(folder, 2, "new");
