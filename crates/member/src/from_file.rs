@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, join_all};
 use synod_link::{Affiliation, host};
 use synod_operator::rpc;
 use synod_protocol::cluster::Settings;
@@ -17,6 +18,9 @@ use crate::composition::{
 };
 use crate::gateway::{ClientPorts, Gateway};
 use crate::like_etcd::Started;
+
+/// Time between two comparisons of the rosters that a server's roles know.
+const ALERT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One role of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,8 +115,26 @@ impl FileServer {
             announce(gateway);
         };
 
-        tokio::join!(biased; ready, OptionFuture::from(gateway.map(Gateway::serve)));
-        std::future::pending().await
+        tokio::join!(biased; ready, OptionFuture::from(gateway.map(Gateway::serve)), self.alert_acceptor()).2
+    }
+
+    /// An acceptor asks for the roster only while nobody is connected to it. On a replaced host its
+    /// own server's roles may stay connected, so it would never learn of its removal (M10).
+    async fn alert_acceptor(&self) -> Infallible {
+        let roles = self.server.roles();
+        loop {
+            sleep(ALERT_INTERVAL).await;
+            let asked =
+                Vec::from_iter(self.plan.roles.iter().map(|role| roles.probes().report_of(role.node)));
+            let rosters =
+                Vec::from_iter(join_all(asked).await.into_iter().flatten().map(|report| report.rosters.now));
+
+            if rosters.iter().all(|roster| roster.is_known())
+                && rosters.iter().any(|roster| roster.disks != rosters[0].disks)
+            {
+                roles.look_around();
+            }
+        }
     }
 
     /// Completes with the address of another server at which all of these roles answer. The own
