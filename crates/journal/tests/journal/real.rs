@@ -122,7 +122,10 @@ fn damage_in_a_real_file_stops_with_a_remedy() {
     file.write_all_at(b"x", 2 * 4096 + 70).unwrap();
     let error = Recovery::read(Directory::open(&dir.0).unwrap(), small(), |_| Ok(())).unwrap_err();
     let text = error.to_string();
-    assert!(text.contains("segment-0000000000000001 at offset 8192") && text.contains("--replace"), "{text}");
+    assert!(
+        text.contains("segment-0000000000000001 at offset 8192") && text.contains("has to be replaced"),
+        "{text}"
+    );
 }
 
 /// Bytes that this thread has written.
