@@ -30,6 +30,8 @@ const REST: u64 = 3;
 const MAX_ELECTIONS: usize = 8;
 /// Bytes that a choked link carries in an election timeout.
 const CHOKED_BYTES: u64 = BULK_BYTES / 4;
+/// An overloaded link is offered this many times what it carries.
+const OVERLOAD: u64 = 5;
 
 /// The site of each node, by its index.
 struct Sites(Vec<usize>);
@@ -210,8 +212,15 @@ fn choke_link<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
         pairs.into_iter().partition(|(from, to)| is_client(*from) || is_client(*to));
     world.network.cut(&of_clients, true);
     choke(world, of_servers);
-    world.plan.workload.think_us /= 5;
+    world.plan.workload.think_us /= OVERLOAD;
     pass(world, REST * world.timeout_us())?;
+
+    // If every quorum needs that link, all these writes must cross it, and reads wait behind them.
+    // The promise begins once it can carry a call in time again.
+    if look(world, |now| !now.serves(Link::Open) && !now.would_another_choose_sooner()) {
+        set_calling(world, false);
+        pass(world, (OVERLOAD - 1) * REST * world.timeout_us())?;
+    }
     await_service(world)
 }
 
