@@ -135,8 +135,9 @@ impl AssumedSessions {
                     self.seen.extend(opened.session);
                 }
                 // A call that its batch's version lacks is skipped, so its retry is no duplicate.
+                // A session from a later slot than its call is of an earlier cluster or history.
                 Command::Call(call)
-                    if call.session.slot <= self.end && call.operation.is_supported_at(version) =>
+                    if call.session.slot <= self.end.min(slot) && call.operation.is_supported_at(version) =>
                 {
                     if self.seen.insert(call.session) && sessions.get(call.session).is_none() {
                         let (nonce, replies) = (wire::hash_of(&call.session), ReplyCache::default());
@@ -184,6 +185,24 @@ mod tests {
 
     use super::*;
     use crate::MemoryStorage;
+
+    #[test]
+    fn no_session_is_inferred_from_a_call_before_its_opening() {
+        for (opened, is_inferred) in [(2, true), (3, false)] {
+            let session = SessionId { slot: Slot(opened), position: 0 };
+            let operation = Operation::Limit { total_bytes: 9 };
+            let mut batch = BatchBuilder::default();
+            batch.push(&Command::Call(Call { session, sequence: 1, lowest: 1, operation }));
+            let header = BatchHeader { time_us: 1, rules: BatchVersion::V2 };
+            let value = header.prepend_to(&[batch.finish().0], &mut Default::default());
+
+            let loader = ArchiveLoader::new(MemoryStorage::default(), &BTreeMap::new());
+            let mut machine =
+                loader.finish(Limits::default(), (Slot(5), Revision(0)), Rights::default(), None);
+            AssumedSessions::new(Slot(5)).infer(&mut machine, Slot(2), &value);
+            assert_eq!(machine.sessions_and_leases().0.get(session).is_some(), is_inferred, "{session:?}");
+        }
+    }
 
     #[test]
     fn a_retry_is_a_duplicate_only_if_the_archived_call_was_not_skipped() {
