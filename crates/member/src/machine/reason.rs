@@ -105,11 +105,13 @@ impl Reason {
                 Failure::data(format!("{}. To join that cluster, {add}", halt.fact)).into()
             }
             Reason::Role(halt) | Reason::Twin(halt) => Failure::of_halt(&halt, deployment).into(),
+
             Reason::Replaced(address) => Error::new(Failure::data(format!(
                 "M10: this host was replaced by the server at {address}, and isn't needed any more; don't start it again"
             ))),
             Reason::Removed => Removed.into(),
             Reason::RemovedEarlier => Failure::data(Removed).into(),
+
             Reason::LostVote(loss, own, others) => Failure::data(lost_vote(loss, &own, others)).into(),
             Reason::Outdated(own) => Error::new(Failure::data(format!(
                 "S12: this data directory is from before its cluster has grown, and would be a second cluster. Check its mount, and \
@@ -117,6 +119,7 @@ impl Reason {
                  on from this one; if the last start had that flag too, start once without it",
                 for_member(Remedy::Replace(Some(own.for_advice())))
             ))),
+
             Reason::NotAnnounced(own) => anyhow!(
                 "the cluster has no member at {}; nothing was changed: {}",
                 own.peer_urls.join(","),
@@ -129,6 +132,7 @@ impl Reason {
                 "the other members run a cluster that isn't the one of this --initial-cluster and --initial-cluster-token, or \
                  that has removed this member. To join it, {add}"
             ),
+
             Reason::Disagreement => anyhow!(
                 "the members don't agree on their new cluster, and none was formed: all need the same --initial-cluster and \
                  --initial-cluster-token, and either all have restored the same snapshot in the same way, or none has"
