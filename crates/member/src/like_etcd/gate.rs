@@ -85,14 +85,9 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl PeerGate {
-    /// `cluster` has this member's key.
-    pub(super) fn new(
-        flags: &Flags,
-        security: &PeerSecurity,
-        home: Home,
-        cluster: Cluster,
-        registry: Arc<Registry>,
-    ) -> PeerGate {
+    /// The registry's cluster file has this member's key.
+    pub(super) fn new(flags: &Flags, security: &PeerSecurity, home: Home, registry: Arc<Registry>) -> Self {
+        let cluster = registry.file().clone();
         let mut urls = plan::client_urls(flags);
         urls.retain(|url| socket_path(url).is_none() && !(is_https(url) && flags.trusted_ca_file.is_some()));
         PeerGate {
@@ -139,12 +134,7 @@ impl PeerGate {
         let expected = &Some((address.to_string(), self.own_digest()));
         let list = self.registry.list();
         let asked = list.voters().filter(|other| other.number != number).map(|other| async move {
-            let [(_, theirs), ..] = other.roles();
-            let reply = with_timeout(
-                2 * DIGEST_TIMEOUT,
-                facts_at(&self.cluster, &theirs, Some(Trailer::LookFor(number))),
-            )
-            .await;
+            let reply = self.registry.call(other, Trailer::LookFor(number), 2 * DIGEST_TIMEOUT).await;
             reply.is_ok_and(|facts| facts.map_or(is_advertised, |facts| facts.found == *expected))
         });
 
@@ -156,14 +146,9 @@ impl PeerGate {
     pub(super) async fn tell_of_move(&self, url: &str) {
         let Some(key) = self.cluster.member_key() else { return };
         let list = self.registry.list();
-        let told = list.voters().filter(|other| other.number != key.number).map(|other| async move {
-            let [(_, theirs), ..] = other.roles();
-            with_timeout(
-                DIGEST_TIMEOUT,
-                facts_at(&self.cluster, &theirs, Some(Trailer::Moved(key, url.into()))),
-            )
-            .await
-        });
+        let others = list.voters().filter(|other| other.number != key.number);
+        let told =
+            others.map(|other| self.registry.call(other, Trailer::Moved(key, url.into()), DIGEST_TIMEOUT));
         join_all(Vec::from_iter(told)).await;
     }
 

@@ -104,13 +104,7 @@ impl MemberRoles {
         let own = server.own_cluster();
         let registry =
             Arc::new(Registry::new(own.clone(), number, home.record.known.clone(), config.max_learners));
-        let gate = Arc::new(PeerGate::new(
-            &config.flags,
-            &security,
-            home.clone(),
-            own.clone(),
-            Arc::clone(&registry),
-        ));
+        let gate = Arc::new(PeerGate::new(&config.flags, &security, home.clone(), Arc::clone(&registry)));
         server.roles().set_gate(gate.clone());
 
         let saved = Arc::new(home.clone().into());

@@ -13,9 +13,9 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use synod_client::Client;
-use synod_link::{Affiliation, facts_at, host, with_timeout};
+use synod_link::{Affiliation, LinkError, facts_at, host, with_timeout};
 use synod_operator::rpc;
-use synod_protocol::member_key::Trailer;
+use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Roster, Rosters};
@@ -95,7 +95,7 @@ impl Registry {
         self.max_learners
     }
 
-    pub(super) fn file(&self) -> &Cluster {
+    pub(crate) fn file(&self) -> &Cluster {
         &self.file
     }
 
@@ -229,6 +229,17 @@ impl Registry {
         (is_own && self.adopt(&reported)).then_some(reported.rosters)
     }
 
+    /// Sends `trailer` to a member's listed address. One of an earlier release tells no facts.
+    pub(crate) async fn call(
+        &self,
+        member: &Entry,
+        trailer: Trailer,
+        limit: Duration,
+    ) -> Result<Option<PublicFacts>, LinkError> {
+        let [(_, address), ..] = member.roles();
+        with_timeout(limit, facts_at(&self.file, &address, Some(trailer))).await
+    }
+
     /// The number of the roster that an acceptor reports to another member, in case the own link to
     /// it is cut.
     pub(super) async fn ask_through_others(&self, acceptor: NodeId, address: &str) -> Option<u64> {
@@ -238,11 +249,7 @@ impl Registry {
         let others = list.voters().filter(|other| ![self.number, number].contains(&other.number));
 
         let mut replies = FuturesUnordered::from_iter(others.map(|other| async move {
-            let [(_, theirs), ..] = other.roles();
-            let facts =
-                with_timeout(REPLY_TIMEOUT, facts_at(&self.file, &theirs, Some(Trailer::LookFor(number))))
-                    .await
-                    .ok()??;
+            let facts = self.call(other, Trailer::LookFor(number), REPLY_TIMEOUT).await.ok()??;
             let ((found_at, _), (id, roster)) = facts.found.zip(facts.found_roster)?;
             (found_at == address && Some(id) == cluster).then_some(roster)
         }));
