@@ -54,158 +54,151 @@ pub(super) async fn serve(
     roles: &MemberRoles,
 ) -> Result<Infallible> {
     roles.start_role(LearnerId);
-    let serving = Serving { config, ports, roles, registry: &roles.registry };
 
     // The wait for the roles keeps the service manager patient.
     let upkeep = async { tokio::join!(biased; roles.follow(), roles.server.roles().loaded()).0 };
     tokio::select! {
         biased;
         never = upkeep => Ok(never),
-        failed = serving.serve_clients() => failed,
+        failed = serve_clients(config, ports, roles) => failed,
     }
 }
 
-struct Serving<'a> {
-    config: &'a MemberConfig,
-    ports: &'a dyn ClientPorts,
-    roles: &'a MemberRoles,
-    registry: &'a Arc<Registry>,
+async fn serve_clients(
+    config: &MemberConfig,
+    ports: &dyn ClientPorts,
+    roles: &MemberRoles,
+) -> Result<Infallible> {
+    let MemberRoles { server, home, registry, .. } = roles;
+    let quota_bytes = config.flags.quota_backend_bytes.map(|_| config.quota_bytes);
+    let mut own = Entry { name: plan::name(&config.flags).into(), quota_bytes, ..home.record.own().clone() };
+    if !own.is_admitted && !own.is_learner {
+        insist(registry, &Change::Publish(own.clone())).await;
+        insist(registry, &Change::Admit(own.id)).await;
+        info!("this member is admitted, and votes");
+    }
+
+    let client = Client::connect(server.own_cluster().clone(), Options { deadline: REQUEST_TIMEOUT })
+        .leaving_idle_sessions();
+    let mut served = Box::pin(wait_until_served(config, roles, &client));
+    let is_served = timeout(LEADER_WAIT, &mut served).await.is_ok();
+
+    let gateway = server.open_gateway(ports, Some(Arc::clone(registry))).await?;
+    own.publish(&gateway.card());
+    registry.learn_from([gateway.card()].into_iter());
+    let publish = Change::Publish(own);
+    // Whoever finds the port open finds this member's URLs in the list, if the cluster serves.
+    let is_published =
+        is_served && timeout(LEADER_WAIT, change(registry, &publish)).await.is_ok_and(|it| it.is_ok());
+
+    let start = async {
+        if !is_served {
+            served.await;
+        }
+        become_ready(registry, gateway, (!is_published).then_some(&publish)).await;
+        match config.compaction {
+            Some(compaction) if !home.is_legacy => {
+                tokio::join!(biased; follow_quota(roles), compaction.run(&client, gateway)).0
+            }
+            Some(_) | None => {
+                // Otherwise its session expires.
+                let _ = client.close().await;
+                follow_quota(roles).await
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        never = gateway.serve() => Ok(never),
+        never = start => Ok(never),
+    }
 }
 
-impl Serving<'_> {
-    async fn serve_clients(&self) -> Result<Infallible> {
-        let MemberRoles { server, home, .. } = self.roles;
-        let quota_bytes = self.config.flags.quota_backend_bytes.map(|_| self.config.quota_bytes);
-        let mut own =
-            Entry { name: plan::name(&self.config.flags).into(), quota_bytes, ..home.record.own().clone() };
-        if !own.is_admitted && !own.is_learner {
-            self.insist(&Change::Publish(own.clone())).await;
-            self.insist(&Change::Admit(own.id)).await;
-            info!("this member is admitted, and votes");
-        }
-
-        let client = Client::connect(server.own_cluster().clone(), Options { deadline: REQUEST_TIMEOUT })
-            .leaving_idle_sessions();
-        let mut served = Box::pin(self.wait_until_served(&client));
-        let is_served = timeout(LEADER_WAIT, &mut served).await.is_ok();
-
-        let gateway = server.open_gateway(self.ports, Some(Arc::clone(self.registry))).await?;
-        own.publish(&gateway.card());
-        self.registry.learn_from([gateway.card()].into_iter());
-        let publish = Change::Publish(own);
-        // Whoever finds the port open finds this member's URLs in the list, if the cluster serves.
-        let is_published = is_served
-            && timeout(LEADER_WAIT, change(self.registry, &publish)).await.is_ok_and(|it| it.is_ok());
-
-        let start = async {
-            if !is_served {
-                served.await;
-            }
-            self.become_ready(gateway, (!is_published).then_some(&publish)).await;
-            match self.config.compaction {
-                Some(compaction) if !home.is_legacy => {
-                    tokio::join!(biased; self.follow_quota(), compaction.run(&client, gateway)).0
-                }
-                Some(_) | None => {
-                    // Otherwise its session expires.
-                    let _ = client.close().await;
-                    self.follow_quota().await
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            never = gateway.serve() => Ok(never),
-            never = start => Ok(never),
-        }
-    }
-
-    /// Keeps the quota in line with the voters' flags, as they come and go.
-    async fn follow_quota(&self) -> Infallible {
-        let mut changes = self.registry.subscribe();
-        let mut reconciled = None;
-        loop {
-            // Members that start together publish their flags one by one.
-            sleep(POLL_INTERVAL).await;
-            let named = quota::named(&changes.borrow_and_update().list);
-            if reconciled.as_ref() == Some(&named) {
-                changes.changed().await.expect("this holds the registry");
-            } else if let Some(learner) = self.roles.own().learner().await {
-                let in_force = learner.total.map_or(0, |quota| quota.most_bytes);
-                if quota::reconcile(self.roles.server.own_cluster(), &named, in_force).await.is_ok() {
-                    reconciled = Some(named);
-                }
+/// Keeps the quota in line with the voters' flags, as they come and go.
+async fn follow_quota(roles: &MemberRoles) -> Infallible {
+    let mut changes = roles.registry.subscribe();
+    let mut reconciled = None;
+    loop {
+        // Members that start together publish their flags one by one.
+        sleep(POLL_INTERVAL).await;
+        let named = quota::named(&changes.borrow_and_update().list);
+        if reconciled.as_ref() == Some(&named) {
+            changes.changed().await.expect("this holds the registry");
+        } else if let Some(learner) = roles.own().learner().await {
+            let in_force = learner.total.map_or(0, |quota| quota.most_bytes);
+            if quota::reconcile(roles.server.own_cluster(), &named, in_force).await.is_ok() {
+                reconciled = Some(named);
             }
         }
     }
+}
 
-    /// Waits until a voter is healthy, and has the slots up to `slot` on its own disks.
-    async fn wait_until_reliable(&self, slot: Slot) {
-        let mut waiting = Waiting::begin();
-        while self.registry.own().is_some_and(|own| own.is_admitted)
-            && let Some(why) = self.roles.own().why_unready(slot).await
+/// Waits until a voter is healthy, and has the slots up to `slot` on its own disks.
+async fn wait_until_reliable(roles: &MemberRoles, slot: Slot) {
+    let mut waiting = Waiting::begin();
+    while roles.registry.own().is_some_and(|own| own.is_admitted)
+        && let Some(why) = roles.own().why_unready(slot).await
+    {
+        synod_console::still_starting();
+        waiting.pause(Wait::Unhealthy(why)).await;
+    }
+}
+
+/// Waits for a leader and a read, and until the cluster can rely on this member. Sets
+/// a quota that has changed.
+async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &Client) {
+    let mut waiting = Waiting::begin();
+    let slot = loop {
+        if roles.registry.has_leader().await
+            && let Ok(read) = client.record("", Consistency::Linearizable).await
         {
-            synod_console::still_starting();
-            waiting.pause(Wait::Unhealthy(why)).await;
+            break read.slot;
         }
+        waiting.pause(Wait::NoLeader).await;
+    };
+
+    wait_until_reliable(roles, slot).await;
+
+    let bytes = config.quota_bytes;
+    if roles.home.record.quota_bytes != bytes {
+        while let Err(error) = client.limit_total_bytes(bytes).await {
+            waiting.pause(Wait::Quota(error.to_string())).await;
+        }
+        // If this isn't recorded, the next start sets it again.
+        let _ = roles.update(|record| record.quota_bytes = bytes).await;
     }
+}
 
-    /// Waits for a leader and a read, and until the cluster can rely on this member. Sets
-    /// a quota that has changed.
-    async fn wait_until_served(&self, client: &Client) {
-        let mut waiting = Waiting::begin();
-        let slot = loop {
-            if self.registry.has_leader().await
-                && let Ok(read) = client.record("", Consistency::Linearizable).await
-            {
-                break read.slot;
-            }
-            waiting.pause(Wait::NoLeader).await;
-        };
-
-        self.wait_until_reliable(slot).await;
-
-        let bytes = self.config.quota_bytes;
-        if self.roles.home.record.quota_bytes != bytes {
-            while let Err(error) = client.limit_total_bytes(bytes).await {
-                waiting.pause(Wait::Quota(error.to_string())).await;
-            }
-            // If this isn't recorded, the next start sets it again.
-            let _ = self.roles.update(|record| record.quota_bytes = bytes).await;
-        }
+async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublished: Option<&Change>) {
+    if let Some(publish) = unpublished.take_if(|_| registry.known().is_replicated) {
+        insist(registry, publish).await;
     }
-
-    async fn become_ready(&self, gateway: &dyn Gateway, mut unpublished: Option<&Change>) {
-        if let Some(publish) = unpublished.take_if(|_| self.registry.known().is_replicated) {
-            self.insist(publish).await;
-        }
-        let mut waiting = Waiting::begin();
-        while !gateway.has_leader() {
-            waiting.pause(Wait::NoLeader).await;
-        }
-        announce(Some(gateway));
-
-        // A cluster of release 0.1.1 gets its list once it is upgraded.
-        while let Some(publish) = unpublished
-            && change(self.registry, publish).await.is_err()
-        {
-            sleep(POLL_INTERVAL).await;
-        }
+    let mut waiting = Waiting::begin();
+    while !gateway.has_leader() {
+        waiting.pause(Wait::NoLeader).await;
     }
+    announce(Some(gateway));
 
-    /// Repeats a change of this member's own entry until it succeeds.
-    async fn insist(&self, wanted: &Change) {
-        let mut waiting = Waiting::begin();
-        loop {
-            let began = Instant::now();
-            match change(self.registry, wanted).await {
-                Ok(_) => return,
-                Err(ChangeError::TimedOut) => waiting.pause(Wait::Unrecorded).await,
-                Err(error) => {
-                    // The leader makes one change at a time, and others get their turn meanwhile.
-                    sleep(2 * began.elapsed()).await;
-                    waiting.pause(Wait::Unadmitted(error.to_string())).await;
-                }
+    // A cluster of release 0.1.1 gets its list once it is upgraded.
+    while let Some(publish) = unpublished
+        && change(registry, publish).await.is_err()
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Repeats a change of this member's own entry until it succeeds.
+async fn insist(registry: &Registry, wanted: &Change) {
+    let mut waiting = Waiting::begin();
+    loop {
+        let began = Instant::now();
+        match change(registry, wanted).await {
+            Ok(_) => return,
+            Err(ChangeError::TimedOut) => waiting.pause(Wait::Unrecorded).await,
+            Err(error) => {
+                // The leader makes one change at a time, and others get their turn meanwhile.
+                sleep(2 * began.elapsed()).await;
+                waiting.pause(Wait::Unadmitted(error.to_string())).await;
             }
         }
     }
