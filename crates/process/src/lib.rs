@@ -43,6 +43,9 @@ pub use network::Network;
 use network::Notification;
 pub use timers::Timers;
 
+/// How much coalescing may delay a timer. Heartbeats drive a reconfiguration, so they must keep
+/// their pace at any election timeout.
+const MAX_TIMER_DELAY: Duration = Duration::from_millis(200);
 /// How much coalescing may delay a ping.
 const MAX_PING_DELAY: Duration = Duration::from_millis(50);
 
@@ -95,7 +98,7 @@ impl<R: Role> Process<R> {
     #[doc(hidden)]
     pub fn coalesce_timers(&mut self, origin: Duration) {
         let interval = Duration::from_millis(self.network.cluster().tuning.times.probe_ms);
-        self.grid = Some(Grid::new(interval, origin));
+        self.grid = Some(Grid::new(interval.min(MAX_TIMER_DELAY), origin));
         self.network.coalesce_pings(Grid::new(interval.min(MAX_PING_DELAY), origin));
     }
 
