@@ -2,7 +2,11 @@
 //! every call reads that key. Production grows, moves, loses disks and is recovered, beside
 //! strangers and drills, and its callers keep the files of the first day.
 
+mod applications;
+mod choices;
+mod keys;
 mod pool;
+mod runbooks;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -99,7 +103,12 @@ struct World {
 
 impl World {
     async fn new(kind: Kind, has_tls: bool, founders: &[u16]) -> World {
-        let pool = Pool::new(kind, has_tls);
+        let mut world = World::without_callers(Pool::new(kind, has_tls), founders).await;
+        world.connect(world.pool.file(PRODUCTION, founders)).await;
+        world
+    }
+
+    async fn without_callers(pool: Pool, founders: &[u16]) -> World {
         let members = founders.iter().map(|id| (*id, Unit::new(PRODUCTION, *id, founders, Start::Founder)));
         let mut world = World {
             pool,
@@ -112,12 +121,11 @@ impl World {
             idle: None,
         };
         world.members.values().for_each(|unit| world.pool.start(unit));
-        if kind == Kind::Daemons {
+        if world.pool.kind == Kind::Daemons {
             bootstrap::form(&world.file(), PATIENT, |_, _| {}).await.unwrap();
         }
         world.name(&world.members[&1], PRODUCTION).await;
         world.grow_to(3).await;
-        world.connect(world.pool.file(PRODUCTION, founders)).await;
         world
     }
 
@@ -212,20 +220,36 @@ impl World {
     async fn grow_to(&mut self, size: usize) {
         while self.members.len() < size {
             let id = self.free_host();
-            let unit = Unit::new(PRODUCTION, id, &[self.hosts(), vec![id]].concat(), Start::Joiner);
-            if self.pool.kind == Kind::LikeEtcd {
-                self.change_list(self.hosts()[0], "add", json!({"peerURLs": [self.pool.peer_url(id)]})).await;
-                self.pool.start(&unit);
-            } else {
-                self.pool.start(&unit);
-                let roles = self.pool.file(PRODUCTION, &[id]);
-                let add =
-                    roles.nodes().map(|(node, address)| MemberAddress { node, address: address.into() });
-                let edit = Edit { add: add.collect(), survive: Some(0), ..Edit::default() };
-                reconfigure(&self.file(), &edit, PATIENT, |_| {}).await.unwrap();
-            }
-            self.members.insert(id, unit);
-            self.serves().await;
+            self.add_member(id).await;
+        }
+    }
+
+    async fn add_member(&mut self, id: u16) {
+        let unit = Unit::new(PRODUCTION, id, &[self.hosts(), vec![id]].concat(), Start::Joiner);
+        if self.pool.kind == Kind::LikeEtcd {
+            self.change_list(self.hosts()[0], "add", json!({"peerURLs": [self.pool.peer_url(id)]})).await;
+            self.pool.start(&unit);
+        } else {
+            self.pool.start(&unit);
+            let roles = self.pool.file(PRODUCTION, &[id]);
+            let add = roles.nodes().map(|(node, address)| MemberAddress { node, address: address.into() });
+            let edit = Edit { add: add.collect(), survive: Some(0), ..Edit::default() };
+            reconfigure(&self.file(), &edit, PATIENT, |_| {}).await.unwrap();
+        }
+        self.members.insert(id, unit);
+        self.serves().await;
+    }
+
+    async fn remove_member(&mut self, old: u16) {
+        self.members.remove(&old);
+        if self.pool.kind == Kind::LikeEtcd {
+            let at = self.any_member();
+            let list = call(&self.pool.address(at, 2379), PATIENT, "cluster/member/list", json!({})).await;
+            let id = &super::etcds::by_url(&list.unwrap())[&self.pool.peer_url(old)]["ID"];
+            self.change_list(at, "remove", json!({"ID": id})).await;
+        } else {
+            let remove = self.pool.file(PRODUCTION, &[old]).nodes().map(|(node, _)| node).collect();
+            reconfigure(&self.file(), &Edit { remove, ..Edit::default() }, PATIENT, |_| {}).await.unwrap();
         }
     }
 
@@ -299,16 +323,7 @@ impl World {
     async fn reuse_a_retired_host(&mut self) {
         let old = self.any_member();
         self.grow_to(4).await;
-        self.members.remove(&old);
-        if self.pool.kind == Kind::LikeEtcd {
-            let at = self.any_member();
-            let list = call(&self.pool.address(at, 2379), PATIENT, "cluster/member/list", json!({})).await;
-            let id = &super::etcds::by_url(&list.unwrap())[&self.pool.peer_url(old)]["ID"];
-            self.change_list(at, "remove", json!({"ID": id})).await;
-        } else {
-            let remove = self.pool.file(PRODUCTION, &[old]).nodes().map(|(node, _)| node).collect();
-            reconfigure(&self.file(), &Edit { remove, ..Edit::default() }, PATIENT, |_| {}).await.unwrap();
-        }
+        self.remove_member(old).await;
         self.serves().await;
         self.start_stranger(old).await;
         self.restart(self.hosts()).await;
@@ -449,7 +464,10 @@ fn s13_whatever_shares_the_addresses_a_call_is_answered_by_its_own_cluster() {
     for_several_seeds(6, async || {
         let kind = [Kind::Daemons, Kind::Servers, Kind::LikeEtcd][(seed() % 3) as usize];
         let founders: &[u16] = if kind != Kind::Daemons && host::random() { &[1] } else { &[1, 2, 3] };
-        let mut world = World::new(kind, seed().is_multiple_of(2), founders).await;
+        // Handshakes cost more than all the rest. Half of the first seeds have TLS, and an eighth
+        // of a long run.
+        let has_tls = seed().is_multiple_of(2) && (1..=12).contains(&(seed() % 48));
+        let mut world = World::new(kind, has_tls, founders).await;
         for _ in 0..3 {
             Box::pin(world.step()).await;
         }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{join_all, pending};
@@ -12,8 +12,8 @@ use serde_json::Value;
 use synod_daemon::Setup;
 use synod_gateway::composition::{self, Engine, RolePlan, ServerPlan};
 use synod_gateway::like_etcd::{self, MemberConfig};
+use synod_link::Listener;
 use synod_link::host::{self, Host};
-use synod_operator::certificates;
 use synod_proposer::{Config, Proposer};
 use synod_protocol::cluster::Protection;
 use synod_protocol::role::NothingToPersist;
@@ -21,6 +21,7 @@ use synod_protocol::{Cluster, NodeId};
 use tokio::time::timeout;
 
 use super::super::{Running, request};
+use super::keys;
 use crate::json::{request_text, strip};
 use crate::seeds::folder;
 
@@ -67,39 +68,50 @@ pub(super) struct Pool {
     pub(super) kind: Kind,
     /// All clusters have the same certificates.
     pub(super) has_tls: bool,
+    /// Whether all hosts listen at 127.0.0.1, each at ports of its own. No other virtual address
+    /// has a name.
+    pub(super) is_on_localhost: bool,
     hosts: BTreeMap<u16, Host>,
+    /// Where each host's acceptor daemon runs behind a firewall, since a route has no ports.
+    shielded: BTreeMap<u16, Host>,
     running: RefCell<BTreeMap<u16, Running>>,
 }
 
 impl Pool {
     pub(super) fn new(kind: Kind, has_tls: bool) -> Pool {
         let hosts = (1..=HOSTS).map(|id| (id, Host::add())).collect();
-        let pool = Pool { kind, has_tls, hosts, running: RefCell::default() };
+        let pool = Pool {
+            kind,
+            has_tls,
+            is_on_localhost: false,
+            hosts,
+            shielded: BTreeMap::new(),
+            running: RefCell::default(),
+        };
         fs::create_dir_all(folder()).unwrap();
         if has_tls && kind == Kind::LikeEtcd {
-            let mut authority = rcgen::CertificateParams::default();
-            authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-            let authority =
-                rcgen::CertifiedIssuer::self_signed(authority, rcgen::KeyPair::generate().unwrap()).unwrap();
-            fs::write(folder().join("ca.crt"), authority.pem()).unwrap();
-            for (id, host) in &pool.hosts {
-                let key = rcgen::KeyPair::generate().unwrap();
-                let peer = rcgen::CertificateParams::new([host.address().to_string()]).unwrap();
-                fs::write(
-                    folder().join(format!("{id}.crt")),
-                    peer.signed_by(&key, &authority).unwrap().pem(),
-                )
-                .unwrap();
-                fs::write(folder().join(format!("{id}.key")), key.serialize_pem()).unwrap();
-            }
+            keys::make_for_peers(&pool.hosts);
         } else if has_tls {
-            let all = pool.file(PRODUCTION, &Vec::from_iter(1..=HOSTS));
-            certificates::make(&all, &folder().join("keys"), SystemTime::now()).unwrap();
+            keys::make_for_file(&pool.file(PRODUCTION, &Vec::from_iter(1..=HOSTS)));
         }
         pool
     }
 
+    /// Drops what `clients` sends to acceptor daemons that start from here on. A server has one
+    /// port for all roles, which stays open.
+    pub(super) fn add_firewall(&mut self, clients: &Host) {
+        self.shielded = (1..=HOSTS).map(|id| (id, Host::add())).collect();
+        for acceptor in self.shielded.values() {
+            clients.change_route(acceptor, |route| route.is_cut = true);
+        }
+    }
+
     pub(super) fn address(&self, host: u16, port: u16) -> String {
+        if self.is_on_localhost {
+            let rank =
+                self.hosts.values().filter(|other| other.address() < self.hosts[&host].address()).count();
+            return format!("127.0.0.1:{}", usize::from(port) + rank);
+        }
         format!("{}:{port}", self.hosts[&host].address())
     }
 
@@ -140,7 +152,7 @@ impl Pool {
             directory: unit.directory.join(node.to_string()),
         }));
         let running = Running::start(&self.hosts[&on], |stop| match self.kind {
-            Kind::Daemons => run_daemons(cluster, roles).boxed(),
+            Kind::Daemons => run_daemons(cluster, roles, self.shielded.get(&on).cloned()).boxed(),
             Kind::LikeEtcd => like_etcd::run(self.etcd_flags(unit), stop),
             Kind::Servers => {
                 let plan = ServerPlan {
@@ -187,14 +199,45 @@ impl Pool {
         MemberConfig::read(&flags, &[("SYNOD_SEGMENT_BYTES".into(), "65536".into())].into()).unwrap()
     }
 
+    /// Gives two hosts on which nothing runs each other's number. Each keeps its addresses.
+    pub(super) fn swap_hosts(&mut self, one: u16, other: u16) {
+        for hosts in [&mut self.hosts, &mut self.shielded] {
+            if let [Some(first), Some(second)] = [one, other].map(|id| hosts.get(&id).cloned()) {
+                hosts.extend([(one, second), (other, first)]);
+            }
+        }
+    }
+
+    /// The virtual hosts that make up this one.
+    fn parts(&self, host: u16) -> impl Iterator<Item = &Host> {
+        [&self.hosts[&host]].into_iter().chain(self.shielded.get(&host))
+    }
+
     pub(super) fn set_paused(&self, hosts: &[u16], is_paused: bool) {
-        hosts.iter().for_each(|host| self.hosts[host].set_paused(is_paused));
+        hosts.iter().flat_map(|host| self.parts(*host)).for_each(|part| part.set_paused(is_paused));
     }
 
     pub(super) fn kill(&self, host: u16) {
-        assert!(!self.hosts[&host].has_panicked(), "host {host} has panicked");
-        self.hosts[&host].crash();
+        for part in self.parts(host) {
+            assert!(!part.has_panicked(), "host {host} has panicked");
+            part.crash();
+        }
         self.running.borrow_mut().remove(&host);
+    }
+
+    /// Cuts a host's power for good: it neither closes nor refuses a connection.
+    pub(super) fn silence(&self, host: u16) {
+        self.parts(host).for_each(Host::isolate);
+        self.kill(host);
+
+        // A port of 127.0.0.1 is behind the cut only while this host holds it.
+        for port in [7101, 7201, 7301] {
+            let address = self.address(host, port);
+            self.hosts[&host].spawn(async move {
+                let _held = Listener::bind(&address).await.unwrap();
+                pending::<()>().await;
+            });
+        }
     }
 
     /// The error with which all that ran on this host has ended by itself.
@@ -207,7 +250,7 @@ impl Pool {
     }
 }
 
-async fn run_daemons(cluster: Cluster, roles: Vec<RolePlan>) -> anyhow::Result<()> {
+async fn run_daemons(cluster: Cluster, roles: Vec<RolePlan>, shielded: Option<Host>) -> anyhow::Result<()> {
     let run = |RolePlan { node, listen, directory }| {
         let setup = Setup::embedded(node, cluster.clone(), Default::default(), listen);
         let service = match node {
@@ -217,9 +260,13 @@ async fn run_daemons(cluster: Cluster, roles: Vec<RolePlan>) -> anyhow::Result<(
             }
             _ => synod_learner::daemon::open(setup, &directory, Engine::Memory),
         };
+        let host = match (node, &shielded) {
+            (NodeId::Acceptor(_), Some(shielded)) => shielded.clone(),
+            _ => Host::current(),
+        };
         (
             node,
-            host::spawn(
+            host.spawn(
                 service
                     .unwrap()
                     .serve(pending())
