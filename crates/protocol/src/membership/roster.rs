@@ -31,8 +31,8 @@ pub struct Roster {
     pub quorums: QuorumSystem,
     /// The disk of each acceptor.
     pub disks: BTreeMap<AcceptorId, DiskId>,
-    /// `host:port` of every acceptor, proposer and learner. In a cluster that was started with
-    /// etcd's flags, entries under clients' ids hold its member list, and aren't addresses.
+    /// `host:port` of every acceptor, proposer and learner. Entries under clients' ids aren't
+    /// addresses: they say what the cluster was loaded from, and hold etcd's member list.
     pub addresses: BTreeMap<NodeId, String>,
 }
 
@@ -43,6 +43,7 @@ pub struct Roster {
 impl Roster {
     const ANNOTATION: NodeId = NodeId::Client(ClientId(0));
     const ANCESTRY: NodeId = NodeId::Client(ClientId(u64::MAX));
+    const SOURCES: NodeId = NodeId::Client(ClientId(u64::MAX - 1));
 
     /// Every acceptor, proposer and learner, with its address.
     pub fn nodes(&self) -> impl Iterator<Item = (&NodeId, &String)> {
@@ -69,9 +70,23 @@ impl Roster {
         self.addresses.extend((!all.is_empty()).then(|| (Roster::ANCESTRY, all.to_string())));
     }
 
+    /// The cluster from whose state this one was loaded, and then the source of that, if known.
+    pub fn sources(&self) -> Vec<ClusterId> {
+        let ids = self.addresses.get(&Roster::SOURCES).into_iter().flat_map(|text| text.split(' '));
+        ids.filter_map(|id| u128::from_str_radix(id, 16).ok()).map(ClusterId).collect()
+    }
+
+    /// Records them in a first roster, if there are any.
+    pub fn set_sources(&mut self, all: &[ClusterId]) {
+        let text = Vec::from_iter(all.iter().map(ClusterId::to_string)).join(" ");
+        self.addresses.extend((!all.is_empty()).then_some((Roster::SOURCES, text)));
+    }
+
     /// Replaces the annotation.
     pub fn annotate(&mut self, text: String, announced: impl IntoIterator<Item = AcceptorId>) {
-        self.addresses.retain(|node, _| !matches!(node, NodeId::Client(_)) || *node == Roster::ANCESTRY);
+        self.addresses.retain(|node, _| {
+            !matches!(node, NodeId::Client(_)) || [Roster::ANCESTRY, Roster::SOURCES].contains(node)
+        });
         self.addresses.extend(announced.into_iter().map(|id| (ClientId(id.0.into()).into(), String::new())));
         self.addresses.insert(Roster::ANNOTATION, text);
     }
