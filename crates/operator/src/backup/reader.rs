@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use synod_protocol::command::Record;
 use synod_protocol::rights::{EtcdPassword, Rights};
-use synod_protocol::{LeaseId, Lineage, Slot, wire};
+use synod_protocol::{ClusterId, LeaseId, Lineage, Slot, wire};
 use synod_store::history::Replay;
 use synod_store::{
     BackupError, BackupReader, SnapshotError, SnapshotOrigin, SnapshotReader, SnapshotSummary,
@@ -292,6 +292,14 @@ impl<R: Read> Reader<R> {
     /// What the backup's cluster was loaded from. It is known before the first record is returned.
     pub fn lineage(&self) -> Option<Lineage> {
         self.contents.lineage().or_else(|| Lineage::decode(self.facts()?.lineage.as_ref()?))
+    }
+
+    /// The backup's cluster, and then the one from which that was loaded, as far as they are known.
+    /// A bumped revision doesn't change them.
+    #[doc(hidden)]
+    pub fn sources(&self) -> Vec<ClusterId> {
+        let own = self.facts().map_or(self.contents.origin().cluster_id, |facts| facts.cluster);
+        own.into_iter().chain(self.lineage().and_then(|lineage| lineage.source)).collect()
     }
 
     /// Whether the backup's cluster began with a restore, from cluster version 3 on. It is known
