@@ -61,6 +61,8 @@ pub struct Ticket {
     lease: LeaseId,
     /// Whether another call created the key, and can still remove it.
     is_adopted: Arc<AtomicBool>,
+    /// The client's cluster when the ticket was made. No other cluster owes it a place (S13).
+    cluster_generation: u64,
     /// The ticket's key.
     pub key: Bytes,
     /// The creation revision of the key, which serves as a fencing token: it is higher than that of
@@ -285,6 +287,7 @@ impl WaitQueue {
             queue: self.clone(),
             lease,
             is_adopted: Arc::new(is_adopted.into()),
+            cluster_generation: self.client.cluster_generation(),
             key: self.key(lease),
             made,
         }
@@ -480,9 +483,11 @@ impl Ticket {
         }
     }
 
-    /// Whether a record of the key is still this ticket, and not a later one.
+    /// Whether a record of the key is still this ticket, and not a later one or a copy.
     fn matches(&self, record: &Record) -> bool {
-        record.stamp.created == self.made && record.lease == Some(self.lease)
+        record.stamp.created == self.made
+            && record.lease == Some(self.lease)
+            && self.cluster_generation == self.queue.client.cluster_generation()
     }
 
     fn position(&self, tickets: &[KeyValue]) -> Option<usize> {
