@@ -69,6 +69,13 @@ impl LinkError {
             .map(|UnlistedHost(hello, introduction)| (hello, introduction.as_ref()))
     }
 
+    /// Like [`LinkError::is_mismatch`], for a caller that can wait. Another member at an address is
+    /// no reason to give up: names lead to their former hosts for a while after a restart.
+    #[doc(hidden)]
+    pub fn is_lasting(&self) -> bool {
+        self.is_mismatch() && !matches!(self, LinkError::Refused(HandshakeRefusal::WrongAddress { .. }))
+    }
+
     /// Whether the caller's cluster file or certificate doesn't fit, so that waiting won't help.
     pub fn is_mismatch(&self) -> bool {
         match self {
