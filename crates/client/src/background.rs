@@ -110,7 +110,7 @@ impl Background {
         actor: Option<Actor>,
         deadline: Duration,
     ) -> (Arc<Background>, DriverHandle) {
-        let cluster = synod_link::affiliated(&cluster);
+        let cluster = synod_link::Affiliation::of_or_new(&cluster).attached_to(&cluster);
         let background = Arc::new(Background {
             runtime: Spawner::current(),
             leases: LeaseRenewer::default(),

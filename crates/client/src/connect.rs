@@ -9,13 +9,17 @@ use std::fmt;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_link::host;
-use synod_link::{Affiliation, LinkError, describe_cluster_observed, last_call};
+use synod_link::{
+    Affiliation, LinkError, describe_cluster_observed, last_call_for, sockets_of, with_lineage,
+};
 use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::cluster::{Protection, port_of};
-use synod_protocol::{ClientId, Cluster, Sightings};
-use tokio::time::{Instant, sleep, timeout_at};
+use synod_protocol::policy::{Caller, ClientKnowledge, Ground, Reason, Verdict, judge};
+use synod_protocol::{ClientId, Cluster, ClusterId, Profile, Sightings};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::{Client, Options};
 use crate::clock::FOREVER;
@@ -74,6 +78,7 @@ impl Endpoints {
             port_of(address)
                 .map_err(|why| ConnectError::Invalid(format!("the address {address:?} {why}")))?;
         }
+
         // The members that the first seed has named, and that seed.
         let roster = &OnceLock::new();
         let ask = |index: usize, pause| async move {
@@ -89,70 +94,78 @@ impl Endpoints {
         };
         let mut asked: FuturesUnordered<_> =
             (0..self.addresses.len()).map(|index| ask(index, Duration::ZERO)).collect();
+        let mut seeds = Vec::from_iter(self.addresses.iter().map(|_| Seed::Silent));
+        let mut looked_up = BTreeSet::from_iter(self.addresses.iter().cloned());
+        let mut lookups = FuturesUnordered::from_iter(looked_up.iter().cloned().map(sockets_of));
+
+        let known = ClientKnowledge::of_endpoints(&self.addresses);
+        let mut seen = Sightings::default();
+        let mut found = BTreeMap::new();
+        let mut traced = BTreeSet::new();
+        let mut lineages = FuturesUnordered::new();
         let began = Instant::now();
         let mut end = began + self.timeout;
-        let addresses = BTreeSet::from_iter(self.addresses.iter().map(String::as_str));
-        let mut sightings = Sightings::default();
-        let mut found = BTreeMap::new();
-        let mut silent = addresses.clone();
-        let mut answers = 0;
-        let mut is_misfit = false;
-        let mut seeds = Vec::from_iter(self.addresses.iter().map(|_| Seed::Silent));
-        while let Ok(Some((index, reply))) = timeout_at(end, asked.next()).await {
-            if !matches!(reply, Err(LinkError::NoHello(_))) {
-                silent.remove(self.addresses[index].as_str());
-            }
-            match reply {
-                Ok(Some(cluster)) => {
-                    let own = Affiliation::of_or_new(&cluster).own().expect("a seed names its cluster");
-                    sightings.record(ClientId(0).into(), &self.addresses[index], Some(own.clone()));
-                    if !sightings.are_mixed() && sightings.has_most_of(&own, &addresses) {
-                        return Ok(cluster);
+
+        while !asked.is_empty() || !found.is_empty() && !lookups.is_empty() {
+            tokio::select! {
+                biased;
+                Some((address, sockets)) = lookups.next() => seen.record_sockets(&address, sockets),
+                Some((index, reply)) = asked.next() => {
+                    if let Some((cluster, id)) = seeds[index].record(&self.addresses[index], reply, &mut seen)? {
+                        // The roster may spell the endpoints in another way.
+                        let listed = cluster.addresses().into_iter().map(String::from);
+                        lookups.extend(listed.filter(|it| looked_up.insert(it.clone())).map(sockets_of));
+                        found.insert(id, cluster);
                     }
-                    found.insert(own.id, cluster);
-                    answers += 1;
-                    // With its first members, it has never been at the other addresses.
-                    is_misfit |= own.rosters.now.number == 1
-                        && own.addresses().contains(self.addresses[index].as_str());
+                    asked.extend((found.is_empty() && !seeds[index].is_final()).then(|| ask(index, RETRY_PAUSE)));
                 }
-                Ok(None) => seeds[index] = Seed::Unformed,
-                Err(LinkError::Keys(error)) => return Err(ConnectError::Invalid(error.to_string())),
-                Err(error) => seeds[index] = Seed::Failed(error),
+                Some(cluster) = lineages.next() => seen.describe(cluster),
+                () = sleep_until(end) => break,
             }
-            // The cluster that is meant may only be slow, as long as it could have most addresses.
-            if answers >= silent.len().max(1) {
-                end = end.min(last_call(began));
-            } else if answers > 0 && !is_misfit {
-                end = end.min(last_call(began).max(began + self.timeout * 3 / 4));
+
+            // IP addresses need no name server, so all of them are known before the verdict.
+            while let Some(Some((address, sockets))) = lookups.next().now_or_never() {
+                seen.record_sockets(&address, sockets);
             }
-            asked.extend((found.is_empty() && !seeds[index].is_final()).then(|| ask(index, RETRY_PAUSE)));
-        }
-        let chosen = sightings.choose(None, &addresses, |_| true).map_err(ConnectError::Mismatch)?;
-        if let Some(own) = chosen
-            && answers < silent.len()
-            && !sightings.has_most_of(own, &addresses)
-        {
-            let why = format!(
-                "few of the endpoints lead to {own}, and no answer has come from {}; if that cluster is meant, name only its members",
-                Vec::from_iter(silent).join(", ")
-            );
-            if is_misfit {
-                return Err(ConnectError::Unreachable(why));
+            let verdict = judge(Caller::Client(&known), &seen);
+            for other in verdict.lacking_sources().into_iter().filter(|it| traced.insert(it.id)) {
+                lineages.push(with_lineage(found[&other.id].clone(), other, self.timeout));
             }
-            tracing::warn!("{why}");
+
+            match verdict {
+                Verdict::Move(_, Ground::MostAddresses) if !seen.are_mixed() => break,
+                // A better cluster may only be slow. Half of the time is left for the first call.
+                Verdict::Move(id, _) => {
+                    let chosen = seen.profile(id).expect("a verdict names a cluster that was seen");
+                    end = end.min(last_call_for(chosen, began)).min(began + self.timeout / 2);
+                }
+                Verdict::Stay | Verdict::Wait(_) | Verdict::Refuse(_) => end = began + self.timeout,
+            }
         }
-        if let Some(cluster) = chosen.and_then(|own| found.remove(&own.id)) {
-            return Ok(cluster);
+
+        match judge(Caller::Client(&known), &seen) {
+            Verdict::Move(id, _) => {
+                let cluster = &found[&id];
+                Ok(Affiliation::of_endpoints(&self.addresses, &cluster.name, &seen).attached_to(cluster))
+            }
+            Verdict::Stay | Verdict::Wait(Reason::TooFewAnswers) => {
+                let why = self.explain(&seeds, roster.get());
+                Err(if asked.is_empty() {
+                    ConnectError::Mismatch(why)
+                } else {
+                    ConnectError::Unreachable(why)
+                })
+            }
+            Verdict::Wait(reason) => Err(ConnectError::Unreachable(reason.to_string())),
+            Verdict::Refuse(reason) => Err(ConnectError::Mismatch(reason.to_string())),
         }
-        let why = self.explain(&seeds, roster.get());
-        Err(if asked.is_empty() { ConnectError::Mismatch(why) } else { ConnectError::Unreachable(why) })
     }
 
     /// Says why no cluster was found. The seed that got furthest decides the advice.
     fn explain(&self, seeds: &[Seed], roster: Option<&(Cluster, usize)>) -> String {
         let all = self.addresses.iter().zip(seeds).map(|(address, seed)| format!("{address}: {seed}"));
         let all = Vec::from_iter(all).join("; ");
-        if seeds.iter().any(|seed| matches!(seed, Seed::Failed(error) if error.is_mismatch())) {
+        if seeds.iter().any(|seed| matches!(seed, Seed::Failed(error) if error.is_lasting())) {
             format!(
                 "the cluster doesn't accept this client ({all}); if it uses TLS, name the certificates (SYNOD_TLS); if it \
                  runs an earlier release with its own [limits], use its cluster file"
@@ -196,9 +209,33 @@ enum Seed {
 }
 
 impl Seed {
+    /// Notes the reply of this seed at `address`. Returns the cluster that it describes, if any.
+    fn record(
+        &mut self,
+        address: &str,
+        reply: Result<Option<(Cluster, Profile)>, LinkError>,
+        seen: &mut Sightings,
+    ) -> Result<Option<(Cluster, ClusterId)>, ConnectError> {
+        *self = match reply {
+            Ok(Some((cluster, profile))) => {
+                let id = profile.id;
+                seen.record(ClientKnowledge::ANY_MEMBER, address, Some(profile));
+                return Ok(Some((cluster, id)));
+            }
+            Ok(None) => Seed::Unformed,
+            Err(LinkError::Keys(error)) => return Err(ConnectError::Invalid(error.to_string())),
+            Err(error) => Seed::Failed(error),
+        };
+
+        if !matches!(self, Seed::Failed(LinkError::NoHello(_))) {
+            seen.record(ClientKnowledge::ANY_MEMBER, address, None);
+        }
+        Ok(None)
+    }
+
     /// Whether asking again won't help.
     fn is_final(&self) -> bool {
-        matches!(self, Seed::Failed(error) if error.is_mismatch() || matches!(error, LinkError::OtherHost(_)))
+        matches!(self, Seed::Failed(error) if error.is_lasting() || matches!(error, LinkError::OtherHost(_)))
     }
 }
 

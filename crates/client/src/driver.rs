@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use synod_link::host;
-use synod_link::{Affiliation, Outbox};
+use synod_link::{Affiliation, Outbox, Scope};
 use synod_protocol::Receipt;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
@@ -181,7 +181,7 @@ impl Driver {
                     });
                     self.on_request(request, self.now());
                 }
-                _ = async { self.discovery.as_mut()?.await.ok() }, if self.discovery.is_some() => self.discovery = None,
+                _ = async { self.discovery.as_mut()?.await.ok() }, if self.discovery.is_some() => self.on_discovered(),
                 () = &mut timer, if wake.is_some() => {}
             }
             now = self.now();
@@ -257,6 +257,7 @@ impl Driver {
                 }
                 connection.outbox = Some(outbox);
                 self.session.set_cluster_unknown(self.cluster_id.is_none());
+                self.session.set_refusal(None);
                 self.session.on_link_up(node, now);
             }
             Event::Message(message) => self.session.on_message(node, message, now),
@@ -306,10 +307,21 @@ impl Driver {
         }
         self.last_discovery_at = Some(Instant::now());
         let cluster = Arc::clone(&self.cluster);
+        let scope = Scope::Own(Arc::clone(&self.affiliation));
         self.discovery = Some(host::spawn(async move {
             let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
-            synod_link::discover_members(&cluster, ClientId(host::random()).into(), timeout).await;
+            scope.discover_members(&cluster, ClientId(host::random()).into(), timeout).await;
         }));
+    }
+
+    /// Without a deadline, a watch or a waiter for a lock would never tell of a refused cluster.
+    #[cold]
+    fn on_discovered(&mut self) {
+        self.discovery = None;
+        match self.affiliation.refusal() {
+            Some(why) if self.affiliation.is_refusal_lasting() => self.session.give_up_calls(why, self.now()),
+            refusal => self.session.set_refusal(refusal),
+        }
     }
 
     /// Takes over the affiliation's cluster and roster, and closes all connections to others.
@@ -353,6 +365,7 @@ impl Driver {
     fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration) {
         debug!(peer = %node, %why, "connection is down");
         self.connections.remove(&node);
+        self.session.set_refusal(self.affiliation.refusal());
         self.session.on_down(node, why, now);
     }
 
@@ -393,6 +406,7 @@ impl Driver {
         self.last_connection_id += 1;
         let clusters = [&self.configured, &self.cluster].map(Arc::clone);
         let task = host::spawn(connection::connect(
+            Arc::clone(&self.affiliation),
             clusters,
             node,
             self.last_connection_id,

@@ -99,16 +99,11 @@ where
     pub(crate) fn new(node: NodeId, cluster: Cluster, role: R, disk: D) -> Self {
         let (inputs, inbox) = mpsc::unbounded_channel();
         let had_cluster = role.stored_cluster().is_some();
-        let mut process = Process::new(node, cluster.clone(), role, host::random(), Duration::ZERO);
-
-        let server = Affiliation::of(&cluster).filter(|affiliation| affiliation.is_of_server());
-        if let Some(server) = &server {
-            process.network.tie_to_server(server.name().clone(), server.own());
-        }
+        let process = Process::new(node, cluster.clone(), role, host::random(), Duration::ZERO);
 
         EventLoop {
             process,
-            server,
+            server: None,
             had_cluster,
             disk,
             transport: Transport::new(node, Arc::new(cluster), InboxSender::new(inputs)),
@@ -130,6 +125,12 @@ where
             starts: Starts::default(),
             watchdog: Watchdog::default(),
         }
+    }
+
+    /// Keeps the role to the cluster of its server's data. Call it before any other method.
+    pub(crate) fn tie_to_server(&mut self, server: Arc<Affiliation>) {
+        self.process.network.tie_to_server(server.name().clone(), server.own());
+        self.server = Some(server);
     }
 
     pub(crate) fn inputs(&self) -> &InboxSender<R::Message> {
@@ -423,7 +424,7 @@ where
         if let Some(server) = &self.server
             && let Some(own) = Profile::of(&self.process.network.members())
         {
-            // What the directories said at the start has been weighed in `server_cluster`.
+            // What the directories said at the start has been compared in `server_cluster`.
             if self.had_cluster { server.learn(&own) } else { server.bind(&own) }
         }
 

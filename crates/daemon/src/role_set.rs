@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io, thread};
 
 use futures::future::join_all;
-use synod_link::{Affiliation, Listener as Port, LocalPort, host};
+use synod_link::{Listener as Port, LocalPort, Scope, host};
 use synod_protocol::advice::Deployment;
 use synod_protocol::cluster::Settings;
 use synod_protocol::transport::handshake::Hello;
@@ -67,6 +67,7 @@ struct Slot {
 /// The roles of a server. Dropping it closes their ports.
 pub struct RoleSet {
     cluster: Cluster,
+    scope: Scope,
     settings: Settings,
     slots: BTreeMap<NodeId, Slot>,
     reception: Arc<Reception>,
@@ -86,7 +87,14 @@ impl fmt::Debug for RoleSet {
 
 impl RoleSet {
     /// Accepts at `ports`, and starts no role yet. `hosts` are the names of `--host-whitelist`.
-    pub fn new(mut cluster: Cluster, settings: Settings, ports: Vec<RolePort>, hosts: &[String]) -> RoleSet {
+    /// `scope` has the affiliation of the server, if any role has data.
+    pub fn new(
+        mut cluster: Cluster,
+        scope: Scope,
+        settings: Settings,
+        ports: Vec<RolePort>,
+        hosts: &[String],
+    ) -> RoleSet {
         let mut slots = BTreeMap::new();
         let mut local_ports = Vec::new();
         for RolePort { port, roles } in &ports {
@@ -114,14 +122,13 @@ impl RoleSet {
 
         let (report_failure, failures) = mpsc::unbounded_channel();
         let directories = slots.keys().filter(|node| !matches!(node, NodeId::Proposer(_))).count();
-        let own_cluster = Affiliation::of(&cluster)
-            .filter(|it| it.is_of_server())
-            .map(|it| ServerCluster::new(it, directories).into());
+        let own_cluster = scope.affiliation().cloned().map(|it| ServerCluster::new(it, directories).into());
 
         RoleSet {
             own_cluster,
             acceptor_directory: OnceLock::new(),
             cluster,
+            scope,
             settings,
             slots,
             reception,
@@ -172,7 +179,8 @@ impl RoleSet {
             }
         }
 
-        let setup = Setup::embedded(node, cluster, self.settings.clone(), address.to_string());
+        let mut setup = Setup::embedded(node, cluster, self.settings.clone(), address.to_string());
+        setup.server = self.scope.affiliation().cloned();
         let listener = Listener::of_server(*address, inbox.clone());
         let stop = Arc::clone(stop);
         let own_cluster = self.own_cluster.clone();

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use synod_link::Affiliation;
-use synod_protocol::{NodeId, Profile};
+use synod_protocol::policy::{Caller, Reason, Verdict, judge};
+use synod_protocol::{NodeId, Profile, Sightings};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Duration, timeout};
 use tracing::error;
@@ -23,8 +24,8 @@ const MAX_WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct ServerCluster {
     affiliation: Arc<Affiliation>,
     reports: mpsc::UnboundedSender<Option<Profile>>,
-    /// It has no permits, and is closed when the directories have been weighed.
-    weighed: Arc<Semaphore>,
+    /// It has no permits, and is closed when the directories have been compared.
+    compared: Arc<Semaphore>,
     _task: AbortOnDrop,
 }
 
@@ -32,9 +33,10 @@ impl ServerCluster {
     /// Waits in the background for the reports of so many directories.
     pub(crate) fn new(affiliation: Arc<Affiliation>, directories: usize) -> ServerCluster {
         let (reports, received) = mpsc::unbounded_channel();
-        let weighed = Arc::new(Semaphore::new(0));
-        let task = weigh(Arc::clone(&affiliation), received, directories, Arc::clone(&weighed));
-        ServerCluster { affiliation, reports, weighed, _task: AbortOnDrop::spawn(task) }
+        let compared = Arc::new(Semaphore::new(0));
+        let task =
+            compare_directories(Arc::clone(&affiliation), received, directories, Arc::clone(&compared));
+        ServerCluster { affiliation, reports, compared, _task: AbortOnDrop::spawn(task) }
     }
 
     /// `node` has opened its directory, which belongs to the cluster `stored`, or has failed to.
@@ -53,24 +55,25 @@ impl ServerCluster {
 
         if self.affiliation.id().is_none() {
             // Both ways in which this ends are errors by their types.
-            let _ = timeout(MAX_WAIT, self.weighed.acquire()).await;
+            let _ = timeout(MAX_WAIT, self.compared.acquire()).await;
         }
 
-        match stored.zip(self.affiliation.own()) {
-            Some((stored, own)) if stored.id != own.id => Err(Failure::data(format!(
+        let both = Vec::from_iter(self.affiliation.own().into_iter().chain(stored));
+        match judge(Caller::Server(&both), &Sightings::default()) {
+            Verdict::Refuse(Reason::MixedData(own, stored)) => Err(Failure::data(format!(
                 "S12: this learner's data directory belongs to cluster {stored}, but its server to {own}: nothing was changed; \
                  give it its own directory back, or an empty one"
             ))),
-            Some(_) | None => Ok(()),
+            _ => Ok(()),
         }
     }
 }
 
-async fn weigh(
+async fn compare_directories(
     affiliation: Arc<Affiliation>,
     mut reports: mpsc::UnboundedReceiver<Option<Profile>>,
     directories: usize,
-    weighed: Arc<Semaphore>,
+    compared: Arc<Semaphore>,
 ) {
     let mut found = Vec::new();
     for _ in 0..directories {
@@ -82,12 +85,10 @@ async fn weigh(
         found.extend(report.flatten());
     }
 
-    match found.iter().find(|other| other.id != found[0].id) {
-        Some(other) => error!(
-            "this server's data directories belong to different clusters, {} and {other}: check its mounts",
-            found[0]
-        ),
-        None => found.iter().for_each(|stored| affiliation.bind(stored)),
+    match judge(Caller::Server(&found), &Sightings::default()) {
+        Verdict::Move(..) => found.iter().for_each(|stored| affiliation.bind(stored)),
+        Verdict::Refuse(reason) => error!("{reason}"),
+        Verdict::Stay | Verdict::Wait(_) => {}
     }
-    weighed.close();
+    compared.close();
 }

@@ -13,6 +13,7 @@ use synod_console::cluster::INSECURE;
 use synod_console::eprintln;
 use synod_journal::Directory;
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
+use synod_link::Affiliation;
 use synod_process::Maintenance;
 use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::cluster::{Protection, Settings};
@@ -58,6 +59,8 @@ pub struct Setup {
     pub(crate) version: Option<ClusterVersion>,
     /// The cluster version in the directory's file for it.
     pub(crate) recorded_version: Option<ClusterVersion>,
+    /// The cluster of its server, if it runs in one that has data.
+    pub(crate) server: Option<Arc<Affiliation>>,
     /// The open port, until the role runs.
     pub(crate) loading: Arc<Mutex<Option<LoadingPhase>>>,
 }
@@ -182,6 +185,7 @@ impl Setup {
             data: None,
             version: None,
             recorded_version: None,
+            server: None,
             loading: Arc::default(),
         }
     }
@@ -247,6 +251,9 @@ impl Setup {
         let stored = role.stored_cluster();
         let start: Start = Box::new(move |listener| {
             let mut event_loop = EventLoop::new(self.node, self.cluster, role, storage);
+            if let Some(server) = self.server {
+                event_loop.tie_to_server(server);
+            }
             event_loop.set_data_dir(self.data);
             event_loop.resume_placement(self.settings.placement);
             event_loop.start_watchdog();

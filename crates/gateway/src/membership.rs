@@ -22,6 +22,7 @@ use prost::Message;
 use synod_console::host_check::host;
 use synod_daemon::Probes;
 use synod_member::member_list::{Entry, MemberList, Registry, stable_id};
+use synod_operator::ScopedCluster;
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, ProposerId};
 use tokio::net::{UdpSocket, lookup_host};
@@ -36,7 +37,7 @@ use crate::settings::{REQUEST_TIMEOUT, Settings, address, is_connectable, socket
 /// it.
 #[derive(Debug)]
 pub(crate) struct Membership {
-    cluster: Cluster,
+    cluster: ScopedCluster,
     cluster_id: u64,
     settings: Settings,
     /// This gateway's id in the member list.
@@ -143,7 +144,7 @@ async fn advertised_address(cluster: &Cluster, bound: SocketAddr) -> String {
 impl Membership {
     /// The membership of a gateway that listens at `bound`, with this URL scheme.
     pub(crate) async fn new(
-        cluster: &Cluster,
+        cluster: &ScopedCluster,
         scheme: &str,
         bound: SocketAddr,
         settings: Settings,
@@ -184,7 +185,7 @@ impl Membership {
         }
     }
 
-    pub(crate) fn cluster(&self) -> &Cluster {
+    pub(crate) fn cluster(&self) -> &ScopedCluster {
         &self.cluster
     }
 

@@ -35,6 +35,7 @@ use synod_console::{eprintln, file_limit};
 use synod_daemon::Probes;
 use synod_link::host;
 use synod_member::member_list::Registry;
+use synod_operator::ScopedCluster;
 use synod_protocol::Cluster;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
@@ -128,19 +129,20 @@ impl Server {
         ports: Vec<ListenConfig>,
         settings: Settings,
     ) -> io::Result<Server> {
-        Server::bind_beside(cluster, ports.into_iter().map(Into::into).collect(), settings, None, None).await
+        let ports = ports.into_iter().map(Into::into).collect();
+        Server::bind_beside(&ScopedCluster::of(cluster), ports, settings, None, None).await
     }
 
     /// Like [`Server::bind_with`], beside the roles that these `probes` reach, and with the member
     /// list of a cluster that was started with etcd's flags.
     pub(crate) async fn bind_beside(
-        cluster: &Cluster,
+        cluster: &ScopedCluster,
         ports: Vec<PortPlan>,
         mut settings: Settings,
         probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
     ) -> io::Result<Server> {
-        let cluster = &synod_link::affiliated(cluster);
+        let cluster = &cluster.affiliated();
         file_limit::raise_limit();
 
         let mut listeners = Vec::new();

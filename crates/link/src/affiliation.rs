@@ -1,37 +1,45 @@
-//! Which cluster a caller means (S13). All clones of its [`Cluster`] share that, so a client, a
-//! gateway or a command has one cluster at a time, on all its connections.
+//! Which cluster a caller means (S13). A client, a gateway or a command has one cluster at a time,
+//! on all its connections.
 //!
-//! This is the state. [`crate::discovery`] finds out who answers where, and checks each connection.
+//! This is the state that they share. [`crate::survey`] finds out who answers where, the protocol's
+//! policy decides, and [`crate::discovery`] checks each connection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use synod_protocol::{Cluster, ClusterId, ClusterName, Introduction, Layout, Profile, Sightings};
+use synod_protocol::policy::{Caller, ClientKnowledge, Ground, Reason, Verdict, judge};
+use synod_protocol::{Cluster, ClusterId, ClusterName, Introduction, Profile, Sightings};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// What says which cluster is meant.
-#[derive(Debug, PartialEq, Eq)]
-enum Origin {
-    /// A cluster file.
-    File,
-    /// The answer at this address.
-    Endpoint(String),
-    /// A server's data. It never follows another cluster.
-    Server,
+/// How long another cluster must be refused before calls stop waiting. After a restart, names may
+/// lead to their former hosts for some seconds.
+const REFUSAL_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Why the clusters that answer aren't used.
+#[derive(Debug)]
+struct Doubt {
+    reason: Reason,
+    /// Since when each survey has found that waiting is in vain, if the last one has.
+    hopeless_since: Option<Instant>,
+    confirmed_at: Instant,
 }
 
-#[derive(Debug, Default)]
+impl Doubt {
+    fn is_recent(&self) -> bool {
+        self.confirmed_at.elapsed() < REFUSAL_PATIENCE
+    }
+}
+
+#[derive(Debug)]
 struct State {
-    own: Option<Profile>,
-    /// Whether the file has none of the roster's addresses, as behind a tunnel. What answers at the
-    /// roster's addresses then says nothing about the cluster.
-    is_translated: bool,
-    /// Why the file doesn't tell which cluster is meant, if it didn't at the last survey.
-    doubt: Option<String>,
+    known: ClientKnowledge,
+    /// What the last survey has left open.
+    doubt: Option<Doubt>,
     /// The other cluster that was last logged for each address.
     logged: BTreeMap<String, ClusterId>,
 }
@@ -39,9 +47,8 @@ struct State {
 /// The cluster that a caller means.
 #[derive(Debug)]
 pub struct Affiliation {
-    origin: Origin,
-    /// The cluster file, without an affiliation.
-    file: Cluster,
+    /// Whether a server's data says which cluster is meant. It never follows another.
+    is_of_server: bool,
     name: ClusterName,
     state: Mutex<State>,
     /// Rises whenever the cluster or its roster changes.
@@ -49,57 +56,56 @@ pub struct Affiliation {
     changed: Notify,
     /// When a connection has last caused a survey. It is locked during one.
     surveyed_at: tokio::sync::Mutex<Option<Instant>>,
+    /// Locked by the one task that questions a provisional choice.
+    questioning: tokio::sync::Mutex<()>,
 }
 
 impl RefUnwindSafe for Affiliation {}
 
-/// `cluster` with its affiliation, or else with a new one that goes by this file.
-pub fn affiliated(cluster: &Cluster) -> Cluster {
-    Affiliation::of_or_new(cluster).attached_to(cluster)
-}
-
-/// `cluster` for a caller that must see whatever runs at its addresses.
-pub fn unaffiliated(cluster: &Cluster) -> Cluster {
-    cluster.with_attachment(None)
-}
-
 impl Affiliation {
-    fn new(origin: Origin, file: &Cluster, etcd_id: Option<u64>) -> Arc<Affiliation> {
-        Arc::new(Affiliation {
-            origin,
-            file: unaffiliated(file),
-            name: ClusterName::new(&file.name, etcd_id),
-            state: Mutex::default(),
+    fn new(known: ClientKnowledge, name: ClusterName) -> Affiliation {
+        Affiliation {
+            is_of_server: false,
+            name,
+            state: Mutex::new(State { known, doubt: None, logged: BTreeMap::new() }),
             version: AtomicU64::new(0),
             changed: Notify::new(),
             surveyed_at: tokio::sync::Mutex::default(),
-        })
+            questioning: tokio::sync::Mutex::default(),
+        }
     }
 
     /// The affiliation of a server with data. Its callers wait until its roles
     /// [`bind`](Affiliation::bind) it.
     pub fn of_server(file: &Cluster, etcd_id: Option<u64>) -> Arc<Affiliation> {
-        Affiliation::new(Origin::Server, file, etcd_id)
+        let name = ClusterName::new(&file.name, etcd_id);
+        Arc::new(Affiliation { is_of_server: true, ..Affiliation::new(ClientKnowledge::of_file(file), name) })
     }
 
-    /// The affiliation with the cluster `own`, which has answered at `endpoint`.
-    pub(crate) fn of_endpoint(file: &Cluster, endpoint: &str, own: &Profile) -> Arc<Affiliation> {
-        let affiliation = Affiliation::new(Origin::Endpoint(endpoint.into()), file, None);
-        affiliation.bind(own);
-        affiliation
+    /// A new affiliation that goes by this file.
+    pub fn of_file(file: &Cluster) -> Arc<Affiliation> {
+        Arc::new(Affiliation::new(ClientKnowledge::of_file(file), ClusterName::new(&file.name, None)))
     }
 
-    /// The affiliation that `cluster` has.
+    /// The affiliation of a client with these endpoints, at which it has `seen` the cluster `name`.
+    pub fn of_endpoints(endpoints: &[String], name: &str, seen: &Sightings) -> Arc<Affiliation> {
+        let known = ClientKnowledge::of_endpoints(endpoints);
+        let affiliation = Affiliation::new(known, ClusterName::new(name, None));
+        affiliation.conclude(None, seen);
+        Arc::new(affiliation)
+    }
+
+    /// The affiliation that `cluster` has carried through a released signature.
     pub fn of(cluster: &Cluster) -> Option<Arc<Affiliation>> {
         cluster.attachment()
     }
 
-    /// The affiliation that `cluster` has, or else a new one that goes by this file.
+    /// The same, or else a new one that goes by this file.
     pub fn of_or_new(cluster: &Cluster) -> Arc<Affiliation> {
-        Affiliation::of(cluster).unwrap_or_else(|| Affiliation::new(Origin::File, cluster, None))
+        Affiliation::of(cluster).unwrap_or_else(|| Affiliation::of_file(cluster))
     }
 
-    /// `cluster` with this affiliation.
+    /// `cluster` with this affiliation, for a released signature.
     pub fn attached_to(self: &Arc<Self>, cluster: &Cluster) -> Cluster {
         cluster.with_attachment(Some(self.clone()))
     }
@@ -110,7 +116,12 @@ impl Affiliation {
 
     /// Whether a server's data says which cluster is meant.
     pub fn is_of_server(&self) -> bool {
-        self.origin == Origin::Server
+        self.is_of_server
+    }
+
+    /// Whether the cluster was chosen on a minority of the caller's addresses.
+    pub fn is_provisional(&self) -> bool {
+        self.state().known.is_provisional()
     }
 
     /// The name in the cluster file, or of the server's cluster.
@@ -120,12 +131,12 @@ impl Affiliation {
 
     /// The cluster, once it is known.
     pub fn own(&self) -> Option<Profile> {
-        self.state().own.clone()
+        self.state().known.own().cloned()
     }
 
     /// Its id.
     pub fn id(&self) -> Option<ClusterId> {
-        self.state().own.as_ref().map(|own| own.id)
+        self.state().known.own().map(|own| own.id)
     }
 
     /// A number that changes with [`Affiliation::own`].
@@ -134,16 +145,16 @@ impl Affiliation {
         self.version.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn file(&self) -> &Cluster {
-        &self.file
-    }
-
-    pub(crate) fn endpoint(&self) -> Option<&str> {
-        if let Origin::Endpoint(address) = &self.origin { Some(address) } else { None }
+    pub(crate) fn known(&self) -> ClientKnowledge {
+        self.state().known.clone()
     }
 
     pub(crate) fn surveyed_at(&self) -> &tokio::sync::Mutex<Option<Instant>> {
         &self.surveyed_at
+    }
+
+    pub(crate) fn questioning(&self) -> &tokio::sync::Mutex<()> {
+        &self.questioning
     }
 
     fn on_change(&self) {
@@ -162,35 +173,49 @@ impl Affiliation {
 
     /// Takes this cluster if there is none yet, and otherwise [learns](Affiliation::learn) from it.
     pub fn bind(&self, cluster: &Profile) {
+        let name = cluster.name.clone().or_else(|| Some(self.name.clone()));
         let mut state = self.state();
-        if state.own.is_none() {
-            let name = cluster.name.clone().or_else(|| Some(self.name.clone()));
-            state.own = Some(Profile { name, ..cluster.clone() });
-            self.on_change();
+        if state.known.own().is_none() {
+            state.doubt = None;
         }
 
-        drop(state);
-        self.learn(cluster);
+        if state.known.bind(&Profile { name, ..cluster.clone() }) {
+            self.on_change();
+        }
     }
 
     /// Takes a newer roster of the own cluster.
     pub fn learn(&self, cluster: &Profile) {
-        if self.state().own.as_mut().is_some_and(|own| own.merge(cluster)) {
-            self.on_change();
+        if self.id().is_some() {
+            self.bind(cluster);
         }
     }
 
     /// Whether this process serves just the cluster that the file describes.
     pub(crate) fn agrees_with(&self, introduction: &Introduction) -> bool {
-        introduction.has_quorum
-            && introduction.name.matches(&self.name)
-            && introduction.layout == Layout::of(self.file.nodes())
+        self.state().known.is_described_by(introduction)
     }
 
-    /// Why no cluster is used, though some answer.
+    /// Why no cluster is chosen, though some answer.
     pub fn doubt(&self) -> Option<String> {
         let state = self.state();
-        if state.own.is_none() { state.doubt.clone() } else { None }
+        if state.known.own().is_some() {
+            return None;
+        }
+        state.doubt.as_ref().map(|doubt| doubt.reason.to_string())
+    }
+
+    /// Why the clusters that have answered a moment ago aren't used, while the own doesn't serve.
+    pub fn refusal(&self) -> Option<String> {
+        self.state().doubt.as_ref().filter(|doubt| doubt.is_recent()).map(|doubt| doubt.reason.to_string())
+    }
+
+    /// Whether that refusal has lasted so long that no call should wait for its end.
+    pub fn is_refusal_lasting(&self) -> bool {
+        self.state().doubt.as_ref().is_some_and(|doubt| {
+            doubt.is_recent()
+                && doubt.hopeless_since.is_some_and(|since| doubt.confirmed_at >= since + REFUSAL_PATIENCE)
+        })
     }
 
     /// Why a process of this cluster must count as down, if it must.
@@ -205,95 +230,66 @@ impl Affiliation {
 
     /// Logs that another cluster has `address`, unless that is logged already.
     pub(crate) fn log_stranger(&self, address: &str, other: &Profile) {
-        let State { own, logged, .. } = &mut *self.state();
-        if let Some(own) = own
+        let State { known, logged, .. } = &mut *self.state();
+        if let Some(own) = known.own()
             && logged.insert(address.into(), other.id) != Some(other.id)
         {
             warn!("{address} counts as down, since {}", other.instead_of(own));
         }
     }
 
-    /// The cluster that is meant, with its newest roster, if these are all sightings.
-    pub(crate) fn meant(&self, sightings: &Sightings) -> Result<Option<Profile>, String> {
-        self.meant_in(&self.state(), sightings)
+    /// What a caller that knows this would do, if these were all sightings.
+    pub(crate) fn verdict(&self, known: &ClientKnowledge, seen: &Sightings) -> Verdict {
+        if self.is_of_server { Verdict::Stay } else { judge(Caller::Client(known), seen) }
     }
 
-    fn meant_in(&self, state: &State, sightings: &Sightings) -> Result<Option<Profile>, String> {
-        let Some(mut own) = state.own.clone() else {
-            return Ok(sightings
-                .choose(Some(&self.name), &self.file.addresses(), |_| !self.is_of_server())?
-                .cloned());
-        };
+    /// Carries out the verdict on a survey that has begun while the cluster was `before`.
+    pub(crate) fn conclude(&self, before: Option<ClusterId>, seen: &Sightings) {
+        seen.clusters().for_each(|cluster| self.learn(cluster));
 
-        sightings.profile(own.id).inspect(|reported| _ = own.merge(reported));
-        let addresses: BTreeSet<&str> = if state.is_translated || !own.rosters.now.is_known() {
-            self.file.addresses()
-        } else {
-            own.addresses()
-        };
-
-        let successor = sightings.successor_of(&own, &addresses);
-        let next = match &self.origin {
-            Origin::Server => None,
-            // From here, its announced addresses may always have led to another cluster.
-            Origin::Endpoint(address) if sightings.is_at(own.id, address) => successor,
-            Origin::File | Origin::Endpoint(_) => {
-                // It may have moved to a rehearsal with another name, which is over.
-                let as_in_file = Profile { name: Some(self.name.clone()), ..own.clone() };
-                let is_renamed = !own.may_be_called(Some(&self.name));
-                let original = sightings.replacement_of(&as_in_file, &self.file.addresses());
-                let original = if is_renamed { original } else { None };
-                successor.or_else(|| sightings.replacement_of(&own, &addresses)).or(original)
-            }
-        };
-        Ok(Some(next.cloned().unwrap_or(own)))
-    }
-
-    /// Chooses a cluster, learns its roster, or moves, as these sightings say. The `silent`
-    /// addresses of the file have neither answered nor refused.
-    pub(crate) fn conclude(&self, sightings: &Sightings, silent: &BTreeSet<&str>) {
         let mut state = self.state();
-        let meant = self.meant_in(&state, sightings);
-        state.doubt = meant.as_ref().err().cloned();
-        let Ok(Some(mut new)) = meant else { return };
-
-        match &state.own {
-            Some(own) if *own == new => return,
-            Some(own) if own.id != new.id => {
-                warn!("moves to cluster {new}, which has taken the place of {own}")
-            }
-            Some(_) => {}
-            // It has never had other members, so the file was written for another cluster, which
-            // may only be slow.
-            None if new.rosters.now.number == 1
-                && !silent.is_empty()
-                && !sightings.has_most_of(&new, &self.file.addresses()) =>
-            {
-                let silent = Vec::from_iter(silent.iter().copied()).join(", ");
-                state.doubt = Some(format!(
-                    "the cluster file doesn't describe {new}, and no answer has come from {silent}; if that cluster is meant, use its own file"
-                ));
-                return;
-            }
-            None => {
-                if !new.may_be_called(Some(&self.name)) {
-                    warn!(
-                        "the cluster file is for {}, but its addresses are those of {new}, which is used: correct the file",
-                        self.name
-                    );
-                }
-                if !silent.is_empty() && !sightings.has_most_of(&new, &self.file.addresses()) {
-                    warn!(
-                        "uses {new}, which has few of the cluster file's addresses, since others don't answer: correct the file"
-                    );
-                }
-                state.is_translated =
-                    new.rosters.now.is_known() && new.addresses().is_disjoint(&self.file.addresses());
-            }
+        // Another survey has decided meanwhile, perhaps on newer answers.
+        if state.known.own().map(|own| own.id) != before {
+            return;
         }
 
-        new.name.get_or_insert_with(|| self.name.clone());
-        state.own = Some(new);
+        let earlier = state.doubt.take().filter(Doubt::is_recent);
+        let (reason, is_hopeless) = match self.verdict(&state.known, seen) {
+            Verdict::Stay | Verdict::Wait(Reason::TooFewAnswers) => return,
+            Verdict::Move(cluster, ground) => return self.move_to(&mut state.known, cluster, ground, seen),
+            // A caller without a cluster has no watch or lock that would be worth a longer wait.
+            Verdict::Wait(reason) => (reason, before.is_none()),
+            Verdict::Refuse(reason) => (reason, true),
+        };
+
+        if earlier.is_none() && before.is_some() {
+            warn!("{reason}");
+        }
+        let now = Instant::now();
+        let since = earlier.and_then(|doubt| doubt.hopeless_since).unwrap_or(now);
+        state.doubt = Some(Doubt { reason, hopeless_since: is_hopeless.then_some(since), confirmed_at: now });
+    }
+
+    fn move_to(&self, known: &mut ClientKnowledge, cluster: ClusterId, ground: Ground, seen: &Sightings) {
+        let old = known.own().cloned();
+        known.move_to(cluster, ground, seen);
         self.on_change();
+
+        let new = known.own().expect("it has just moved");
+        match (old, ground) {
+            (Some(old), Ground::MostAddresses) => warn!(
+                "moves to cluster {new}, which is back at most of this client's addresses; its writes so far went to {old}"
+            ),
+            (Some(old), _) => warn!("moves to cluster {new}, which has taken the place of {old}"),
+            (None, Ground::FewAddresses) => warn!(
+                "uses {new}, which has few of this client's addresses, and keeps asking the others: if it is the right \
+                 cluster, name its current members in the cluster file or the endpoints"
+            ),
+            (None, _) if !new.may_be_called(Some(&self.name)) => warn!(
+                "the cluster file is for {}, but its addresses are those of {new}, which is used: correct the file",
+                self.name
+            ),
+            (None, _) => {}
+        }
     }
 }

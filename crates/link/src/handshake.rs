@@ -154,17 +154,25 @@ pub async fn fetch_members(
     timeout: Duration,
 ) -> Result<Members, LinkError> {
     let address = cluster.address(to).unwrap_or_default();
-    Ok(with_timeout(timeout, ask_rosters(cluster, from, Some(to), address)).await?.0)
+    Ok(with_timeout(timeout, ask_rosters(cluster, from, Some(to), address)).await?.members)
 }
 
-/// Asks `to`, or any member at this address, for its roster. Also returns its cluster, if it has
-/// one.
+/// What a process says when it is asked for its roster.
+pub(crate) struct RosterReply {
+    pub(crate) members: Members,
+    /// Its cluster, if it has one.
+    pub(crate) cluster: Option<Profile>,
+    /// As in its introduction.
+    pub(crate) has_quorum: bool,
+}
+
+/// Asks `to`, or any member at this address, for its roster.
 pub(crate) async fn ask_rosters(
     cluster: &Cluster,
     from: NodeId,
     to: Option<NodeId>,
     address: &str,
-) -> Result<(Members, Option<Profile>), LinkError> {
+) -> Result<RosterReply, LinkError> {
     match send_introduced(cluster, to, address, (&Greeting::AskRosters { from }, None))
         .await?
         .read_greeting()
@@ -173,8 +181,12 @@ pub(crate) async fn ask_rosters(
         (Greeting::Rosters(members), link) => {
             let profile =
                 link.introduction().and_then(Introduction::profile).or(members.cluster.map(Profile::new));
-            let profile = profile.map(|profile| Profile { rosters: members.rosters.in_force(), ..profile });
-            Ok((members, profile))
+            let cluster = profile.map(|profile| Profile { rosters: members.rosters.in_force(), ..profile });
+            Ok(RosterReply {
+                members,
+                cluster,
+                has_quorum: link.introduction().is_some_and(|it| it.has_quorum),
+            })
         }
         (Greeting::Refused(refused), _) => Err(LinkError::Refused(refused)),
         _ => Err(LinkError::OutOfTurn),

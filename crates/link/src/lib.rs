@@ -22,17 +22,18 @@ mod outbox;
 mod seed;
 mod socket;
 mod stream;
+mod survey;
 mod tls;
 mod traffic;
 
 #[doc(hidden)]
 pub use addressee::Addressee;
 #[doc(hidden)]
-pub use affiliation::{Affiliation, affiliated, unaffiliated};
+pub use affiliation::Affiliation;
 pub use compat::*;
 pub use connection::{Frame, FrameReader, Link, Received};
 #[doc(hidden)]
-pub use discovery::last_call;
+pub use discovery::Scope;
 pub use discovery::{dial, dial_member, discover_members, locate_members};
 pub use dns::connect;
 #[doc(hidden)]
@@ -57,12 +58,14 @@ pub use memory::MemorySocket;
 pub use outbox::Outbox;
 pub use seed::describe_cluster;
 #[doc(hidden)]
-pub use seed::{describe_cluster_observed, facts_at, members_at};
+pub use seed::{describe_cluster_observed, facts_at, members_at, with_lineage};
 #[doc(hidden)]
-pub use socket::{Detached, Socket};
+pub use socket::{Detached, Socket, sockets_of};
 #[doc(hidden)]
 pub use stream::{ByteStream, Reader};
 pub use stream::{Incoming, Outgoing};
+#[doc(hidden)]
+pub use survey::{last_call, last_call_for, question_choice};
 #[doc(hidden)]
 pub use tls::{ANY_AUTHORITY_FILE, ClientIdentity, ExternalCertificates};
 pub use tls::{

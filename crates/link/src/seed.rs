@@ -11,17 +11,20 @@
 use std::io;
 use std::time::Duration;
 
-use futures::future::select_ok;
+use futures::future::{ready, select_ok};
+use futures::stream::{FuturesUnordered, StreamExt};
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::message::ToClient;
+use synod_protocol::policy::ClientKnowledge;
 use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello, Members, UNKNOWN_LIMITS};
-use synod_protocol::{ClientId, Cluster, Control, NodeId, Profile};
+use synod_protocol::{ClientId, Cluster, Control, LearnerId, NodeId, Profile, Sightings};
 
 use crate::affiliation::Affiliation;
 use crate::connection::Received;
 use crate::error::LinkError;
 use crate::handshake::{ask_rosters, exchange_hellos, send_first_frame, with_timeout};
+use crate::host;
 use crate::tls::cluster_name;
 
 /// Asks the member at `address` for its cluster. Returns `None` if it knows no members, because the
@@ -32,11 +35,16 @@ pub async fn describe_cluster(
     from: ClientId,
     timeout: Duration,
 ) -> Result<Option<Cluster>, LinkError> {
-    describe_cluster_observed(address, protection, from, timeout, |_| {}).await
+    let described = describe_cluster_observed(address, protection, from, timeout, |_| {}).await?;
+    Ok(described.map(|(cluster, profile)| {
+        let mut seen = Sightings::default();
+        seen.record(ClientKnowledge::ANY_MEMBER, address, Some(profile));
+        Affiliation::of_endpoints(&[address.into()], &cluster.name, &seen).attached_to(&cluster)
+    }))
 }
 
 /// Like [`describe_cluster`], and calls `on_roster` once `address` has named the members. Any later
-/// error is that of a member.
+/// error is that of a member. The result has no affiliation.
 #[doc(hidden)]
 pub async fn describe_cluster_observed(
     address: &str,
@@ -44,10 +52,10 @@ pub async fn describe_cluster_observed(
     from: ClientId,
     timeout: Duration,
     on_roster: impl FnOnce(&Cluster),
-) -> Result<Option<Cluster>, LinkError> {
+) -> Result<Option<(Cluster, Profile)>, LinkError> {
     with_timeout(timeout, async {
         let blank = blank_cluster(protection)?;
-        let (_, known) = ask_rosters(&blank, from.into(), None, address).await?;
+        let known = ask_rosters(&blank, from.into(), None, address).await?.cluster;
         let Some(known) = known.filter(|known| known.rosters.now.is_known()) else { return Ok(None) };
         let cluster = blank.with_rosters(&known.rosters, None);
         on_roster(&cluster);
@@ -58,7 +66,7 @@ pub async fn describe_cluster_observed(
         let asked =
             members.map(|(to, _)| Box::pin(with_settings(cluster.clone(), &known, from, to, timeout)));
         let complete = select_ok(asked).await?.0;
-        Ok(Some(Affiliation::of_endpoint(&complete, address, &known).attached_to(&complete)))
+        Ok(Some((complete, known)))
     })
     .await
 }
@@ -70,7 +78,7 @@ pub async fn members_at(
     address: &str,
     from: ClientId,
 ) -> Result<Option<Members>, LinkError> {
-    let (known, _) = ask_rosters(cluster, from.into(), None, address).await?;
+    let known = ask_rosters(cluster, from.into(), None, address).await?.members;
     Ok(known.rosters.now.is_known().then_some(known))
 }
 
@@ -90,6 +98,35 @@ pub async fn facts_at(
         (_, Some(Trailer::Facts(facts))) => Ok(Some(facts.clone())),
         _ => Ok(None),
     }
+}
+
+/// `other` with its lineage, if one of its learners tells that in time. `file` says how to connect.
+pub async fn with_lineage(file: Cluster, other: Profile, timeout: Duration) -> Profile {
+    let cluster = &file.with_rosters(&other.rosters, None);
+    let id = other.id;
+    let ask = |learner: LearnerId| async move {
+        let hello = Hello::new(ClientId(host::random()), learner, cluster);
+        let mut link = exchange_hellos(cluster, &hello, timeout).await.ok()?;
+        // Releases without an introduction may not know the question.
+        if link.reader.introduction()?.cluster != Some(id) {
+            return None;
+        }
+
+        link.outbox.push_control(&Control::AskFreshness);
+        link.outbox.drain().await.ok()?;
+        loop {
+            if let Received::Control(control, _) = link.reader.receive::<ToClient>().await.ok()?
+                && let Control::Freshness(freshness) = *control
+            {
+                return Some(freshness.lineage);
+            }
+        }
+    };
+
+    let mut replies =
+        FuturesUnordered::from_iter(cluster.learners.keys().copied().map(ask)).filter_map(ready);
+    let first = tokio::time::timeout(timeout, replies.next()).await.unwrap_or_default();
+    Profile { lineage: first.flatten(), ..other }
 }
 
 /// A cluster with the default settings, whose members are placeholders that are never dialed.

@@ -141,6 +141,13 @@ impl Socket {
     }
 }
 
+/// `address`, and where it leads. A name that doesn't resolve leads nowhere.
+pub async fn sockets_of(address: String) -> (String, Vec<SocketAddr>) {
+    let sockets =
+        if host::is_virtual() { dns::resolve_literal(&address) } else { dns::resolve(&address).await.ok() };
+    (address, sockets.unwrap_or_default())
+}
+
 pub(crate) fn virtual_address(address: &str) -> io::Result<SocketAddr> {
     let found = dns::resolve_literal(address).and_then(|addresses| addresses.first().copied());
     found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "virtual hosts have addresses, and no names"))

@@ -14,10 +14,11 @@ use synod_console::log;
 use synod_daemon::{Failure, READY, RolePort, RoleSet};
 pub use synod_learner::daemon::Engine;
 use synod_link::host;
+use synod_operator::ScopedCluster;
 use synod_proposer::{Config, Proposer};
+use synod_protocol::NodeId;
 use synod_protocol::cluster::Settings;
 use synod_protocol::role::NothingToPersist;
-use synod_protocol::{Cluster, NodeId};
 use tracing::info;
 
 use crate::gateway::{Beside, ClientPorts, Gateway};
@@ -68,7 +69,7 @@ pub(crate) fn announce(gateway: Option<&dyn Gateway>) {
 
 /// The parts of a running server.
 pub(crate) struct Composition {
-    own_cluster: Cluster,
+    own_cluster: ScopedCluster,
     roles: RoleSet,
     engine: Engine,
     gateway: OnceLock<Box<dyn Gateway>>,
@@ -76,7 +77,7 @@ pub(crate) struct Composition {
 
 impl Composition {
     pub(crate) fn new(
-        cluster: &Cluster,
+        cluster: &ScopedCluster,
         settings: &Settings,
         ports: Vec<RolePort>,
         hosts: &[String],
@@ -84,14 +85,20 @@ impl Composition {
     ) -> Self {
         Composition {
             own_cluster: cluster.clone(),
-            roles: RoleSet::new(cluster.clone(), settings.clone(), ports, hosts),
+            roles: RoleSet::new(
+                cluster.to_cluster(),
+                cluster.scope().clone(),
+                settings.clone(),
+                ports,
+                hosts,
+            ),
             engine,
             gateway: OnceLock::new(),
         }
     }
 
     /// The cluster file, for callers that must keep to the cluster of this server's data (S13).
-    pub(crate) fn own_cluster(&self) -> &Cluster {
+    pub(crate) fn own_cluster(&self) -> &ScopedCluster {
         &self.own_cluster
     }
 

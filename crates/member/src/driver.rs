@@ -135,7 +135,7 @@ async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
         (Task::AwaitClaim, _) => Event::Claimed(calls().until_claimed().await.into()),
         (Task::AwaitTwin, _) => {
             let twin = calls().until_twin(|own| match server {
-                Server::File(server) => is_unattended(server.founder().cluster, own),
+                Server::File(server) => is_unattended(&server.founder().cluster, own),
                 Server::Flags(member) => member.roles().home.record.is_unattended(),
             });
             Event::Twin(Box::pin(twin).await.into())

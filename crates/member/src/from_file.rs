@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::{OptionFuture, join_all};
-use synod_link::{Affiliation, host};
-use synod_operator::rpc;
+use synod_link::{Affiliation, Scope};
+use synod_operator::ScopedCluster;
 use synod_protocol::cluster::Settings;
-use synod_protocol::{ClientId, Cluster, NodeId};
+use synod_protocol::{Cluster, NodeId};
 use tokio::time::sleep;
 
 use crate::composition::{
@@ -74,11 +74,9 @@ impl FileServer {
 
         // Only data can tie a server to one cluster.
         let has_data = roles.iter().any(|role| !matches!(role.node, NodeId::Proposer(_)));
-        let own_cluster = if has_data {
-            Affiliation::of_server(cluster, None).attached_to(cluster)
-        } else {
-            cluster.clone()
-        };
+        let scope =
+            if has_data { Scope::Own(Affiliation::of_server(cluster, None)) } else { Scope::AnyCluster };
+        let own_cluster = ScopedCluster::new(cluster, scope);
         let server = Composition::new(&own_cluster, settings, ports, &plan.host_whitelist, plan.engine);
         Ok(FileServer { plan, server })
     }
@@ -150,16 +148,13 @@ impl FileServer {
 
     async fn successor(&self) -> Option<String> {
         let file = self.server.own_cluster();
-        let members =
-            synod_link::discover_members(file, ClientId(host::random()).into(), REPLY_TIMEOUT).await?;
+        let members = file.discover_members(REPLY_TIMEOUT).await?;
         let addresses = &members.rosters.now.addresses;
         let address = addresses.get(&self.plan.roles.first()?.node)?;
 
         let current = file.with_rosters(&members.rosters.in_force(), None);
         for RolePlan { node, .. } in &self.plan.roles {
-            if addresses.get(node) != Some(address)
-                || rpc::status(&current, *node, REPLY_TIMEOUT).await.is_err()
-            {
+            if addresses.get(node) != Some(address) || current.status(*node, REPLY_TIMEOUT).await.is_err() {
                 return None;
             }
         }

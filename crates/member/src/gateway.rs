@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use futures::future::BoxFuture;
 use synod_daemon::Probes;
-use synod_protocol::Cluster;
+use synod_operator::ScopedCluster;
 
 use crate::member_list::{Entry, Registry};
 
@@ -27,7 +27,7 @@ pub trait ClientPorts: Send + Sync {
 #[derive(Debug)]
 pub struct Beside {
     /// The cluster of the server's data.
-    pub cluster: Cluster,
+    pub cluster: ScopedCluster,
     /// The server's roles.
     pub probes: Probes,
     /// The member list, with etcd's flags.

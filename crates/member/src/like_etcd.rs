@@ -39,7 +39,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::Result;
-use synod_operator::bootstrap::UnattendedFormation;
+use synod_operator::bootstrap::{Descent, UnattendedFormation};
 use synod_protocol::{AcceptorId, LearnerId};
 use tokio::sync::OnceCell;
 use tracing::warn;
@@ -229,8 +229,11 @@ impl<'a> Member<'a> {
                 only: Some(AcceptorId(record.number)),
                 annotation: Some(record.known.list.annotation()),
                 is_for_load: record.source.is_some(),
-                replaces: self.source.get().and_then(Source::replaces),
-                predecessors: record.predecessors.clone(),
+                descent: Descent {
+                    replaces: self.source.get().and_then(Source::replaces),
+                    predecessors: record.predecessors.clone(),
+                    sources: record.sources.clone(),
+                },
             };
         }
         founder

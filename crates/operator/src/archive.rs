@@ -34,6 +34,7 @@ use crate::backup::{BackUpError, ReadError};
 pub use crate::compat::archive_aliases::*;
 use crate::history::{HistoryFetch, HistoryUnavailable};
 use crate::membership::{self, ReconfigurationError};
+use crate::scoped_cluster::ScopedCluster;
 use crate::source::{DISCOVERY_TIMEOUT, Source};
 use crate::waiter::Waiter;
 use files::Files;
@@ -123,7 +124,7 @@ struct Archiver<'a> {
     settings: &'a Settings,
     client: &'a Client,
     /// The cluster with its current members.
-    cluster: RefCell<Cluster>,
+    cluster: RefCell<ScopedCluster>,
     id: ClusterId,
     /// The random id by which learners know this archive.
     number: u64,
@@ -149,11 +150,11 @@ pub async fn run(
     // This changes no key, but uses a slot: a cluster without any slot has no snapshot to send.
     client.compact(Revision::ZERO).await?;
 
-    let file = &synod_link::Affiliation::of_or_new(client.cluster()).attached_to(file);
+    let file = &ScopedCluster::of(client.cluster()).affiliated().with_cluster(file);
     let membership = membership::discover(file, DISCOVERY_TIMEOUT)
         .await
         .map_err(|error| ArchiveError::Members(error.into()))?;
-    let cluster = membership.cluster.into();
+    let cluster = file.with_cluster(&membership.cluster).into();
     let reached = HistoryPosition::after_slot(Slot::ZERO, Revision::ZERO).into();
     let id = membership.id;
     let last_base = Cell::new(None);
@@ -228,6 +229,10 @@ impl Archiver<'_> {
         loop {
             match work().await {
                 Err(ArchiveError::OtherCluster) => return Err(ArchiveError::OtherCluster),
+                // Waiting would hide from its supervisor that nothing is archived.
+                Err(_) if self.cluster().affiliation_or_new().is_refusal_lasting() => {
+                    return Err(ArchiveError::OtherCluster);
+                }
                 Err(ArchiveError::Call(error)) => {
                     waiter.pause(&format!("the cluster doesn't answer: {error}"), self.report).await;
                 }
@@ -263,7 +268,7 @@ impl Archiver<'_> {
         Ok(())
     }
 
-    fn cluster(&self) -> Cluster {
+    fn cluster(&self) -> ScopedCluster {
         self.cluster.borrow().clone()
     }
 

@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use crate::chunk_fetcher::Rejected;
 pub use crate::compat::backup_aliases::*;
 use crate::rpc::RpcError;
+use crate::scoped_cluster::ScopedCluster;
 use crate::source::{Source, describe_lag};
 use crate::waiter::Waiter;
 #[doc(hidden)]
@@ -118,7 +119,7 @@ pub enum BackUpError {
 /// Finds the current members of the client's cluster, and moves the client to the learner from
 /// which a backup would come. A client alone finds them only through a proposer or a learner.
 pub async fn attach(client: &Client) -> Located {
-    let mut source = Source::new(client.cluster(), None).with_observers();
+    let mut source = Source::new(&ScopedCluster::of(client.cluster()), None).with_observers();
     source.attach(client, Slot::FIRST).await;
     Located(source)
 }
@@ -158,7 +159,8 @@ pub async fn back_up(
     min_slot: Slot,
     report: impl FnMut(&str),
 ) -> Result<BackupInfo, BackUpError> {
-    Download::new(Source::new(cluster, None), min_slot, report).run(target, PROGRESS_INTERVAL).await
+    let source = Source::new(&ScopedCluster::of(cluster), None);
+    Download::new(source, min_slot, report).run(target, PROGRESS_INTERVAL).await
 }
 
 /// The download of a snapshot into a backup.

@@ -22,8 +22,9 @@ use synod_protocol::{
 };
 
 pub use crate::membership::AcceptorList;
-use crate::poller::{StatusPoller, wait_until_listening};
+use crate::poller::wait_until_listening;
 use crate::rpc::{Connection, RpcError};
+use crate::scoped_cluster::ScopedCluster;
 #[doc(hidden)]
 pub use unattended::UnattendedFormation;
 
@@ -211,8 +212,30 @@ pub async fn form_successor(
     timeout: Duration,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    form_on_disks(cluster, settings, |_, _| serving_disk(old), &Predecessors::default(), timeout, report)
-        .await
+    let descent = Descent { replaces: old, ..Descent::default() };
+    form_on_disks(cluster, settings, |_, _| serving_disk(old), &descent, timeout, report).await
+}
+
+/// The clusters from which a new one comes. Members and clients read that in its roster (S13).
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct Descent {
+    /// The cluster whose members stop when they meet the new one.
+    pub replaces: Option<ClusterId>,
+    /// Further such clusters.
+    pub predecessors: Predecessors,
+    /// The cluster whose state is loaded, and then the source of that.
+    pub sources: Vec<ClusterId>,
+}
+
+impl Descent {
+    fn record_in(&self, first: &mut Roster) {
+        let mut sources = Vec::from_iter(self.replaces.iter().chain(&self.sources).copied());
+        sources.dedup();
+
+        first.set_sources(&sources);
+        first.set_predecessors(&self.predecessors);
+    }
 }
 
 /// The id of a disk in a cluster that serves at once, and replaces `old`.
@@ -235,12 +258,11 @@ fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, accepto
 pub(crate) async fn form_for_load(
     cluster: &Cluster,
     settings: &Settings,
-    old: Option<ClusterId>,
-    earlier: &Predecessors,
+    descent: &Descent,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    let disk = |formation, acceptor| load_disk(cluster, old, formation, acceptor);
-    form_on_disks(cluster, settings, disk, earlier, STARTUP_TIMEOUT, report).await
+    let disk = |formation, acceptor| load_disk(cluster, descent.replaces, formation, acceptor);
+    form_on_disks(cluster, settings, disk, descent, STARTUP_TIMEOUT, report).await
 }
 
 /// Forms the cluster. `disk` gives an acceptor's disk its id in a formation.
@@ -248,11 +270,11 @@ async fn form_on_disks(
     cluster: &Cluster,
     settings: &Settings,
     disk: impl Fn(u128, NodeId) -> DiskId,
-    earlier: &Predecessors,
+    descent: &Descent,
     timeout: Duration,
     mut report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    let cluster = &synod_link::unaffiliated(cluster);
+    let cluster = &ScopedCluster::any(cluster);
     let acceptors = cluster.acceptors.keys().copied().map(NodeId::from);
     wait_until_listening(cluster, acceptors, timeout, |id| {
         if let NodeId::Acceptor(id) = id {
@@ -275,7 +297,7 @@ async fn form_on_disks(
                 send_step(cluster, step, empty, &mut report).await?;
             }
             Plan::Open { formation, mut first, prepared } => {
-                first.set_predecessors(earlier);
+                descent.record_in(&mut first);
                 // If an acceptor is open or has data, the cluster already has its cluster version.
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
                     set_version(cluster, settings.initial_cluster_version, &mut report).await?;
@@ -292,12 +314,12 @@ async fn form_on_disks(
 /// Gives prepared acceptors their first cluster version: `wanted`, or the newest one that all of
 /// them support. If one runs a release without cluster versions, they get none.
 async fn set_version(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     wanted: ClusterVersion,
     report: &mut impl FnMut(AcceptorId, &str),
 ) -> Result<(), FormError> {
     const OLDER: &str = "runs an older release: the cluster begins at that release's cluster version";
-    let poller = StatusPoller::new(cluster, cluster.acceptors.keys().copied(), RPC_TIMEOUT);
+    let poller = cluster.poller(cluster.acceptors.keys().copied(), RPC_TIMEOUT);
     let ask = |mut connection: Connection| async { Ok((connection.versions().await?, connection)) };
 
     let mut version = wanted;
@@ -329,7 +351,7 @@ async fn set_version(
 
 /// Sends a formation step to each of `acceptors`, and returns their states afterwards.
 async fn send_step(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     step: impl Fn(NodeId) -> FormStep,
     acceptors: Vec<AcceptorId>,
     report: &mut impl FnMut(AcceptorId, &str),
@@ -338,7 +360,7 @@ async fn send_step(
         let step = step(connection.peer());
         async move { connection.form(step).await }
     };
-    collect_states(StatusPoller::new(cluster, acceptors, RPC_TIMEOUT).once(request).await, report)
+    collect_states(cluster.poller(acceptors, RPC_TIMEOUT).once(request).await, report)
 }
 
 type StepReply = Result<(Formation, Option<String>), RpcError>;

@@ -11,9 +11,10 @@ use std::io;
 use std::time::Duration;
 
 use synod_link::LinkError;
-use synod_protocol::{Cluster, ClusterId, LearnerId};
+use synod_protocol::{ClusterId, LearnerId};
 
-use crate::rpc::{self, RpcError};
+use crate::rpc::RpcError;
+use crate::scoped_cluster::ScopedCluster;
 pub(crate) use pipeline::Pipeline;
 
 /// The request for the next chunk of a transfer.
@@ -81,7 +82,7 @@ impl ChunkFetcher {
     /// it is known which replies are due on it.
     pub(crate) async fn fetch<R: ChunkRequest>(
         &mut self,
-        cluster: &Cluster,
+        cluster: &ScopedCluster,
         request: &mut R,
     ) -> Result<R::Chunk, RpcError> {
         let learner = self.learner();
@@ -102,8 +103,8 @@ impl ChunkFetcher {
         chunk
     }
 
-    async fn connect(&self, cluster: &Cluster, learner: LearnerId) -> Result<Pipeline, RpcError> {
-        let connection = rpc::connect(cluster, learner.into(), self.timeout).await?;
+    async fn connect(&self, cluster: &ScopedCluster, learner: LearnerId) -> Result<Pipeline, RpcError> {
+        let connection = cluster.connect(learner.into(), self.timeout).await?;
         if self.cluster_id.is_some() && connection.cluster() != self.cluster_id {
             return Err(LinkError::from(io::Error::other("it isn't known to belong to this cluster")).into());
         }
@@ -113,7 +114,7 @@ impl ChunkFetcher {
     /// Tries each learner at most once, until `accept` returns a result for a chunk. Cancel-safe.
     pub(crate) async fn fetch_from_any<R: ChunkRequest, T>(
         &mut self,
-        cluster: &Cluster,
+        cluster: &ScopedCluster,
         request: &mut R,
         accept: impl Fn(&R::Chunk) -> Option<T>,
     ) -> Result<T, Rejected<R>> {

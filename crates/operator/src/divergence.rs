@@ -11,8 +11,8 @@ use synod_protocol::{Cluster, Control, KeyDigest, LearnerId, Slot};
 
 use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Pipeline};
 use crate::membership;
-use crate::poller::StatusPoller;
-use crate::rpc::{self, Connection, RpcError, STATUS_TIMEOUT};
+use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
 
 /// The maximum number of differing keys that are listed; further ones are only counted.
 const MAX_LISTED: usize = 20;
@@ -66,7 +66,7 @@ pub enum DivergenceError {
 
 /// Asks every learner. If two differ, compares their keys.
 pub async fn divergence(cluster: &Cluster) -> Result<Divergence, DivergenceError> {
-    let cluster = &membership::current_cluster(cluster).await;
+    let cluster = &ScopedCluster::of(&membership::current_cluster(cluster).await);
     let mut found = Divergence { learners: query_all(cluster, &Control::AskDivergence).await, keys: None };
     let answers = |id: &LearnerId| found.learners.get(id).is_some_and(Result::is_ok);
     let pair = found.pairs().find(|pair| pair.iter().all(answers));
@@ -79,7 +79,7 @@ pub async fn divergence(cluster: &Cluster) -> Result<Divergence, DivergenceError
 /// Declares the state of `right` right: it serves again, and the learners that differ from it halt.
 /// Returns those learners.
 pub async fn trust(cluster: &Cluster, right: LearnerId) -> Result<Vec<LearnerId>, DivergenceError> {
-    let cluster = &membership::current_cluster(cluster).await;
+    let cluster = &ScopedCluster::of(&membership::current_cluster(cluster).await);
     let found = Divergence { learners: query_all(cluster, &Control::AskDivergence).await, keys: None };
     match found.learners.get(&right).filter(|_| cluster.learners.contains_key(&right)) {
         None => return Err(DivergenceError::NoMember(right)),
@@ -118,16 +118,18 @@ pub async fn trust(cluster: &Cluster, right: LearnerId) -> Result<Vec<LearnerId>
 }
 
 /// Sends `request` to one learner.
-async fn query_one(cluster: &Cluster, id: LearnerId, request: &Control) -> Result<Learner, String> {
-    let connection =
-        rpc::connect(cluster, id.into(), STATUS_TIMEOUT).await.map_err(|error| error.to_string())?;
+async fn query_one(cluster: &ScopedCluster, id: LearnerId, request: &Control) -> Result<Learner, String> {
+    let connection = cluster.connect(id.into(), STATUS_TIMEOUT).await.map_err(|error| error.to_string())?;
     require_report(query(connection, request).await)
 }
 
 /// Sends `request` to every learner and observer.
-async fn query_all(cluster: &Cluster, request: &Control) -> BTreeMap<LearnerId, Result<Learner, String>> {
+async fn query_all(
+    cluster: &ScopedCluster,
+    request: &Control,
+) -> BTreeMap<LearnerId, Result<Learner, String>> {
     let learners = cluster.learners.keys().chain(cluster.observers.keys()).copied();
-    let poller = StatusPoller::new(cluster, learners, STATUS_TIMEOUT);
+    let poller = cluster.poller(learners, STATUS_TIMEOUT);
     let replies = poller.once(|connection| query(connection, request)).await;
     replies.into_iter().map(|(id, reply)| (id, require_report(reply))).collect()
 }
@@ -178,7 +180,7 @@ impl Digests {
         Digests { fetcher, page: VecDeque::new(), next: Some(DigestRequest { after: None }) }
     }
 
-    async fn peek(&mut self, cluster: &Cluster) -> Result<Option<&KeyDigest>, DivergenceError> {
+    async fn peek(&mut self, cluster: &ScopedCluster) -> Result<Option<&KeyDigest>, DivergenceError> {
         while self.page.is_empty()
             && let Some(mut request) = self.next.take()
         {
@@ -192,7 +194,10 @@ impl Digests {
 }
 
 /// A merge join of the two learners' keys.
-async fn compare_keys(cluster: &Cluster, learners: [LearnerId; 2]) -> Result<KeyComparison, DivergenceError> {
+async fn compare_keys(
+    cluster: &ScopedCluster,
+    learners: [LearnerId; 2],
+) -> Result<KeyComparison, DivergenceError> {
     let [mut left, mut right] = learners.map(Digests::new);
     let mut comparison = KeyComparison { learners, listed: Vec::new(), count: 0 };
     loop {

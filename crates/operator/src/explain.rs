@@ -23,8 +23,8 @@ use synod_protocol::{Ballot, ClientId, Cluster, NodeId, Slot, SlotRange};
 use tokio::time::Instant;
 
 pub use crate::compat::explain_aliases::*;
-use crate::poller::StatusPoller;
 use crate::rpc::{Connection, RpcError};
+use crate::scoped_cluster::ScopedCluster;
 use clock_offsets::{ClockOffsets, Timestamp};
 pub use controls::{ControlTrace, control_trace};
 pub use last_minute::{LastMinute, MINUTE_US, Outage, RecordedMessage, last_minute};
@@ -154,7 +154,7 @@ pub async fn slot_trace(
     replied_us: Option<u64>,
 ) -> Result<SlotTrace, ExplainError> {
     let ask = TraceRequest { slot: Some(slot), ..TraceRequest::default() };
-    let (traces, silent) = traces(cluster, ask, stopwatch).await?;
+    let (traces, silent) = traces(&ScopedCluster::of(cluster), ask, stopwatch).await?;
     let steps = steps(slot, &traces, replied_us, cluster.quorums.phase2());
     if steps.is_empty() {
         return Err(ExplainError::Forgotten(slot));
@@ -164,11 +164,11 @@ pub async fn slot_trace(
 
 /// Returns the traces of all processes, and the processes that didn't reply.
 async fn traces(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     ask: TraceRequest,
     stopwatch: Stopwatch,
 ) -> Result<(Vec<ProcessTrace>, Vec<NodeId>), ExplainError> {
-    let poller = StatusPoller::members_and_observers(cluster, TIMEOUT);
+    let poller = cluster.poller_of_all(TIMEOUT);
     let (mut traces, mut silent, mut last_error) = (Vec::new(), Vec::new(), None);
     for (node, answer) in poller.once(|connection| process_trace(connection, ask, stopwatch)).await {
         match answer {

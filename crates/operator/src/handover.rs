@@ -7,7 +7,8 @@ use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{Cluster, Control, MoveReply, ProposerId};
 use tokio::time::{Instant, sleep};
 
-use crate::rpc::{self, Connection, STATUS_TIMEOUT};
+use crate::rpc::{Connection, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
 
 /// Time between two attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,10 +44,10 @@ pub enum MoveError {
 }
 
 /// The first proposer that says that it leads. One that is cut off doesn't delay the answer.
-async fn find_leader(cluster: &Cluster) -> Option<(ProposerId, Connection)> {
+async fn find_leader(cluster: &ScopedCluster) -> Option<(ProposerId, Connection)> {
     let ask = |&id: &ProposerId| {
         Box::pin(async move {
-            let mut connection = rpc::connect(cluster, id.into(), STATUS_TIMEOUT).await.map_err(drop)?;
+            let mut connection = cluster.connect(id.into(), STATUS_TIMEOUT).await.map_err(drop)?;
             match connection.status().await {
                 Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading => Ok((id, connection)),
                 _ => Err(()),
@@ -58,8 +59,8 @@ async fn find_leader(cluster: &Cluster) -> Option<(ProposerId, Connection)> {
 }
 
 /// The leader of the highest ballot that an acceptor hears.
-async fn heard_leader(cluster: &Cluster) -> Option<ProposerId> {
-    let asked = cluster.acceptors.keys().map(|id| rpc::status(cluster, (*id).into(), STATUS_TIMEOUT));
+async fn heard_leader(cluster: &ScopedCluster) -> Option<ProposerId> {
+    let asked = cluster.acceptors.keys().map(|id| cluster.status((*id).into(), STATUS_TIMEOUT));
     let heard = join_all(asked).await.into_iter().filter_map(|status| match status {
         Ok(Status::Acceptor(status)) if !status.silent && !status.promised.is_none() => Some(status.promised),
         _ => None,
@@ -69,7 +70,7 @@ async fn heard_leader(cluster: &Cluster) -> Option<ProposerId> {
 
 /// The proposer of `cluster` that leads at this moment.
 pub async fn current_leader(cluster: &Cluster) -> Option<ProposerId> {
-    find_leader(cluster).await.map(|(leader, _)| leader)
+    find_leader(&ScopedCluster::of(cluster)).await.map(|(leader, _)| leader)
 }
 
 /// Makes `to` the leader of `cluster`, or else the best proposer that doesn't lead now. Returns the
@@ -79,6 +80,7 @@ pub async fn move_leader(
     to: Option<ProposerId>,
     timeout: Duration,
 ) -> Result<(ProposerId, ProposerId), MoveError> {
+    let cluster = &ScopedCluster::of(cluster);
     if let Some(unknown) = to.filter(|to| !cluster.proposers.contains_key(to)) {
         return Err(MoveError::NoMember(unknown));
     }

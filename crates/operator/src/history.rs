@@ -14,6 +14,7 @@ use synod_protocol::{Cluster, Control, LearnerId, Revision, Slot};
 use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Pipeline};
 use crate::membership;
 use crate::rpc::{self, Connection, RpcError};
+use crate::scoped_cluster::ScopedCluster;
 
 /// Timeout for one reply, and for retrying while learners are busy.
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,17 +71,17 @@ impl ChunkRequest for HistoryFetch {
 /// The leader's clock at a slot that a learner has just read or backed up, in microseconds since
 /// 1970. Returns `None` if no learner knows it.
 pub async fn slot_time(file: &Cluster, slot: Slot) -> Option<u64> {
-    match ask_slot_time(file, slot).await {
+    match ask_slot_time(&ScopedCluster::of(file), slot).await {
         Some(time_us) => Some(time_us),
-        None => ask_slot_time(&membership::current_cluster(file).await, slot).await,
+        None => ask_slot_time(&ScopedCluster::of(&membership::current_cluster(file).await), slot).await,
     }
 }
 
-async fn ask_slot_time(cluster: &Cluster, slot: Slot) -> Option<u64> {
+async fn ask_slot_time(cluster: &ScopedCluster, slot: Slot) -> Option<u64> {
     let mut replies = FuturesUnordered::new();
     for &learner in cluster.learners.keys().chain(cluster.observers.keys()) {
         replies.push(async move {
-            let connection = rpc::connect(cluster, learner.into(), SLOT_TIME_TIMEOUT).await;
+            let connection = cluster.connect(learner.into(), SLOT_TIME_TIMEOUT).await;
             let mut connection = connection.ok().filter(Connection::has_control)?;
             let extract = |reply| if let Control::SlotTime(time_us) = reply { Some(time_us) } else { None };
             connection.control(&Control::AskSlotTime(slot), extract).await.ok()?
@@ -113,7 +114,7 @@ pub async fn key_history(
     newest: Revision,
     mut on_event: impl FnMut(u64, WatchEvent),
 ) -> Result<Revision, HistoryUnavailable> {
-    let cluster = membership::current_cluster(cluster).await;
+    let cluster = &ScopedCluster::of(&membership::current_cluster(cluster).await);
     let mut learners = ChunkFetcher::new(cluster.learners.keys().copied().collect(), None, RPC_TIMEOUT);
     let (mut compacted, mut reached) = (Revision::ZERO, Revision::ZERO);
     let parts = |reply: &HistoryReply| {
@@ -125,7 +126,7 @@ pub async fn key_history(
     while reached < newest {
         let contiguous = |reply: &HistoryReply| parts(reply).filter(|(after, ..)| *after == reached);
         let mut request = HistoryFetch(HistoryRequest::Key { key: key.clone(), after: reached });
-        let reply = learners.fetch_from_any(&cluster, &mut request, contiguous).await;
+        let reply = learners.fetch_from_any(cluster, &mut request, contiguous).await;
 
         let is_deferred =
             |replies: &Replies| replies.values().any(|it| matches!(it, Ok(HistoryReply::Later)));

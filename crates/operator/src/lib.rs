@@ -37,6 +37,7 @@ mod redundancy;
 mod report;
 pub mod restore;
 pub mod rpc;
+mod scoped_cluster;
 mod source;
 pub mod status;
 pub mod text;
@@ -52,6 +53,8 @@ pub use poller::{PollHandler, StatusPoller};
 pub use redundancy::{NotRedundant, wait_for_redundancy};
 #[doc(hidden)]
 pub use report::{Level, LogReport, Report};
+#[doc(hidden)]
+pub use scoped_cluster::ScopedCluster;
 pub use status::diagnosis::{Diagnosis, Finding};
 pub use status::versions::{Loading, Overview, Versions, gateway_card, overview};
 pub use upgrade::{UpgradeError, upgrade};

@@ -10,15 +10,12 @@ mod reconfiguration;
 
 use std::time::Duration;
 
-use synod_link::host;
 use synod_protocol::cluster::Settings;
-use synod_protocol::{
-    AcceptorId, ClientId, Cluster, ClusterId, Location, NodeId, Placement, ProposerId, Rosters,
-};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, Location, NodeId, Placement, ProposerId, Rosters};
 use tokio::time::Instant;
 
-use crate::poller::StatusPoller;
 use crate::rpc::RpcError;
+use crate::scoped_cluster::ScopedCluster;
 pub use edit::{AcceptorList, Edit, EditError, MemberAddress, next_roster, parse_node};
 #[doc(hidden)]
 pub use gateways::{current_gateways, gateway_address};
@@ -126,39 +123,39 @@ pub struct Membership {
 /// Discovers the current members, with the processes of the cluster file as seeds. Each reply may
 /// take `timeout`.
 pub async fn discover(file: &Cluster, timeout: Duration) -> Result<Membership, ReconfigurationError> {
-    let client_id = NodeId::from(ClientId(host::random()));
     let began = Instant::now();
-    let affiliation = synod_link::Affiliation::of_or_new(file);
-    let file = &affiliation.attached_to(file);
+    let file = ScopedCluster::of(file).affiliated();
 
-    let Some(known) = synod_link::discover_members(file, client_id, timeout).await else {
-        if let Some(why) = affiliation.doubt() {
+    let Some(known) = file.discover_members(timeout).await else {
+        if let Some(why) = file.scope().affiliation().and_then(|own| own.doubt()) {
             return Err(ReconfigurationError::Mismatch(RpcError::Link(std::io::Error::other(why).into())));
         }
 
         // Discovery hides refusals. A handshake shows a wrong file or certificate.
         let remaining = timeout.saturating_sub(began.elapsed());
-        let handshakes = StatusPoller::members(file, remaining).once(|_| async { Ok(()) }).await;
+        let handshakes = file.poller_of_members(remaining).once(|_| async { Ok(()) }).await;
         let mismatch =
             handshakes.into_iter().filter_map(|(_, reply)| reply.err()).find(RpcError::is_mismatch);
         return Err(mismatch.map_or(ReconfigurationError::Unknown, ReconfigurationError::Mismatch));
     };
 
     let id = known.cluster.ok_or(ReconfigurationError::Unknown)?;
-    let cluster = synod_link::locate_members(file, &known.rosters, ClientId(host::random()), timeout).await;
+    let cluster = file.locate_members(&known.rosters, timeout).await.to_cluster();
     Ok(Membership { cluster, id, rosters: known.rosters })
 }
 
 /// Returns the cluster with its current members, or as the file describes it if discovery fails.
 pub async fn current_cluster(file: &Cluster) -> Cluster {
-    current_members(file).await.0
+    current_members(&ScopedCluster::of(file)).await.0.to_cluster()
 }
 
 /// The same, with the rosters if they are found.
-pub(crate) async fn current_members(file: &Cluster) -> (Cluster, Rosters) {
-    let file = synod_link::affiliated(file);
-    let found = discover(&file, SHORT_TIMEOUT).await;
-    found.map_or_else(|_| (file, Rosters::default()), |found| (found.cluster, found.rosters))
+pub(crate) async fn current_members(file: &ScopedCluster) -> (ScopedCluster, Rosters) {
+    let file = file.affiliated();
+    match discover(&file, SHORT_TIMEOUT).await {
+        Ok(found) => (file.with_cluster(&found.cluster), found.rosters),
+        Err(_) => (file, Rosters::default()),
+    }
 }
 
 /// Renders the members as a table. `next` is the number of the next roster, if there is one.

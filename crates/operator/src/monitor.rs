@@ -21,8 +21,9 @@ use synod_protocol::{Cluster, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::poller::{PollHandler, StatusPoller};
+use crate::poller::PollHandler;
 use crate::rpc::{Connection, RpcError};
+use crate::scoped_cluster::ScopedCluster;
 use crate::status::diagnosis::unreached_acceptors;
 pub use dashboard::*;
 pub use description::format_milliseconds;
@@ -45,7 +46,7 @@ pub struct Monitor {
 
 #[derive(Debug)]
 struct Shared {
-    cluster: Cluster,
+    cluster: ScopedCluster,
     began: Instant,
     samples: Mutex<Samples>,
 }
@@ -53,13 +54,13 @@ struct Shared {
 impl Monitor {
     /// Starts polling. It must be called inside a tokio runtime.
     pub fn start(cluster: Cluster) -> Monitor {
-        let cluster = synod_link::affiliated(&cluster);
-        let samples = Mutex::new(Samples::new(cluster.clone()));
+        let cluster = ScopedCluster::of(&cluster).affiliated();
+        let samples = Mutex::new(Samples::new(cluster.to_cluster()));
         let shared = Arc::new(Shared { cluster, began: Instant::now(), samples });
         let mut tasks = JoinSet::new();
         let handler = Arc::clone(&shared);
         tasks.spawn(host::inherit(async move {
-            StatusPoller::members_and_observers(&handler.cluster, POLL_TIMEOUT).continuously(&*handler).await;
+            handler.cluster.poller_of_all(POLL_TIMEOUT).continuously(&*handler).await;
         }));
         Monitor { shared, _tasks: tasks }
     }

@@ -12,7 +12,8 @@ use serde::Serialize;
 use synod_protocol::{Cluster, Control, HealthReport, Location, NodeId, Placement, PlacementEdits, Site};
 use tokio::time::{Instant, timeout_at};
 
-use crate::rpc::{self, STATUS_TIMEOUT};
+use crate::rpc::STATUS_TIMEOUT;
+use crate::scoped_cluster::ScopedCluster;
 
 /// Once a quorum of acceptors has answered, the other members get as long again, and this much.
 const GRACE: Duration = Duration::from_millis(500);
@@ -138,9 +139,9 @@ fn merged_edits(reports: &BTreeMap<NodeId, HealthReport>) -> PlacementEdits {
 }
 
 /// Sends all members `edits`, if there are any, and returns the reports of those that answer.
-async fn exchange(cluster: &Cluster, edits: &PlacementEdits) -> BTreeMap<NodeId, HealthReport> {
+async fn exchange(cluster: &ScopedCluster, edits: &PlacementEdits) -> BTreeMap<NodeId, HealthReport> {
     let ask = |(node, _)| async move {
-        let mut connection = rpc::connect(cluster, node, STATUS_TIMEOUT).await.ok()?;
+        let mut connection = cluster.connect(node, STATUS_TIMEOUT).await.ok()?;
         if connection.has_control() && !edits.is_empty() {
             connection.push_control(&Control::Placement(edits.clone()));
         }
@@ -180,6 +181,7 @@ fn count_acceptors(reports: &BTreeMap<NodeId, HealthReport>, counts: fn(&HealthR
 
 /// The sites and priorities that the members of `cluster` report. `None` if none does.
 pub async fn placement(cluster: &Cluster) -> Option<Placement> {
+    let cluster = &ScopedCluster::of(cluster);
     let reports = exchange(cluster, &PlacementEdits::default()).await;
     (!reports.is_empty()).then(|| combine(cluster, &reports))
 }
@@ -212,6 +214,7 @@ pub async fn edit_placement(
     cluster: &Cluster,
     change: impl FnOnce(&mut PlacementEdits),
 ) -> Result<Placement, PlaceError> {
+    let cluster = &ScopedCluster::of(cluster);
     let needed = quorum(cluster);
     let before = exchange(cluster, &PlacementEdits::default()).await;
     let answered = count_acceptors(&before, |_| true);

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use futures::future::{AbortHandle, abortable, join_all};
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
-use synod_link::LinkError;
+use synod_link::{LinkError, Scope};
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, NodeId};
 use tokio::time::{Instant, sleep};
 
-use crate::rpc::{self, Connection, RpcError};
+use crate::rpc::{Connection, RpcError};
+use crate::scoped_cluster::ScopedCluster;
 
 /// Time between two attempts to reach a process that doesn't listen yet.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,6 +26,7 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct StatusPoller<'a, N = NodeId> {
     cluster: &'a Cluster,
+    scope: Scope,
     nodes: Vec<N>,
     /// Timeout for connecting, and then for each reply.
     timeout: Duration,
@@ -46,15 +48,37 @@ pub trait PollHandler: Sync {
     fn next_poll(&self, node: NodeId) -> impl Future<Output = ()> + Send;
 }
 
+impl ScopedCluster {
+    /// See [`StatusPoller::new`].
+    pub fn poller<N>(&self, nodes: impl IntoIterator<Item = N>, timeout: Duration) -> StatusPoller<'_, N> {
+        StatusPoller {
+            cluster: self,
+            scope: self.scope().clone(),
+            nodes: nodes.into_iter().collect(),
+            timeout,
+        }
+    }
+
+    /// See [`StatusPoller::members`].
+    pub fn poller_of_members(&self, timeout: Duration) -> StatusPoller<'_> {
+        self.poller(self.nodes().map(|(node, _)| node), timeout)
+    }
+
+    /// See [`StatusPoller::members_and_observers`].
+    pub fn poller_of_all(&self, timeout: Duration) -> StatusPoller<'_> {
+        self.poller(self.nodes().chain(self.observers()).map(|(node, _)| node), timeout)
+    }
+}
+
 impl<'a> StatusPoller<'a> {
     /// Polls every acceptor, proposer and learner, but no observer.
     pub fn members(cluster: &'a Cluster, timeout: Duration) -> Self {
-        StatusPoller::new(cluster, cluster.nodes().map(|(node, _)| node), timeout)
+        Self::new(cluster, cluster.nodes().map(|(node, _)| node), timeout)
     }
 
     /// Polls every process of the cluster.
     pub fn members_and_observers(cluster: &'a Cluster, timeout: Duration) -> Self {
-        StatusPoller::new(cluster, cluster.nodes().chain(cluster.observers()).map(|(node, _)| node), timeout)
+        Self::new(cluster, cluster.nodes().chain(cluster.observers()).map(|(node, _)| node), timeout)
     }
 
     /// Polls each process at the handler's pace over a persistent connection, and reconnects after
@@ -68,6 +92,18 @@ impl<'a> StatusPoller<'a> {
     /// keeps its address keeps its connection. One that leaves ends with [`RpcError::Closed`].
     pub async fn follow(
         clusters: impl Stream<Item = Cluster>,
+        is_polled: impl Fn(NodeId) -> bool,
+        timeout: Duration,
+        handler: &impl PollHandler,
+    ) {
+        Self::follow_scoped(clusters.map(|cluster| ScopedCluster::of(&cluster)), is_polled, timeout, handler)
+            .await;
+    }
+
+    /// See [`StatusPoller::follow`].
+    #[doc(hidden)]
+    pub async fn follow_scoped(
+        clusters: impl Stream<Item = ScopedCluster>,
         is_polled: impl Fn(NodeId) -> bool,
         timeout: Duration,
         handler: &impl PollHandler,
@@ -95,7 +131,7 @@ impl<'a> StatusPoller<'a> {
                 polled.entry((node, address)).or_insert_with(|| {
                     let cluster = cluster.clone();
                     let (poll, handle) = abortable(async move {
-                        StatusPoller::new(&cluster, [node], timeout).keep_polling(node, handler).await;
+                        cluster.poller([node], timeout).keep_polling(node, handler).await;
                     });
                     polls.push(poll);
                     handle
@@ -115,7 +151,7 @@ impl<'a> StatusPoller<'a> {
 
     /// Returns `Ok` if the connection broke between two polls, so that reconnecting needs no pause.
     async fn poll_while_connected(&self, node: NodeId, handler: &impl PollHandler) -> Result<(), RpcError> {
-        let mut connection = rpc::connect(self.cluster, node, self.timeout).await?;
+        let mut connection = Connection::open(&self.scope, self.cluster, node, self.timeout).await?;
         loop {
             handler.poll(node, &mut connection).await?;
             tokio::select! {
@@ -134,7 +170,7 @@ impl<'a> StatusPoller<'a> {
 impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
     /// Polls `nodes`. Connecting may take `timeout`, and so may each reply.
     pub fn new(cluster: &'a Cluster, nodes: impl IntoIterator<Item = N>, timeout: Duration) -> Self {
-        StatusPoller { cluster, nodes: nodes.into_iter().collect(), timeout }
+        StatusPoller { cluster, scope: Scope::of(cluster), nodes: nodes.into_iter().collect(), timeout }
     }
 
     /// Connects to every process, and runs `request` on each connection.
@@ -146,7 +182,7 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
         let mut polls = Vec::new();
         for &node in &self.nodes {
             polls.push(async move {
-                match rpc::connect(self.cluster, node.into(), self.timeout).await {
+                match Connection::open(&self.scope, self.cluster, node.into(), self.timeout).await {
                     Ok(connection) => (node, request(connection).await),
                     Err(error) => (node, Err(error)),
                 }
@@ -178,7 +214,8 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
         let check = &check;
         let polls = self.nodes.iter().map(|&node| async move {
             loop {
-                let status = rpc::status(self.cluster, node.into(), self.timeout).await;
+                let connection = Connection::open(&self.scope, self.cluster, node.into(), self.timeout);
+                let status = async { connection.await?.status().await }.await;
                 match status.ok().and_then(|status| check(node, status)) {
                     Some(result) => return result,
                     None => sleep(interval).await,
@@ -222,7 +259,7 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
 /// Waits at most `timeout` until none of `nodes` refuses connections: they may have just been
 /// started. `report` is called once for each process that is waited for.
 pub(crate) async fn wait_until_listening(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     nodes: impl IntoIterator<Item = NodeId>,
     timeout: Duration,
     mut report: impl FnMut(NodeId),
@@ -243,5 +280,5 @@ pub(crate) async fn wait_until_listening(
         }
         all_listen.then_some(())
     };
-    StatusPoller::new(cluster, nodes, timeout).until(CONNECT_INTERVAL, deadline, all_listen).await;
+    cluster.poller(nodes, timeout).until(CONNECT_INTERVAL, deadline, all_listen).await;
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use synod_protocol::{Cluster, NodeId};
 use tokio::time::{Instant, sleep};
 
+use crate::scoped_cluster::ScopedCluster;
 use crate::status::{ClusterStatus, State, status_of_members};
 use crate::waiter::Waiter;
 
@@ -20,7 +21,7 @@ pub struct NotRedundant(String);
 /// Waits until the `newcomers` have caught up, and the cluster bears a failure if its quorums allow
 /// one. It fails after `timeout` without progress.
 pub async fn wait_for_redundancy(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     newcomers: &[NodeId],
     timeout: Duration,
     mut report: impl FnMut(&str),

@@ -29,6 +29,7 @@ use synod_protocol::{ClusterId, Lineage, Predecessors, Revision};
 use synod_store::history::Replay;
 
 use crate::backup::{ReadError, Reader, Verified};
+use crate::bootstrap::Descent;
 use crate::bootstrap::FormError;
 pub use crate::compat::restore_aliases::*;
 use crate::report::{Level, Report};
@@ -252,6 +253,7 @@ pub async fn load_reporting(
 
     let known_term = reader.etcd_term().max(reader.lineage().map(|it| it.base_round)).unwrap_or(0);
     let files_bump = reader.bump();
+    let sources = reader.sources();
     let etcd_passwords = reader.etcd_passwords();
     let leases = Vec::from_iter(reader.leases());
     let total_bytes = reader.total_bytes();
@@ -302,7 +304,8 @@ pub async fn load_reporting(
                 &options.predecessors
             }
         };
-        formation::form_if_new(client.cluster(), settings, &wanted, old, earlier, &mut report).await?;
+        let descent = Descent { replaces: old, predecessors: earlier.clone(), sources };
+        formation::form_if_new(client.cluster(), settings, &wanted, &descent, &mut report).await?;
     }
 
     let mut progress = Progress::begin(client, report).await;

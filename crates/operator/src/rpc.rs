@@ -3,12 +3,11 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use synod_client::Bytes;
 use synod_link::host;
-use synod_link::{Affiliation, Frame, Link, LinkError, Outbox, Received};
+use synod_link::{Frame, Link, LinkError, Outbox, Received, Scope};
 use synod_protocol::message::{
     FormStep, Formation, Message, Promise, QueryReply, QueryResult, RangeQuery, ReconfigReply,
     ReconfigRequest, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
@@ -20,6 +19,8 @@ use synod_protocol::{
     AcceptorId, ClientId, Cluster, ClusterId, Control, Freshness, HealthReport, NodeId, Profile, ProposerId,
     Slot, StallReport, VersionReport,
 };
+
+use crate::scoped_cluster::ScopedCluster;
 
 /// Timeout of a status request, for connecting and then for each reply. It allows for several round
 /// trips between continents.
@@ -70,7 +71,7 @@ impl From<LinkError> for RpcError {
 
 /// Asks `node` for its status.
 pub async fn status(cluster: &Cluster, node: NodeId, timeout: Duration) -> Result<Status, RpcError> {
-    connect(cluster, node, timeout).await?.status().await
+    ScopedCluster::of(cluster).status(node, timeout).await
 }
 
 /// Asks `acceptor` for a step of formation. Returns its state afterwards, and the reason if it
@@ -81,7 +82,7 @@ pub async fn form(
     step: FormStep,
     timeout: Duration,
 ) -> Result<(Formation, Option<String>), RpcError> {
-    connect(cluster, acceptor.into(), timeout).await?.form(step).await
+    ScopedCluster::of(cluster).form(acceptor, step, timeout).await
 }
 
 /// Asks `proposer` to start a reconfiguration, or to report its progress. The request is
@@ -92,57 +93,85 @@ pub async fn reconfigure(
     reconfig: ReconfigRequest,
     timeout: Duration,
 ) -> Result<ReconfigReply, RpcError> {
-    let request = host::random();
-    let message = Message::Proposer(ToProposer::Change { request, wish: Box::new(reconfig) });
-    call(cluster, proposer.into(), message, timeout, |reply| match reply {
-        ToClient::Change { request: reply_id, change } if reply_id == request => Some(change),
-        other => ignore_unrelated(&other),
-    })
-    .await
+    ScopedCluster::of(cluster).reconfigure(proposer, reconfig, timeout).await
 }
 
-async fn call<A>(
-    cluster: &Cluster,
-    node: NodeId,
-    message: Message,
-    timeout: Duration,
-    extract: impl FnMut(ToClient) -> Option<A>,
-) -> Result<A, RpcError> {
-    connect(cluster, node, timeout).await?.call(&message, extract).await
+/// Connects to `node`. Connecting may take `timeout`, and so may the wait for each reply to begin.
+pub async fn connect(cluster: &Cluster, node: NodeId, timeout: Duration) -> Result<Connection, RpcError> {
+    ScopedCluster::of(cluster).connect(node, timeout).await
+}
+
+impl ScopedCluster {
+    /// See [`connect`].
+    pub async fn connect(&self, node: NodeId, timeout: Duration) -> Result<Connection, RpcError> {
+        Connection::open(self.scope(), self, node, timeout).await
+    }
+
+    /// Connects as a client does: at the address in this cluster file or at that of the present
+    /// `members`. Behind a tunnel or NAT, only the first leads there.
+    pub(crate) async fn connect_member(
+        &self,
+        members: &Cluster,
+        node: NodeId,
+        timeout: Duration,
+    ) -> Result<Connection, RpcError> {
+        let scope = self.scope().clone();
+        let (link, _) = scope.dial_member(self, members, (ClientId(host::random()), node), timeout).await?;
+        Ok(Connection { link, scope, timeout })
+    }
+
+    /// See [`status`].
+    pub async fn status(&self, node: NodeId, timeout: Duration) -> Result<Status, RpcError> {
+        self.connect(node, timeout).await?.status().await
+    }
+
+    /// See [`form`].
+    pub async fn form(
+        &self,
+        acceptor: AcceptorId,
+        step: FormStep,
+        timeout: Duration,
+    ) -> Result<(Formation, Option<String>), RpcError> {
+        self.connect(acceptor.into(), timeout).await?.form(step).await
+    }
+
+    /// See [`reconfigure`].
+    pub async fn reconfigure(
+        &self,
+        proposer: ProposerId,
+        reconfig: ReconfigRequest,
+        timeout: Duration,
+    ) -> Result<ReconfigReply, RpcError> {
+        let request = host::random();
+        let message = Message::Proposer(ToProposer::Change { request, wish: Box::new(reconfig) });
+        let extract = |reply| match reply {
+            ToClient::Change { request: reply_id, change } if reply_id == request => Some(change),
+            other => ignore_unrelated(&other),
+        };
+        self.connect(proposer.into(), timeout).await?.call(&message, extract).await
+    }
 }
 
 /// A connection to one process, for a sequence of requests.
 #[derive(Debug)]
 pub struct Connection {
     link: Link,
-    /// The cluster that the caller means, if it keeps to one.
-    affiliation: Option<Arc<Affiliation>>,
+    scope: Scope,
     timeout: Duration,
-}
-
-/// Connects to `node`. Connecting may take `timeout`, and so may the wait for each reply to begin.
-pub async fn connect(cluster: &Cluster, node: NodeId, timeout: Duration) -> Result<Connection, RpcError> {
-    let hello = Hello::new(ClientId(host::random()), node, cluster);
-    Ok(Connection {
-        link: synod_link::dial(cluster, &hello, timeout).await?,
-        affiliation: Affiliation::of(cluster),
-        timeout,
-    })
-}
-
-/// Connects as a client does: at the address in the cluster `file` or at that of the present
-/// `members`. Behind a tunnel or NAT, only the first leads there.
-pub(crate) async fn connect_member(
-    file: &Cluster,
-    members: &Cluster,
-    node: NodeId,
-    timeout: Duration,
-) -> Result<Connection, RpcError> {
-    let (link, _) = synod_link::dial_member(file, members, (ClientId(host::random()), node), timeout).await?;
-    Ok(Connection { link, affiliation: Affiliation::of(members), timeout })
 }
 
 impl Connection {
+    pub(crate) async fn open(
+        scope: &Scope,
+        cluster: &Cluster,
+        node: NodeId,
+        timeout: Duration,
+    ) -> Result<Connection, RpcError> {
+        let hello = Hello::new(ClientId(host::random()), node, cluster);
+        let link = scope.dial(cluster, &hello, timeout).await?;
+        Ok(Connection { link, scope: scope.clone(), timeout })
+    }
+
     /// Asks the process for its status.
     pub async fn status(&mut self) -> Result<Status, RpcError> {
         let request = host::random();
@@ -389,7 +418,7 @@ impl Connection {
         mut extract: impl FnMut(Received<M>) -> Option<A>,
     ) -> Result<A, RpcError> {
         // The caller may have moved to another cluster since it has connected.
-        if let Some(why) = self.affiliation.as_ref().and_then(|own| own.objection_to(&self.profile()?)) {
+        if let Some(why) = self.scope.affiliation().and_then(|own| own.objection_to(&self.profile()?)) {
             return Err(RpcError::Link(io::Error::other(why).into()));
         }
 

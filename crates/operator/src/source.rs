@@ -12,13 +12,13 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::Client;
 use synod_protocol::message::{LearnerStatus, Status};
-use synod_protocol::{Cluster, ClusterId, Freshness, LearnerId, NodeId, Slot};
+use synod_protocol::{ClusterId, Freshness, LearnerId, NodeId, Slot};
 use tokio::time::Instant;
 
 use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Rejected};
 use crate::membership;
-use crate::poller::StatusPoller;
-use crate::rpc::{self, STATUS_TIMEOUT};
+use crate::rpc::STATUS_TIMEOUT;
+use crate::scoped_cluster::ScopedCluster;
 
 /// Timeout for connecting, and then for the next bytes of a chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -40,7 +40,7 @@ struct Rank {
 #[derive(Debug)]
 pub(crate) struct Source {
     /// The cluster with the members that were discovered last, and its id.
-    cluster: Cluster,
+    cluster: ScopedCluster,
     found_id: Option<ClusterId>,
     has_observers: bool,
     /// Each learner's status, if it has answered.
@@ -56,9 +56,9 @@ pub(crate) struct Source {
 
 impl Source {
     /// The learners of the cluster that `file` describes. With an id, only those of that cluster.
-    pub(crate) fn new(file: &Cluster, cluster_id: Option<ClusterId>) -> Source {
+    pub(crate) fn new(file: &ScopedCluster, cluster_id: Option<ClusterId>) -> Source {
         Source {
-            cluster: synod_link::affiliated(file),
+            cluster: file.affiliated(),
             found_id: None,
             has_observers: false,
             statuses: BTreeMap::new(),
@@ -76,7 +76,7 @@ impl Source {
 
     /// Takes over members that were discovered elsewhere, if they are newer. A source looks for
     /// members only after a failure, when all that it knows may be gone.
-    pub(crate) fn learn_members(&mut self, cluster: &Cluster) {
+    pub(crate) fn learn_members(&mut self, cluster: &ScopedCluster) {
         if cluster.members > self.cluster.members {
             self.cluster = cluster.clone();
             self.is_outdated = true;
@@ -87,12 +87,13 @@ impl Source {
     /// Cancel-safe.
     pub(crate) async fn locate(&mut self, min_slot: Slot) {
         if let Ok(membership) = membership::discover(&self.cluster, DISCOVERY_TIMEOUT).await {
-            (self.cluster, self.found_id) = (membership.cluster, Some(membership.id));
+            self.cluster = self.cluster.with_cluster(&membership.cluster);
+            self.found_id = Some(membership.id);
         }
 
         let observers = self.cluster.observers.keys().filter(|_| self.has_observers);
         let learners: Vec<LearnerId> = self.cluster.learners.keys().chain(observers).copied().collect();
-        let poller = StatusPoller::new(&self.cluster, learners, STATUS_TIMEOUT);
+        let poller = self.cluster.poller(learners, STATUS_TIMEOUT);
         let replies = poller
             .once(|mut connection| async move { Ok((connection.status().await?, Instant::now())) })
             .await;
@@ -154,7 +155,7 @@ impl Source {
     pub(crate) async fn freshness(&self, min_slot: Slot) -> Option<Freshness> {
         let ask = |learner: &LearnerId| {
             let learner = NodeId::from(*learner);
-            async move { rpc::connect(&self.cluster, learner, STATUS_TIMEOUT).await.ok()?.freshness().await.ok()? }
+            async move { self.cluster.connect(learner, STATUS_TIMEOUT).await.ok()?.freshness().await.ok()? }
         };
         let mut replies: FuturesUnordered<_> = self.statuses.keys().map(ask).collect();
         while let Some(reply) = replies.next().await {
@@ -185,7 +186,7 @@ impl Source {
         (self.avoided, self.is_outdated) = (Some(learner), true);
     }
 
-    pub(crate) fn cluster(&self) -> &Cluster {
+    pub(crate) fn cluster(&self) -> &ScopedCluster {
         &self.cluster
     }
 

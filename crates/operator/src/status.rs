@@ -23,8 +23,8 @@ use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Profi
 
 pub use crate::compat::status_aliases::*;
 use crate::membership;
-use crate::poller::StatusPoller;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
 use belonging::Belonging;
 use diagnosis::{Diagnosis, unreached_acceptors};
 pub use health::Health;
@@ -155,7 +155,7 @@ pub enum State {
 
 /// Discovers the current members, and polls them concurrently.
 pub async fn status(cluster: &Cluster) -> ClusterStatus {
-    status_of_members(&membership::current_cluster(cluster).await).await.0
+    status_of_members(&ScopedCluster::of(&membership::current_cluster(cluster).await)).await.0
 }
 
 /// What a process answers.
@@ -173,9 +173,9 @@ struct Answer {
 }
 
 /// Like [`status`], for a cluster whose members are already discovered, and with the diagnosis.
-pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diagnosis) {
-    let everybody = synod_link::unaffiliated(cluster);
-    let replies = StatusPoller::members_and_observers(&everybody, STATUS_TIMEOUT).once(query_process).await;
+pub(crate) async fn status_of_members(cluster: &ScopedCluster) -> (ClusterStatus, Diagnosis) {
+    let everybody = ScopedCluster::any(cluster);
+    let replies = everybody.poller_of_all(STATUS_TIMEOUT).once(query_process).await;
     let profiles =
         replies.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?.profile.as_ref()?)));
     let taken = belonging::taken_addresses(cluster, &Vec::from_iter(profiles));

@@ -11,8 +11,8 @@ use synod_protocol::{Cluster, ClusterVersion, Control, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::membership;
-use crate::poller::StatusPoller;
 use crate::rpc::{Connection, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
 use crate::status::versions::versions_of_members;
 
 /// Time between two checks whether a step is done.
@@ -46,7 +46,7 @@ pub async fn upgrade(
     timeout: Duration,
     mut report: impl FnMut(&str),
 ) -> Result<ClusterVersion, UpgradeError> {
-    let cluster = &membership::current_cluster(cluster).await;
+    let cluster = &ScopedCluster::of(&membership::current_cluster(cluster).await);
     let versions = versions_of_members(cluster).await;
     if !versions.upgrade_blocked_by.is_empty() {
         return Err(UpgradeError::Blocked(versions.blockers()));
@@ -54,7 +54,7 @@ pub async fn upgrade(
 
     let version =
         versions.cluster_version.map_or(ClusterVersion::NEWEST, |known| known.max(ClusterVersion::NEWEST));
-    let client = Client::connect(cluster.clone(), Options { deadline: timeout });
+    let client = Client::connect(cluster.to_cluster(), Options { deadline: timeout });
     let mut members: BTreeSet<NodeId> = cluster.nodes().map(|(node, _)| node).collect();
     if versions.cluster_version == Some(version) {
         report(&format!("the cluster has version {version} already"));
@@ -86,13 +86,12 @@ pub async fn upgrade(
 }
 
 /// Sends the version to the acceptors. One success is enough, because processes propagate it.
-async fn fence(cluster: &Cluster, version: ClusterVersion) -> Result<(), UpgradeError> {
+async fn fence(cluster: &ScopedCluster, version: ClusterVersion) -> Result<(), UpgradeError> {
     let raise = |mut connection: Connection| async move {
         connection.push_control(&Control::ClusterVersion(Some(version)));
         connection.versions().await.map(drop)
     };
-    let answers =
-        StatusPoller::new(cluster, cluster.acceptors.keys().copied(), STATUS_TIMEOUT).once(raise).await;
+    let answers = cluster.poller(cluster.acceptors.keys().copied(), STATUS_TIMEOUT).once(raise).await;
     let answer = answers.into_iter().map(|(_, answer)| answer).reduce(Result::or).unwrap_or(Ok(()));
     answer.map_err(|error| UpgradeError::Unfinished(format!("no acceptor has taken the version ({error})")))
 }
@@ -113,7 +112,7 @@ async fn confirm(client: &Client, version: ClusterVersion, timeout: Duration) ->
 /// Waits until these members have the version on disk, so that older releases refuse their data
 /// directories.
 async fn wait_until_durable(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     members: BTreeSet<NodeId>,
     version: ClusterVersion,
     timeout: Duration,
@@ -125,7 +124,7 @@ async fn wait_until_durable(
             .await?
             .is_some_and(|report| report.known >= Some(version) && report.is_durable))
     };
-    let poller = StatusPoller::new(cluster, members, STATUS_TIMEOUT);
+    let poller = cluster.poller(members, STATUS_TIMEOUT);
     poller.until_each(POLL_INTERVAL, deadline, is_durable).await.map_err(|pending| {
         let names = pending.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
         UpgradeError::Unfinished(format!(

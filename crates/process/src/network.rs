@@ -306,7 +306,7 @@ impl Network {
         match purpose {
             Purpose::Link(known) => {
                 self.on_hello_reply(now, to, connection, known, reply);
-                return self.try_adopt(now, self.meant_cluster());
+                return self.try_adopt(now, self.chosen_cluster());
             }
             Purpose::Stop => self.back_off(now, to),
             Purpose::Members => {
@@ -527,7 +527,7 @@ impl Network {
 
         self.adoption.learn_members(reported);
         Profile::of(reported).into_iter().for_each(|cluster| self.neighbours.describe(cluster));
-        if self.meant_cluster().zip(reported.cluster).is_none_or(|(meant, found)| meant == found) {
+        if self.chosen_cluster().zip(reported.cluster).is_none_or(|(chosen, found)| chosen == found) {
             let newest = self.adoption.rosters_of(reported.cluster).unwrap_or(&reported.rosters);
             self.membership.set_candidates(&self.file, &newest.now);
             self.follow_members(now);

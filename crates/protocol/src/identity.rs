@@ -3,9 +3,9 @@
 //!
 //! Upholds S13: a call is answered by the cluster that its caller means, or not at all. As in etcd,
 //! a process with data keeps to its cluster id. Unlike there, callers live through a recovery, so
-//! [`relation`] tells a successor from a stranger, and [`Sightings`] decides for those without
-//! data.
+//! [`relation`] tells a successor from a stranger, and the [`policy`] says what each caller does.
 
+pub mod policy;
 mod sightings;
 
 use std::collections::BTreeSet;
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::hash_of;
 use crate::ids::{ClusterId, NodeId};
+use crate::lineage::Lineage;
 use crate::membership::roster::Rosters;
 use crate::transport::handshake::Members;
 pub use sightings::Sightings;
@@ -132,12 +133,15 @@ pub struct Profile {
     pub rosters: Rosters,
     /// Whether its servers have formed it by themselves, and empty. Only they know that.
     pub is_unattended: bool,
+    /// What its state was loaded from, if a learner was asked. Its roster doesn't tell that if it
+    /// was formed before the load, or by a release before 0.1.4.
+    pub lineage: Option<Lineage>,
 }
 
 impl Profile {
     /// A cluster of which only the id is known.
     pub fn new(id: ClusterId) -> Profile {
-        Profile { id, name: None, rosters: Rosters::default(), is_unattended: false }
+        Profile { id, name: None, rosters: Rosters::default(), is_unattended: false, lineage: None }
     }
 
     /// The cluster of these members, if they name one.
@@ -157,6 +161,7 @@ impl Profile {
             return false;
         }
         self.name = self.name.take().or_else(|| report.name.clone());
+        self.lineage = self.lineage.or(report.lineage);
         self.rosters.merge(&report.rosters)
     }
 
@@ -173,6 +178,33 @@ impl Profile {
     /// Why a process of this cluster counts as down for one of `own`.
     pub fn instead_of(&self, own: &Profile) -> String {
         format!("it belongs to another cluster: to {self}, not to {own}")
+    }
+
+    /// Whether it records that a recovery has made it.
+    pub fn is_recovered(&self) -> bool {
+        !self.rosters.now.predecessors().is_empty()
+            || self.sources().iter().any(|old| self.succeeds(&Profile::new(*old)))
+    }
+
+    /// The clusters from which it was loaded, the nearest first.
+    pub fn sources(&self) -> Vec<ClusterId> {
+        let mut all = self.rosters.now.sources();
+        all.extend(self.lineage.and_then(|lineage| lineage.source));
+        all
+    }
+
+    fn is_loaded_from(&self, other: &Profile) -> bool {
+        self.sources().contains(&other.id)
+    }
+
+    /// Whether it was loaded from `own` or from an ancestor of that, and has the same name but for
+    /// etcd's cluster id, which `etcdutl` derives anew.
+    fn is_restore_of(&self, own: &Profile) -> bool {
+        let source = self.sources().first().copied().map(Profile::new);
+        let is_related =
+            self.is_loaded_from(own) || source.is_some_and(|it| own.is_loaded_from(&it) || own.succeeds(&it));
+        is_related
+            && self.name.as_ref().zip(own.name.as_ref()).is_none_or(|(one, other)| one.text == other.text)
     }
 
     fn succeeds(&self, old: &Profile) -> bool {

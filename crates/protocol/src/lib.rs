@@ -74,7 +74,9 @@ pub use health::{HealthReport, Symptom};
 #[doc(hidden)]
 pub use health::{Trouble, TroubleKind};
 #[doc(hidden)]
-pub use identity::{ClusterName, Introduction, Layout, Profile, Relation, Sightings, Starts, relation};
+pub use identity::{
+    ClusterName, Introduction, Layout, Profile, Relation, Sightings, Starts, policy, relation,
+};
 pub use ids::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot,
     SlotRange,

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use synod_client::Client;
-use synod_operator::membership;
 use synod_operator::restore::{self, LoadOptions};
+use synod_operator::{ScopedCluster, membership};
 use synod_protocol::cluster::Settings;
 use synod_protocol::{Cluster, ClusterId, Predecessors, Revision, Rosters, Slot};
 use tempfile::NamedTempFile;
@@ -130,7 +130,7 @@ impl Rescue {
     /// There, its calls give it away too.
     #[doc(hidden)]
     pub async fn still_serving(&self, file: &Cluster) -> Option<ClusterId> {
-        let groups = running::survey(&file.with_rosters(&self.rosters, None).with_attachment(None)).await.0;
+        let groups = running::survey(&ScopedCluster::any(file).with_rosters(&self.rosters, None)).await.0;
         let healthy = groups.iter().filter(|group| group.is_healthy()).filter_map(|group| group.cluster);
         let claimants = if self.rosters.now.is_known() { Vec::new() } else { restore::claimants(file).await };
         healthy

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use synod_operator::rpc::{self, Connection, RpcError};
-use synod_operator::{StatusPoller, membership};
+use synod_operator::rpc::{Connection, RpcError};
+use synod_operator::{ScopedCluster, membership};
 use synod_protocol::message::{AcceptorStatus, LearnerStatus, Status};
 use synod_protocol::{
     AcceptorId, Cluster, ClusterId, Freshness, LearnerId, NodeId, PlacementEdits, Revision, Slot, Stage,
@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Process {
     pub(crate) node: NodeId,
     /// The cluster file that has its address.
-    file: Cluster,
+    file: ScopedCluster,
     status: Status,
     freshness: Option<Freshness>,
     placement: PlacementEdits,
@@ -136,8 +136,8 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     let mut files = vec![file.clone(), membership::current_cluster(file).await];
     files.dedup_by(|current, file| current.nodes().eq(file.nodes()));
     // A recovery must see every cluster.
-    for file in files.iter().map(|file| file.with_attachment(None)) {
-        for (node, reply) in StatusPoller::members_and_observers(&file, TIMEOUT).once(ask).await {
+    for file in files.iter().map(ScopedCluster::any) {
+        for (node, reply) in file.poller_of_all(TIMEOUT).once(ask).await {
             let place = (node, file.address(node).unwrap_or_default().to_string());
             match reply {
                 Ok((cluster, status, freshness, placement)) => {
@@ -320,8 +320,12 @@ fn only(learner: LearnerId, address: &str, file: &Cluster) -> Cluster {
     Cluster { learners: [(learner, address.into())].into(), observers: BTreeMap::new(), ..file.clone() }
 }
 
-async fn fetch_votes(file: &Cluster, id: AcceptorId, after: Slot) -> Result<Option<AcceptorVotes>, RpcError> {
-    let mut acceptor = rpc::connect(file, id.into(), TIMEOUT).await?;
+async fn fetch_votes(
+    file: &ScopedCluster,
+    id: AcceptorId,
+    after: Slot,
+) -> Result<Option<AcceptorVotes>, RpcError> {
+    let mut acceptor = file.connect(id.into(), TIMEOUT).await?;
     let Some(first) = acceptor.votes(after).await? else { return Ok(None) };
 
     let mut after = first.upto;

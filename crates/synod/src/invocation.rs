@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use synod_client::{Client, Options};
+use synod_operator::ScopedCluster;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Settings;
 
@@ -27,7 +28,7 @@ pub(crate) enum Source {
 /// The context of a command.
 #[derive(Debug)]
 pub(crate) struct Invocation {
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: ScopedCluster,
     pub(crate) settings: Settings,
     /// The path of the cluster file, unless addresses name the cluster.
     pub(crate) file: Option<PathBuf>,
@@ -45,12 +46,12 @@ impl Invocation {
         file: Option<PathBuf>,
         deadline: Duration,
     ) -> Invocation {
-        let cluster = synod_link::affiliated(&cluster);
+        let cluster = ScopedCluster::of(&cluster).affiliated();
         Invocation { cluster, settings, file, deadline, client: OnceCell::new(), source: Source::Arguments }
     }
 
     pub(crate) fn client(&self) -> Client {
-        let connect = || Client::connect(self.cluster.clone(), Options { deadline: self.deadline });
+        let connect = || Client::connect(self.cluster.to_cluster(), Options { deadline: self.deadline });
         self.client.get_or_init(connect).with_deadline(self.deadline)
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use synod_link::host;
-use synod_link::{Affiliation, Frame, FrameReader, Outbox, Received};
+use synod_link::{Affiliation, Frame, FrameReader, Outbox, Received, Scope, question_choice};
 use synod_protocol::Receipt;
 use synod_protocol::message::ToClient;
 use synod_protocol::transport::handshake::Members;
@@ -52,6 +52,7 @@ pub(super) type EventSender = mpsc::Sender<(NodeId, u64, Event)>;
 
 /// Dials `node`, then reads until the connection ends. Sends `Up` at most once, then `Down` once.
 pub(super) async fn connect(
+    affiliation: Arc<Affiliation>,
     [configured, cluster]: [Arc<Cluster>; 2],
     node: NodeId,
     connection_id: u64,
@@ -61,7 +62,8 @@ pub(super) async fn connect(
     // previous connection has ended.
     let own_id = ClientId(host::random());
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
-    let why = match synod_link::dial_member(&configured, &cluster, (own_id, node), timeout).await {
+    let scope = Scope::Own(Arc::clone(&affiliation));
+    let why = match scope.dial_member(&configured, &cluster, (own_id, node), timeout).await {
         // It may enter any cluster later on.
         Ok((link, _)) if link.reader.introduction().is_some_and(|it| it.cluster.is_none()) => {
             let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
@@ -89,17 +91,27 @@ pub(super) async fn connect(
                 let events = events.clone();
                 identity_task.spawn(host::inherit(async move {
                     let id = await_cluster_id(&addresses, own_id, node, timeout).await;
-                    Affiliation::of(&addresses)
-                        .filter(|it| !it.is_of_server())
-                        .inspect(|it| it.bind(&Profile::new(id)));
+                    if !affiliation.is_of_server() {
+                        affiliation.bind(&Profile::new(id));
+                    }
                     let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
+                }));
+            } else if let Some(id) = theirs
+                && affiliation.is_provisional()
+            {
+                let cluster = Arc::clone(&cluster);
+                let events = events.clone();
+                identity_task.spawn(host::inherit(async move {
+                    question_choice(affiliation, &cluster, id).await;
+                    let why = DownReason::Other(format!("this client has left cluster {id}"));
+                    let _gone = events.send((node, connection_id, Event::Down(why))).await;
                 }));
             }
             DownReason::Other(read(link.reader, node, connection_id, &events).await)
         }
         Err(error) => {
             let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
-            if error.is_mismatch() {
+            if error.is_lasting() {
                 let _gone = events.send((node, connection_id, Event::Mismatch(error.to_string()))).await;
             }
             DownReason::Other(format!("{}: {error}", cluster.address(node).unwrap_or_default()))

@@ -75,6 +75,21 @@ impl<T> Session<T> {
         self.router.set_cluster_unknown(is_unknown);
     }
 
+    /// Reports why this client refuses the clusters that answer, if it does.
+    pub(crate) fn set_refusal(&mut self, why: Option<String>) {
+        self.router.set_refusal(why);
+    }
+
+    /// Ends all calls, since this client keeps refusing the clusters that answer.
+    pub(crate) fn give_up_calls(&mut self, why: String, now: Duration) {
+        let cause = || Failure::Mismatch { why: why.clone() };
+        if self.writes.expire(Duration::MAX, cause, &mut self.effects) {
+            self.lifecycle.fence_unknown_writes(now);
+        }
+        self.reads.expire(Duration::MAX, cause, &mut self.effects);
+        self.queries.fail_all(cause, &mut self.effects);
+    }
+
     /// Reports that a node refuses this client because their cluster files differ.
     /// [`Session::on_link_down`] must follow.
     pub fn on_mismatch(&mut self, node: NodeId, why: String) {

@@ -233,6 +233,10 @@ impl Router {
         self.links.set_cluster_unknown(is_unknown);
     }
 
+    pub(super) fn set_refusal(&mut self, why: Option<String>) {
+        self.links.set_refusal(why);
+    }
+
     /// The failure of a call that no node has taken.
     pub(super) fn failure(&self) -> Failure {
         match self.links.mismatch(self.learner.all()) {

@@ -121,6 +121,7 @@ async fn an_address_in_use_is_reported_with_advice() {
         cluster: net.cluster,
         listen: listen.clone(),
         lifeline: false,
+        server: None,
         extra: Default::default(),
         settings: Default::default(),
         data: None,

@@ -6,9 +6,8 @@ use futures::future::join_all;
 use synod_client::txn::Txn;
 use synod_client::{Client, Options};
 use synod_console::println;
-use synod_link::host;
-use synod_operator::rpc;
-use synod_protocol::{ClientId, Cluster, LearnerId, Lineage};
+use synod_operator::ScopedCluster;
+use synod_protocol::{Cluster, LearnerId, Lineage};
 use tokio::time::sleep;
 
 /// How long a call may take.
@@ -22,12 +21,11 @@ pub(super) fn connect(cluster: Cluster) -> Client {
 
 /// The lineage of the cluster, if an import has loaded it.
 pub(super) async fn imported(client: &Client) -> Option<Lineage> {
-    let members =
-        synod_link::discover_members(client.cluster(), ClientId(host::random()).into(), REQUEST_TIMEOUT)
-            .await?;
-    let cluster = &client.cluster().with_rosters(&members.rosters, None);
+    let file = ScopedCluster::of(client.cluster());
+    let members = file.discover_members(REQUEST_TIMEOUT).await?;
+    let cluster = &file.with_rosters(&members.rosters, None);
     let ask = |learner: LearnerId| async move {
-        rpc::connect(cluster, learner.into(), 3 * PAUSE).await?.freshness().await
+        cluster.connect(learner.into(), 3 * PAUSE).await?.freshness().await
     };
     let replies = join_all(cluster.learners.keys().copied().map(ask)).await;
     replies.into_iter().flatten().flatten().max_by_key(|it| it.applied)?.lineage.filter(|it| it.is_import)

@@ -23,11 +23,11 @@ use synod_client::{CallError, Client, Consistency, Failure, Options};
 use synod_link::host;
 use synod_operator::membership::gateway_address;
 use synod_operator::rpc::{Connection, RpcError};
-use synod_operator::{PollHandler, StatusPoller};
+use synod_operator::{PollHandler, ScopedCluster, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{
-    Ballot, ClientId, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, ProposerId, Revision,
-    Stage, Trouble, TroubleKind,
+    Ballot, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, ProposerId, Revision, Stage,
+    Trouble, TroubleKind,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -434,7 +434,7 @@ impl ClusterPoller {
 
     /// Polls until the future is dropped. `member` is this gateway's card, without the heartbeat
     /// and the keys.
-    pub(crate) async fn run(&self, file: &Cluster, member: &[u8], proposer: Option<ProposerId>) {
+    pub(crate) async fn run(&self, file: &ScopedCluster, member: &[u8], proposer: Option<ProposerId>) {
         let (connected, node_failed) = Default::default();
         let polls = Polls { poller: self, member, proposer, connected, node_failed };
 
@@ -444,11 +444,10 @@ impl ClusterPoller {
             // No send fails, since the receiver lives as long as this future.
             let _ = rosters.unbounded_send(file.clone());
             loop {
-                let id = ClientId(host::random());
-                if let Some(members) = synod_link::discover_members(&known, id.into(), POLL_TIMEOUT).await {
-                    known = synod_link::locate_members(file, &members.rosters, id, POLL_TIMEOUT).await;
+                if let Some(members) = known.discover_members(POLL_TIMEOUT).await {
+                    known = file.locate_members(&members.rosters, POLL_TIMEOUT).await;
                     let _ = rosters.unbounded_send(known.clone());
-                    self.discovered.send_replace(Some(known.clone()));
+                    self.discovered.send_replace(Some(known.to_cluster()));
                 }
 
                 let failure = async {
@@ -467,14 +466,14 @@ impl ClusterPoller {
         tokio::join!(
             self.probe(file),
             discover,
-            StatusPoller::follow(clusters, is_polled, POLL_TIMEOUT, &polls)
+            StatusPoller::follow_scoped(clusters, is_polled, POLL_TIMEOUT, &polls)
         );
     }
 
     /// Keeps `has_leader`, the term and the high-water mark up to date.
-    async fn probe(&self, cluster: &Cluster) {
+    async fn probe(&self, cluster: &ScopedCluster) {
         let client =
-            Client::connect(cluster.clone(), Options { deadline: POLL_TIMEOUT }).leaving_idle_sessions();
+            Client::connect(cluster.to_cluster(), Options { deadline: POLL_TIMEOUT }).leaving_idle_sessions();
         let mut rounds = self.round.subscribe();
         let mut failures = 0;
         loop {

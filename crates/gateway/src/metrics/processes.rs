@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use synod_console::MetricsPage;
-use synod_link::host;
-use synod_operator::StatusPoller;
+use synod_operator::ScopedCluster;
 use synod_operator::rpc::{Connection, RpcError};
+use synod_protocol::NodeId;
 use synod_protocol::message::Status;
 use synod_protocol::trace::histogram::DurationHistogram;
-use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::time::Instant;
 
 /// How long a process may take to accept a connection, and then for each reply.
@@ -41,7 +40,7 @@ struct Reply {
 /// The results of all polls so far.
 pub(super) struct Processes {
     /// The cluster with the members that were last discovered.
-    cluster: Cluster,
+    cluster: ScopedCluster,
     /// When the last poll began.
     polled_at: Option<Instant>,
     peers: BTreeMap<NodeId, Peer>,
@@ -55,23 +54,27 @@ pub(super) struct Processes {
 }
 
 impl Processes {
-    pub(super) fn new(cluster: Cluster) -> Processes {
+    pub(super) fn new(cluster: ScopedCluster) -> Processes {
         let (polled_at, peers, chosen, applied, keys, quota_bytes) = Default::default();
         Processes { cluster, polled_at, peers, chosen, applied, keys, quota_bytes, reaches_acceptors: false }
     }
 
     /// Polls all members, unless a poll has begun since `asked_at`. `file` is the cluster file.
-    pub(super) async fn poll_unless_since(&mut self, asked_at: Instant, file: &Cluster, has_leader: bool) {
+    pub(super) async fn poll_unless_since(
+        &mut self,
+        asked_at: Instant,
+        file: &ScopedCluster,
+        has_leader: bool,
+    ) {
         if self.polled_at.is_some_and(|polled_at| polled_at > asked_at) {
             return;
         }
 
         let began = Instant::now();
-        let own_id = ClientId(host::random());
-        if let Some(members) = synod_link::discover_members(&self.cluster, own_id.into(), TIMEOUT).await {
-            self.cluster = synod_link::locate_members(file, &members.rosters, own_id, TIMEOUT).await;
+        if let Some(members) = self.cluster.discover_members(TIMEOUT).await {
+            self.cluster = file.locate_members(&members.rosters, TIMEOUT).await;
         }
-        let replies = StatusPoller::members(&self.cluster, TIMEOUT).once(ask).await;
+        let replies = self.cluster.poller_of_members(TIMEOUT).once(ask).await;
         let interval_s = self.polled_at.replace(began).map_or(0, |last| (began - last).as_secs()).max(1);
         self.peers.retain(|node, _| replies.iter().any(|(member, _)| member == node));
 

@@ -12,7 +12,7 @@ use hyper::Request;
 use synod_client::rights::Actor;
 use synod_client::{Client, Options};
 use synod_link::ClientIdentity;
-use synod_protocol::Cluster;
+use synod_operator::ScopedCluster;
 use synod_protocol::metamorphic::Cap;
 
 use crate::authentication::Logins;
@@ -31,7 +31,7 @@ const DELETE_COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The call contexts of one worker thread.
 pub(crate) struct ClientPool {
-    cluster: Cluster,
+    cluster: ScopedCluster,
     options: Options,
     /// The anonymous context from which all others are derived.
     base_context: Arc<CallContext>,
@@ -41,14 +41,14 @@ pub(crate) struct ClientPool {
 
 impl ClientPool {
     pub(crate) fn new(
-        cluster: Cluster,
+        cluster: ScopedCluster,
         options: Options,
         membership: Arc<Membership>,
         logins: Arc<Logins>,
     ) -> ClientPool {
-        let admin_client = Client::connect(cluster.clone(), options).leaving_idle_sessions();
+        let admin_client = Client::connect(cluster.to_cluster(), options).leaving_idle_sessions();
         let client =
-            Client::acting_for(Some(Actor::Nobody), cluster.clone(), options).leaving_idle_sessions();
+            Client::acting_for(Some(Actor::Nobody), cluster.to_cluster(), options).leaving_idle_sessions();
         client.wait_for_counts(DELETE_COUNT_TIMEOUT);
         let limiter = membership.limiters().of(Caller::Address(Ipv4Addr::UNSPECIFIED.into()));
         let authenticator =
@@ -114,7 +114,7 @@ impl ClientPool {
         }
 
         let ctx = users.entry(actor).or_insert_with_key(|actor| {
-            let client = Client::acting_for(Some(actor.clone()), self.cluster.clone(), self.options)
+            let client = Client::acting_for(Some(actor.clone()), self.cluster.to_cluster(), self.options)
                 .leaving_idle_sessions();
             client.wait_for_counts(DELETE_COUNT_TIMEOUT);
             let limiter =

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use synod_operator::StatusPoller;
+use synod_operator::ScopedCluster;
 use synod_operator::bootstrap::{FormError, UnattendedFormation};
-use synod_operator::rpc::{self, RpcError};
+use synod_operator::rpc::RpcError;
 use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation, Status};
@@ -33,7 +33,8 @@ pub(crate) enum Founding {
 
 /// What a server contributes to a formation.
 pub(crate) struct Founder<'a> {
-    pub(crate) cluster: &'a Cluster,
+    /// A founder has no cluster yet, and must see any that exists.
+    pub(crate) cluster: ScopedCluster,
     pub(crate) settings: &'a Settings,
     pub(crate) formation: UnattendedFormation,
     /// The founders' names, with etcd's flags.
@@ -52,9 +53,9 @@ pub(crate) fn is_unattended(file: &Cluster, own: &Profile) -> bool {
 
 impl<'a> Founder<'a> {
     /// One that prepares all acceptors of a cluster file.
-    pub(crate) fn of_file(cluster: &'a Cluster, settings: &'a Settings) -> Founder<'a> {
+    pub(crate) fn of_file(cluster: &Cluster, settings: &'a Settings) -> Founder<'a> {
         let formation = UnattendedFormation { formation: wire::hash_of(&cluster.name), ..Default::default() };
-        Founder { cluster, settings, formation, list: None }
+        Founder { cluster: ScopedCluster::any(cluster), settings, formation, list: None }
     }
 
     /// Asks all processes how far the formation is.
@@ -72,7 +73,7 @@ impl<'a> Founder<'a> {
 
     /// Also returns whether an acceptor is empty.
     async fn look(&self) -> (Founding, bool) {
-        let members = StatusPoller::members(self.cluster, REPLY_TIMEOUT);
+        let members = self.cluster.poller_of_members(REPLY_TIMEOUT);
         let mut disks = Vec::new();
         let mut has_keys = false;
         for (_, status) in members.once(|mut connection| async move { connection.status().await }).await {
@@ -96,7 +97,7 @@ impl<'a> Founder<'a> {
     /// The wait for the founders that don't answer within `limit`, if there are any.
     pub(crate) async fn call_roll(&self, limit: Duration) -> Option<Wait> {
         let others = self.cluster.acceptors.keys().copied().filter(|id| Some(*id) != self.formation.only);
-        let ask = |id| async move { (id, rpc::form(self.cluster, id, FormStep::Query, limit).await) };
+        let ask = |id| async move { (id, self.cluster.form(id, FormStep::Query, limit).await) };
         let replies = join_all(Vec::from_iter(others.map(ask))).await;
 
         let errors = Vec::from_iter(replies.into_iter().filter_map(|(id, reply)| Some((id, reply.err()?))));
@@ -124,7 +125,7 @@ impl<'a> Founder<'a> {
             return silent;
         }
 
-        match self.formation.step(self.cluster, self.settings).await {
+        match self.formation.step(&self.cluster, self.settings).await {
             Ok(Some(id)) if self.list.is_none() => {
                 info!(%id, "the cluster is formed, and serves an empty store; to restore a backup instead, do that before a client writes");
                 Wait::Formation

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use synod_link::Affiliation;
-use synod_operator::rpc;
+use synod_protocol::policy::{Caller, Reason, Verdict, judge};
 use synod_protocol::transport::handshake::Hello;
-use synod_protocol::{AcceptorId, Cluster, ClusterId, Introduction, NodeId, Profile, Relation, relation};
+use synod_protocol::{AcceptorId, Cluster, Introduction, NodeId, Profile, Sightings};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -54,7 +54,7 @@ pub(crate) struct Calls<'a> {
 
 impl Calls<'_> {
     pub(crate) fn listen(server: &Composition) -> Calls<'_> {
-        let affiliation = Affiliation::of_or_new(server.own_cluster());
+        let affiliation = server.own_cluster().affiliation_or_new();
         Calls { server, affiliation, hellos: server.roles().hellos() }
     }
 
@@ -71,22 +71,16 @@ impl Calls<'_> {
 
     /// Completes when a cluster calls whose twin would be formed here.
     pub(crate) async fn until_claimed(mut self) -> Claim {
-        let planned = Profile {
-            name: Some(self.affiliation.name().clone()),
-            is_unattended: true,
-            ..Profile::new(ClusterId(0))
-        };
-
         loop {
             let (hello, introduction) = self.next().await;
             // An older release tells neither its name nor its roster, so it always objects.
             let is_listed = introduction.as_ref().is_none_or(|it| it.lists_receiver);
             let caller =
                 introduction.and_then(|it| it.profile()).or(hello.standing.cluster.map(Profile::new));
+            let Some(caller) = caller else { continue };
 
-            if let Some(caller) = caller
-                && relation(&caller, &planned, is_listed) == Relation::Twin
-            {
+            let founder = Caller::Founder { name: self.affiliation.name(), caller: &caller, is_listed };
+            if judge(founder, &Sightings::default()) != Verdict::Stay {
                 return Claim { from: hello.from, caller };
             }
         }
@@ -119,36 +113,32 @@ impl Calls<'_> {
     pub(crate) async fn until_twin(mut self, is_unattended: impl Fn(&Profile) -> bool) -> Twin {
         loop {
             let (_, Some(introduction)) = self.next().await else { continue };
-            let (Some(caller), Some(own)) = (introduction.profile(), self.affiliation.own()) else {
-                continue;
-            };
-
+            let Some(own) = self.affiliation.own() else { continue };
             let own = Profile { is_unattended: is_unattended(&own), ..own };
-            if introduction.has_quorum
-                && relation(&caller, &own, introduction.lists_receiver) == Relation::Twin
-                && self.serves_in_place_of(&own, &introduction).await
-            {
-                return Twin { own, caller };
+
+            let member = Caller::Member(&own, &introduction);
+            let mut verdict = judge(member, &Sightings::default());
+            if matches!(verdict, Verdict::Wait(_)) {
+                verdict = judge(member, &self.ask_acceptors(&own).await);
+            }
+
+            if let Verdict::Refuse(Reason::Twin(caller)) = verdict {
+                return Twin { own, caller: *caller };
             }
         }
     }
 
-    /// Whether `own` has a quorum too, and at least half of it is at the caller's addresses.
-    /// Otherwise the caller may be a drill that has borrowed this host, which must stop nobody.
-    async fn serves_in_place_of(&self, own: &Profile, caller: &Introduction) -> bool {
-        let cluster = self.server.own_cluster().with_rosters(&own.rosters, None);
-        // This host counts even if the two rosters spell its address differently.
-        let shared = cluster.acceptors.values().filter(|address| caller.layout.has(address)).count().max(1);
-        if shared * 2 < cluster.acceptors.len() {
-            return false;
-        }
+    /// Which acceptors of `own` answer for it.
+    async fn ask_acceptors(&self, own: &Profile) -> Sightings {
+        let cluster = &self.server.own_cluster().with_rosters(&own.rosters, None);
+        let ask =
+            |id: AcceptorId| async move { cluster.connect(id.into(), REPLY_TIMEOUT).await.ok()?.cluster() };
+        let answers = join_all(cluster.acceptors.keys().copied().map(ask)).await;
 
-        let cluster = &cluster;
-        let votes = |id: AcceptorId| async move {
-            rpc::connect(cluster, id.into(), REPLY_TIMEOUT).await.is_ok_and(|it| it.cluster() == Some(own.id))
-        };
-        let voters = || join_all(cluster.acceptors.keys().copied().map(votes));
-        cluster.acceptors.len() == 1
-            || voters().await.into_iter().filter(|votes| *votes).count() >= cluster.quorums.phase1()
+        let mut seen = Sightings::default();
+        for ((id, address), answer) in cluster.acceptors.iter().zip(answers) {
+            seen.record((*id).into(), address, answer.map(Profile::new));
+        }
+        seen
     }
 }

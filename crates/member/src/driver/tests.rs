@@ -141,7 +141,7 @@ impl Machine {
             copy(image, &self.directory);
             let Beside { cluster, registry, .. } = self.start(flags).await;
             assert_eq!(registry.unwrap().list().members.len(), members, "{image:?}");
-            let client = Client::connect(cluster, Options::default());
+            let client = Client::connect(cluster.to_cluster(), Options::default());
             let found = client.get(key.unwrap_or("none")).await.unwrap();
             assert_eq!(found.value.is_some(), key.is_some(), "a crash has lost the keys: {image:?}");
             client.close().await.unwrap();
@@ -194,7 +194,7 @@ fn a_join_and_a_forced_start_survive_a_crash_after_each_file_operation() {
     in_virtual_time(async || {
         let [first, second] = ["forced", "joined"].map(Machine::new);
         let Beside { cluster, registry, .. } = first.start("").await;
-        let client = Client::connect(cluster, Options::default());
+        let client = Client::connect(cluster.to_cluster(), Options::default());
         client.put("a", "kept").await.unwrap();
         client.close().await.unwrap();
         // A learner has no votes that a copy could lack.

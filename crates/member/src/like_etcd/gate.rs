@@ -21,10 +21,11 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use sha2::{Digest, Sha256};
 use synod_client::{Client, Consistency, Options};
 use synod_daemon::{Access, Caller, Gate, recorded_cluster_version};
-use synod_link::{Affiliation, facts_at, with_timeout};
+use synod_link::{facts_at, with_timeout};
+use synod_operator::ScopedCluster;
 use synod_protocol::member_key::{MemberKey, PublicFacts, Trailer};
 use synod_protocol::transport::handshake::HandshakeRefusal;
-use synod_protocol::{AcceptorId, Cluster, ClusterVersion, NodeId};
+use synod_protocol::{AcceptorId, ClusterVersion, NodeId};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -63,7 +64,7 @@ enum Reason {
 pub(super) struct PeerGate {
     /// As it was at the start.
     home: Home,
-    cluster: Cluster,
+    cluster: ScopedCluster,
     registry: Arc<Registry>,
     client: Client,
     /// Whether the operator's authority has vouched for each caller.
@@ -91,7 +92,7 @@ impl PeerGate {
         let mut urls = plan::client_urls(flags);
         urls.retain(|url| socket_path(url).is_none() && !(is_https(url) && flags.trusted_ca_file.is_some()));
         PeerGate {
-            client: Client::connect(cluster.clone(), Options { deadline: QUORUM_TIMEOUT }),
+            client: Client::connect(cluster.to_cluster(), Options { deadline: QUORUM_TIMEOUT }),
             has_authority: matches!(security, PeerSecurity::External(_)),
             open_ports: urls.iter().map(|url| plan::listen_address(url)).collect(),
             digests: Mutex::new(home.record.key_digests.clone()),
@@ -224,7 +225,7 @@ impl PeerGate {
     /// Whether only its empty acceptor runs, which founders ask whether they agree.
     fn awaits_founders(&self) -> bool {
         let known = self.registry.known();
-        let is_bound = Affiliation::of(&self.cluster).is_some_and(|own| own.id().is_some());
+        let is_bound = self.cluster.scope().affiliation().is_some_and(|own| own.id().is_some());
         !self.home.is_formed() && !is_bound && known.cluster.is_none() && known.list.members.len() > 1
     }
 

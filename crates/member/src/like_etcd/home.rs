@@ -14,7 +14,7 @@ use synod_link::host;
 use synod_protocol::advice::{Deployment, LIKE_ETCD, Remedy};
 use synod_protocol::cluster::{Protection, Settings};
 use synod_protocol::member_key::MemberKey;
-use synod_protocol::{Cluster, NodeId, Predecessors, Slot, wire};
+use synod_protocol::{Cluster, ClusterId, NodeId, Predecessors, Slot, wire};
 use tracing::warn;
 
 use super::certificates::{PEER_TLS_DIR, PeerSecurity};
@@ -49,6 +49,9 @@ pub(crate) struct Record {
     /// The clusters whose members stop at the one that is being loaded.
     #[serde(skip_serializing_if = "Predecessors::is_empty")]
     pub(crate) predecessors: Predecessors,
+    /// The cluster whose snapshot is being loaded, and then the source of that.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sources: Vec<ClusterId>,
     #[serde(flatten)]
     pub(crate) stage: Stage,
     /// A slot that it may have served before its own disks had it.

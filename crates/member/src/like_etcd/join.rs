@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::select_ok;
 use synod_link::{LinkError, host, with_timeout};
+use synod_operator::ScopedCluster;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{ClientId, Cluster};
@@ -91,7 +92,7 @@ pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
         && let Ok((_, reported)) =
             first_report(&file, &members, |list| list.cluster_id == known.list.cluster_id).await
     {
-        let registry = Registry::new(file, number, known, 0);
+        let registry = Registry::new(ScopedCluster::any(&file), number, known, 0);
         if registry.adopt(&reported) && registry.own().is_some_and(|own| !own.is_admitted) {
             home.record.known = registry.known();
         }
@@ -117,7 +118,8 @@ pub(super) async fn first_report(
 
 /// The newest list of a cluster, and whether a quorum has confirmed it.
 pub(super) async fn settle(file: &Cluster, reported: &Members) -> Report {
-    let registry = Registry::new(file.with_rosters(&reported.rosters, None), 0, Known::default(), 0);
+    let members = ScopedCluster::any(file).with_rosters(&reported.rosters, None);
+    let registry = Registry::new(members, 0, Known::default(), 0);
     registry.adopt(reported);
 
     let has_quorum = timeout(TIMEOUT, registry.settled()).await.is_ok();

@@ -17,7 +17,7 @@ use synod_journal::directory::{LOCK, LockedFile};
 use synod_link::host;
 use synod_operator::backup::Reader;
 use synod_operator::restore::{self, LoadError, LoadOptions, RestoreError};
-use synod_operator::{LogReport, rpc};
+use synod_operator::{LogReport, ScopedCluster};
 use synod_protocol::{Cluster, ClusterId, DiskId, LearnerId, ProposerId, Stage, wire};
 use synod_recovery::Rescue;
 use tokio::time::sleep;
@@ -66,11 +66,14 @@ impl Source {
             Source::Snapshot(restored) => {
                 let database = restored.database.clone();
                 let value_bytes = plan::value_bytes(&config.flags);
-                let content = host::spawn_blocking(move || content_hash(&database, value_bytes)).await?;
-                let content = content.map_err(|why| {
+                let content = host::spawn_blocking(move || examine_snapshot(&database, value_bytes)).await?;
+                let (content, sources) = content.map_err(|why| {
                     Failure::data(format!("{}: {why:#}; nothing was changed", restored.database.display()))
                 })?;
-                Record::of_founder(config, restored_members(config, restored)?, content)?
+
+                let mut record = Record::of_founder(config, restored_members(config, restored)?, content)?;
+                record.sources = sources;
+                record
             }
             Source::OwnState(old) => recover(config, old, &path).await?,
         };
@@ -114,7 +117,8 @@ fn restored_members(config: &MemberConfig, restored: &RestoredMember) -> Result<
 }
 
 /// The hash of keys, leases, users and revision. The files of two members differ in other ways.
-fn content_hash(database: &Path, value_bytes: u64) -> Result<u128> {
+/// Also returns the clusters that the snapshot comes from.
+fn examine_snapshot(database: &Path, value_bytes: u64) -> Result<(u128, Vec<ClusterId>)> {
     let mut reader = Reader::open(database)?;
     let mut hash = 0;
     while let Some(records) = reader.records()? {
@@ -122,6 +126,7 @@ fn content_hash(database: &Path, value_bytes: u64) -> Result<u128> {
     }
     hash = wire::hash_of(&(hash, reader.leases(), reader.rights()));
 
+    let sources = reader.sources();
     let verified = reader.finish()?;
     if verified.longest_value > value_bytes {
         bail!(
@@ -129,7 +134,7 @@ fn content_hash(database: &Path, value_bytes: u64) -> Result<u128> {
             verified.longest_value
         );
     }
-    Ok(wire::hash_of(&(hash, verified.summary.revision)))
+    Ok((wire::hash_of(&(hash, verified.summary.revision)), sources))
 }
 
 /// Saves the state of `old`, with its acceptor's later votes, in `path`. Returns the record of a
@@ -204,7 +209,7 @@ pub(super) async fn load(roles: &MemberRoles, source: &Source) -> Result<()> {
     let record = &roles.home.record;
     let mut has_to_send = record.known.list.members[0].number == record.number;
     let mut waiting = Waiting::begin();
-    while !is_loaded(&roles.cluster, LearnerId(record.number)).await {
+    while !is_loaded(&ScopedCluster::any(&roles.cluster), LearnerId(record.number)).await {
         if has_to_send {
             has_to_send = !still_starting(send(roles.server.own_cluster(), &file)).await?;
         }
@@ -214,14 +219,14 @@ pub(super) async fn load(roles: &MemberRoles, source: &Source) -> Result<()> {
     Ok(())
 }
 
-async fn is_loaded(cluster: &Cluster, learner: LearnerId) -> bool {
-    let freshness = async { rpc::connect(cluster, learner.into(), REPLY_TIMEOUT).await?.freshness().await };
+async fn is_loaded(cluster: &ScopedCluster, learner: LearnerId) -> bool {
+    let freshness = async { cluster.connect(learner.into(), REPLY_TIMEOUT).await?.freshness().await };
     freshness.await.ok().flatten().is_some_and(|it| it.stage == Some(Stage::Serving))
 }
 
 /// Restores the file. Returns false if the cluster doesn't answer.
-async fn send(cluster: &Cluster, file: &Path) -> Result<bool> {
-    let client = Client::connect(cluster.clone(), Options::default());
+async fn send(cluster: &ScopedCluster, file: &Path) -> Result<bool> {
+    let client = Client::connect(cluster.to_cluster(), Options::default());
     let mut options = LoadOptions::default();
     options.has_empty_wal = true;
     match restore::load_reporting(&client, &cluster.limits, File::open(file)?, options, LogReport).await {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use synod_client::{CallError, Client, Options};
-use synod_protocol::Cluster;
+use synod_operator::ScopedCluster;
 use tracing::{info, warn};
 
 use crate::member_list::MemberList;
@@ -20,7 +20,7 @@ pub(super) fn named(list: &MemberList) -> BTreeSet<Option<u64>> {
 
 /// Sets the quota if all name the same, or else says which one is `in_force`.
 pub(super) async fn reconcile(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     named: &BTreeSet<Option<u64>>,
     in_force: u64,
 ) -> Result<(), CallError> {
@@ -29,7 +29,7 @@ pub(super) async fn reconcile(
     }
 
     if let (1, Some(Some(bytes))) = (named.len(), named.first()) {
-        let client = Client::connect(cluster.clone(), Options::default());
+        let client = Client::connect(cluster.to_cluster(), Options::default());
         client.limit_total_bytes(*bytes).await?;
         client.close().await?;
         info!("the quota is {}, as all members' --quota-backend-bytes say", describe(*bytes));

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use synod_daemon::RolePort;
-use synod_link::{Affiliation, host};
-use synod_operator::rpc;
+use synod_link::{Affiliation, Scope, host};
+use synod_operator::ScopedCluster;
 use synod_protocol::cluster::{Settings, is_loopback};
 use synod_protocol::member_key::KeySource;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{AcceptorId, ClientId, Cluster, LearnerId, NodeId, Profile, ProposerId};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, Profile, ProposerId};
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
@@ -94,7 +94,7 @@ impl MemberRoles {
         let affiliation = Affiliation::of_server(&cluster, Some(home.record.known.list.cluster_id));
         home.record.known.cluster.inspect(|id| affiliation.bind(&Profile::new(*id)));
         let server = Composition::new(
-            &affiliation.attached_to(&cluster),
+            &ScopedCluster::new(&cluster, Scope::Own(affiliation)),
             &settings,
             ports,
             &config.flags.host_whitelist,
@@ -221,29 +221,22 @@ impl MemberRoles {
     /// How far the formation is for this member, which prepares only its own acceptor. Once that is
     /// open, its cluster is the member's.
     pub(super) async fn survey(&self) -> Founding {
-        let cluster = &self.cluster;
+        let cluster = &ScopedCluster::any(&self.cluster);
         let own = AcceptorId(self.home.record.number);
-        let state =
-            rpc::form(cluster, own, FormStep::Query, REPLY_TIMEOUT).await.ok().map(|(state, _)| state);
+        let state = cluster.form(own, FormStep::Query, REPLY_TIMEOUT).await.ok().map(|(state, _)| state);
         let is_open = matches!(state, Some(Formation::Open { .. }));
         let disk = state.as_ref().and_then(Formation::disk);
 
-        let mut asked = Cluster { proposers: BTreeMap::new(), learners: BTreeMap::new(), ..cluster.clone() };
+        let mut asked =
+            Cluster { proposers: BTreeMap::new(), learners: BTreeMap::new(), ..self.cluster.clone() };
         asked.acceptors.retain(|id, _| *id == own || !is_open);
         let has_disk =
             |members: &Members| disk.is_some_and(|disk| members.rosters.now.is_member((own, disk)));
 
-        let others = match synod_link::discover_members(
-            &asked,
-            ClientId(host::random()).into(),
-            REPLY_TIMEOUT,
-        )
-        .await
-        {
+        let others = match cluster.with_cluster(&asked).discover_members(REPLY_TIMEOUT).await {
             Some(members) if is_open => {
                 self.registry.adopt(&members);
-                Profile::of(&members)
-                    .inspect(|own| Affiliation::of_or_new(self.server.own_cluster()).bind(own));
+                Profile::of(&members).inspect(|own| self.server.own_cluster().affiliation_or_new().bind(own));
                 self.gate.close_outdated().await;
                 return Founding::Done;
             }

@@ -78,7 +78,7 @@ async fn serve_clients(
         info!("this member is admitted, and votes");
     }
 
-    let client = Client::connect(server.own_cluster().clone(), Options { deadline: REQUEST_TIMEOUT })
+    let client = Client::connect(server.own_cluster().to_cluster(), Options { deadline: REQUEST_TIMEOUT })
         .leaving_idle_sessions();
     let mut served = Box::pin(wait_until_served(config, roles, &client));
     let is_served = timeout(LEADER_WAIT, &mut served).await.is_ok();

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_link::host;
-use synod_operator::rpc;
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigReply, ReconfigRequest, Status};
 use synod_protocol::quorum::QuorumSystem;
@@ -52,7 +51,7 @@ pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
     registry.expect_at(&places);
     let places = &places;
     let tell = |(node, address): (NodeId, String)| async move {
-        rpc::connect(&registry.with_node(node, &address), node, REPLY_TIMEOUT).await?.expect_at(places).await
+        registry.file().with_node(node, &address).connect(node, REPLY_TIMEOUT).await?.expect_at(places).await
     };
     // Those that can't be told learn it from the next roster.
     join_all(registry.addresses().into_iter().map(tell)).await;
@@ -109,7 +108,7 @@ async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList
 /// Release 0.1.1 knows no member list, and a cluster may go back to it below version 4.
 async fn check_version(registry: &Registry) -> Result<(), ChangeError> {
     let own = AcceptorId(registry.number()).into();
-    let report = async { rpc::connect(registry.file(), own, REPLY_TIMEOUT).await?.versions().await };
+    let report = async { registry.file().connect(own, REPLY_TIMEOUT).await?.versions().await };
     if report.await.ok().flatten().and_then(|report| report.known) >= Some(ClusterVersion::V4) {
         return Ok(());
     }
@@ -167,7 +166,7 @@ async fn next_roster(
 /// Lets an announced member's acceptor join, if its learner has caught up. Returns its disk.
 async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<DiskId, ChangeError> {
     let [(acceptor, address), _, (learner, _)] = member.roles();
-    let status = rpc::status(&registry.with_node(learner, &address), learner, REPLY_TIMEOUT).await;
+    let status = registry.file().with_node(learner, &address).status(learner, REPLY_TIMEOUT).await;
     let Ok(Status::Learner(status)) = status else { return Err(not_in_sync()) };
     let is_behind = status.known.0 > status.applied.0 + MAX_LAG_SLOTS
         || status.applied == Slot::ZERO && status.known > Slot::ZERO;
@@ -177,7 +176,10 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
 
     let cluster = registry.known().cluster.expect("a settled roster has a cluster");
     let step = FormStep::Join { disk: DiskId(host::random()), cluster, rosters: rosters.in_force().into() };
-    match rpc::form(&registry.with_node(acceptor, &address), AcceptorId(member.number), step, REPLY_TIMEOUT)
+    match registry
+        .file()
+        .with_node(acceptor, &address)
+        .form(AcceptorId(member.number), step, REPLY_TIMEOUT)
         .await
     {
         // A learner that hears no leader may have missed the roster that its acceptor has just got.
@@ -224,7 +226,10 @@ async fn check_quorum(
 async fn ask_leader(registry: &Registry, request: &ReconfigRequest) -> Option<ReconfigReply> {
     let ask = |(node, address): (NodeId, String)| async move {
         let NodeId::Proposer(proposer) = node else { return None };
-        rpc::reconfigure(&registry.with_node(node, &address), proposer, request.clone(), REPLY_TIMEOUT)
+        registry
+            .file()
+            .with_node(node, &address)
+            .reconfigure(proposer, request.clone(), REPLY_TIMEOUT)
             .await
             .ok()
     };

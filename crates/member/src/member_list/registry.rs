@@ -13,12 +13,12 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use synod_client::Client;
-use synod_link::{Affiliation, LinkError, facts_at, host, with_timeout};
-use synod_operator::rpc;
+use synod_link::{LinkError, facts_at, host, with_timeout};
+use synod_operator::ScopedCluster;
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Roster, Rosters};
+use synod_protocol::{AcceptorId, ClientId, ClusterId, LearnerId, NodeId, Roster, Rosters};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -58,7 +58,7 @@ pub(crate) struct Report {
 #[derive(Debug)]
 pub struct Registry {
     /// Says how to connect.
-    file: Cluster,
+    file: ScopedCluster,
     /// This member's number.
     number: u16,
     max_learners: usize,
@@ -75,7 +75,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(file: Cluster, number: u16, known: Known, max_learners: usize) -> Registry {
+    pub(crate) fn new(file: ScopedCluster, number: u16, known: Known, max_learners: usize) -> Registry {
         let addresses = Mutex::new(file.nodes().map(|(node, address)| (node, address.into())).collect());
         let (requests, served, settled) = Default::default();
         Registry {
@@ -95,7 +95,7 @@ impl Registry {
         self.max_learners
     }
 
-    pub(crate) fn file(&self) -> &Cluster {
+    pub(crate) fn file(&self) -> &ScopedCluster {
         &self.file
     }
 
@@ -184,18 +184,6 @@ impl Registry {
         true
     }
 
-    /// The cluster file with `node` at this address.
-    pub(super) fn with_node(&self, node: NodeId, address: &str) -> Cluster {
-        let mut cluster = self.file.clone();
-        match node {
-            NodeId::Acceptor(id) => cluster.acceptors.insert(id, address.into()),
-            NodeId::Proposer(id) => cluster.proposers.insert(id, address.into()),
-            NodeId::Learner(id) => cluster.learners.insert(id, address.into()),
-            NodeId::Client(_) => None,
-        };
-        cluster
-    }
-
     /// The members, each at every address at which it may be.
     pub(super) fn addresses(&self) -> BTreeSet<(NodeId, String)> {
         self.lock_addresses().clone()
@@ -221,11 +209,11 @@ impl Registry {
 
     /// The roster that a process of this cluster reports.
     pub(crate) async fn ask(&self, node: NodeId, address: &str) -> Option<Rosters> {
-        let cluster = self.with_node(node, address);
+        let cluster = self.file.with_node(node, address);
         let from = ClientId(host::random()).into();
         let reported = synod_link::fetch_members(&cluster, from, node, REPLY_TIMEOUT).await.ok()?;
         // The record of a directory of release 0.1.1 may not name its cluster yet.
-        let is_own = Affiliation::of(&cluster).is_none_or(|server| server.id() == reported.cluster);
+        let is_own = cluster.scope().affiliation().is_none_or(|server| server.id() == reported.cluster);
         (is_own && self.adopt(&reported)).then_some(reported.rosters)
     }
 
@@ -285,7 +273,7 @@ impl Registry {
     /// Whether a proposer says that it leads.
     pub(crate) async fn has_leader(&self) -> bool {
         let leads = |(node, address): (NodeId, String)| async move {
-            let status = rpc::status(&self.with_node(node, &address), node, REPLY_TIMEOUT).await;
+            let status = self.file.with_node(node, &address).status(node, REPLY_TIMEOUT).await;
             matches!(status, Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading)
         };
 

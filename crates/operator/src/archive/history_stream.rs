@@ -9,9 +9,9 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use synod_protocol::Slot;
 use synod_protocol::message::HistoryReply;
 use synod_protocol::metamorphic::Cap;
-use synod_protocol::{Cluster, Slot};
 use synod_store::history::{EntryOffset, Page};
 use tokio::time::{Instant, timeout};
 
@@ -22,6 +22,7 @@ use super::page_fetch::{PageFetch, page_of};
 use super::{ArchiveError, Archiver, now_us};
 use crate::backup::sync_directory;
 use crate::history::{HistoryUnavailable, Replies};
+use crate::scoped_cluster::ScopedCluster;
 use crate::source::Source;
 
 /// The size in bytes at which a file is finished.
@@ -65,7 +66,7 @@ impl<'a> HistoryStream<'a> {
     /// Resumes after the archive's last page.
     pub(super) fn resume(
         archiver: &'a Archiver<'a>,
-        file: &Cluster,
+        file: &ScopedCluster,
     ) -> Result<HistoryStream<'a>, ArchiveError> {
         let (mut files, mut open, now) = (archiver.files()?, None, Instant::now());
         files.bases.last().into_iter().for_each(|(base, _)| archiver.reached.set(*base));

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use synod_link::Received;
-use synod_protocol::{Cluster, ClusterId, ClusterVersion, Control, LearnerId, Slot};
+use synod_protocol::{ClusterId, ClusterVersion, Control, LearnerId, Slot};
 use synod_store::{BackupReader, BackupWriter, SnapshotReader};
 use tokio::time::Instant;
 
 use super::files::UNFINISHED;
-use crate::rpc::{self, Connection, STATUS_TIMEOUT};
+use crate::rpc::{Connection, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
 
 /// The shortest time between two snapshots.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -85,7 +86,7 @@ impl KeylessFetcher {
     }
 
     /// Asks `learner` for a snapshot. A failure only makes a recovery less certain. Cancel-safe.
-    pub(super) async fn fetch(&mut self, cluster: &Cluster, id: ClusterId, learner: LearnerId) {
+    pub(super) async fn fetch(&mut self, cluster: &ScopedCluster, id: ClusterId, learner: LearnerId) {
         let began = Instant::now();
         let state = self.request(cluster, id, learner).await.and_then(KeylessState::verify);
         let bytes: usize = state.iter().flat_map(|state| &state.chunks).map(Bytes::len).sum();
@@ -94,11 +95,16 @@ impl KeylessFetcher {
         self.unsaved = state.filter(|state| state.slot > self.saved_slot).or(self.unsaved.take());
     }
 
-    async fn request(&mut self, cluster: &Cluster, id: ClusterId, learner: LearnerId) -> Option<Vec<Bytes>> {
+    async fn request(
+        &mut self,
+        cluster: &ScopedCluster,
+        id: ClusterId,
+        learner: LearnerId,
+    ) -> Option<Vec<Bytes>> {
         let mut connection = match self.connection.take().filter(|known| known.peer() == learner.into()) {
             Some(known) => known,
             None => {
-                let mut new = rpc::connect(cluster, learner.into(), STATUS_TIMEOUT).await.ok()?;
+                let mut new = cluster.connect(learner.into(), STATUS_TIMEOUT).await.ok()?;
                 let is_supported = new.versions().await.ok()??.supported >= ClusterVersion::V4;
                 (is_supported && new.cluster() == Some(id)).then_some(new)?
             }

@@ -17,7 +17,8 @@ use synod_protocol::{ClusterId, LeaseId, Lineage, Revision, Slot};
 use synod_store::{SnapshotError, SnapshotReader};
 
 use super::snapshot_transfer::{ChunkReply, SnapshotTransfer};
-use crate::rpc::{self, Connection, RpcError, STATUS_TIMEOUT, ignore_unrelated};
+use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT, ignore_unrelated};
+use crate::scoped_cluster::ScopedCluster;
 
 /// All that a backup restores, but for the keys.
 #[derive(Debug)]
@@ -83,8 +84,8 @@ impl StateFetch {
 
         // Two requests in a row nearly always meet the same state. Then the learner keeps its keys
         // for the list, which needs no history and outlasts any compaction.
-        let mut connection =
-            rpc::connect_member(client.cluster(), &cluster, learner.into(), STATUS_TIMEOUT).await?;
+        let file = ScopedCluster::of(client.cluster());
+        let mut connection = file.connect_member(&cluster, learner.into(), STATUS_TIMEOUT).await?;
         connection.push(&Message::Learner(ToLearner::Look(RangeQuery {
             id: 0,
             consistency: Consistency::Stale,

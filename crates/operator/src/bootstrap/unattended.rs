@@ -6,9 +6,10 @@
 
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
-use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, Predecessors};
+use synod_protocol::{AcceptorId, ClusterId, NodeId};
 
-use super::{FormError, Plan, load_disk, plan, send_step, serving_disk, set_version};
+use super::{Descent, FormError, Plan, load_disk, plan, send_step, serving_disk, set_version};
+use crate::scoped_cluster::ScopedCluster;
 
 /// One server's part in a formation.
 #[derive(Clone, Debug, Default)]
@@ -21,10 +22,8 @@ pub struct UnattendedFormation {
     pub annotation: Option<String>,
     /// Whether the cluster serves nothing until it is loaded.
     pub is_for_load: bool,
-    /// The cluster whose members stop when they meet the new one.
-    pub replaces: Option<ClusterId>,
-    /// Further such clusters.
-    pub predecessors: Predecessors,
+    /// Where it comes from.
+    pub descent: Descent,
 }
 
 impl UnattendedFormation {
@@ -33,7 +32,11 @@ impl UnattendedFormation {
     /// # Errors
     /// As [`form`](super::form). The acceptors are asked one by one while others go on, so an error
     /// may be gone at the next step.
-    pub async fn step(&self, cluster: &Cluster, settings: &Settings) -> Result<Option<ClusterId>, FormError> {
+    pub async fn step(
+        &self,
+        cluster: &ScopedCluster,
+        settings: &Settings,
+    ) -> Result<Option<ClusterId>, FormError> {
         let report = &mut |_: AcceptorId, _: &str| {};
         let states =
             send_step(cluster, |_| FormStep::Query, cluster.acceptors.keys().copied().collect(), report)
@@ -47,9 +50,9 @@ impl UnattendedFormation {
                 }
                 let step = |acceptor: NodeId| {
                     let disk = if self.is_for_load {
-                        load_disk(cluster, self.replaces, formation, acceptor)
+                        load_disk(cluster, self.descent.replaces, formation, acceptor)
                     } else {
-                        serving_disk(self.replaces)
+                        serving_disk(self.descent.replaces)
                     };
                     FormStep::Prepare { formation, disk }
                 };
@@ -59,7 +62,7 @@ impl UnattendedFormation {
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
                     set_version(cluster, settings.initial_cluster_version, report).await?;
                 }
-                first.set_predecessors(&self.predecessors);
+                self.descent.record_in(&mut first);
                 if let Some(text) = &self.annotation {
                     first.annotate(text.clone(), []);
                 }

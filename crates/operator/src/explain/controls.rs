@@ -6,11 +6,11 @@ use std::cmp::Reverse;
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
-use synod_protocol::{Cluster, ControlEvent, NodeId};
+use synod_protocol::{ControlEvent, NodeId};
 
 use super::{ExplainError, TIMEOUT};
-use crate::poller::StatusPoller;
 use crate::rpc::Connection;
+use crate::scoped_cluster::ScopedCluster;
 
 /// The recent control messages of a cluster.
 #[doc(hidden)]
@@ -36,9 +36,9 @@ struct Run {
 
 /// Collects the control messages from every process.
 #[doc(hidden)]
-pub async fn control_trace(cluster: &Cluster) -> Result<ControlTrace, ExplainError> {
+pub async fn control_trace(cluster: &ScopedCluster) -> Result<ControlTrace, ExplainError> {
     let ask = |mut connection: Connection| async move { connection.control_trace().await };
-    let answers = StatusPoller::members_and_observers(cluster, TIMEOUT).once(ask).await;
+    let answers = cluster.poller_of_all(TIMEOUT).once(ask).await;
     let is_unreachable = answers.iter().all(|(_, answer)| answer.is_err());
     let mut trace = ControlTrace::default();
     for (node, answer) in answers {

@@ -14,6 +14,7 @@ use super::{
     ExplainError, MatchedMessage, ProcessTrace, Stopwatch, Timestamp, clocks, match_event, matched_messages,
     order_votes_before_chosen, traces,
 };
+use crate::scoped_cluster::ScopedCluster;
 
 /// One minute, in microseconds.
 pub const MINUTE_US: i64 = 60_000_000;
@@ -71,7 +72,7 @@ pub struct Outage {
 /// Collects the last minute from all processes. It samples the slots divisible by `every`.
 pub async fn last_minute(cluster: &Cluster, every: u64) -> Result<LastMinute, ExplainError> {
     let ask = TraceRequest { every, ..TraceRequest::default() };
-    let (traces, silent) = traces(cluster, ask, Stopwatch::start()).await?;
+    let (traces, silent) = traces(&ScopedCluster::of(cluster), ask, Stopwatch::start()).await?;
     let nodes = cluster.nodes().chain(cluster.observers()).map(|(node, _)| node).collect();
     let (promises, votes) = (cluster.quorums.phase1(), cluster.quorums.phase2());
     let empty = LastMinute { nodes, promises, votes, silent, messages: Vec::new(), gone: Vec::new() };

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use super::gateways::{gateway_address, host_of, listens, on_host};
 use super::reconfiguration::{keep_member_list, reconfigure_and_move, rpc_timeout};
 use super::{Edit, ReconfigurationError, SHORT_TIMEOUT, discover};
-use crate::poller::StatusPoller;
 use crate::rpc::STATUS_TIMEOUT;
+use crate::scoped_cluster::ScopedCluster;
 
 /// Time between two looks at the new host.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -94,7 +94,7 @@ impl HostReplacement {
         timeout: Duration,
         mut report: impl FnMut(&str),
     ) -> Result<(Rosters, bool), HostError> {
-        let file = &synod_link::affiliated(file);
+        let file = &ScopedCluster::of(file).affiliated();
         let rosters = discover(file, rpc_timeout(timeout)).await?.rosters;
         let roles = self.roles(&rosters.now)?;
         let acceptors = rosters.now.disks.keys().filter(|id| roles.contains_key(&NodeId::from(**id)));
@@ -113,9 +113,8 @@ impl HostReplacement {
                 .copied()
                 .filter(|id| !edit.without.contains(id) && !roles.contains_key(&NodeId::from(*id)));
             let current = file.with_rosters(&rosters.in_force(), None);
-            let replies = StatusPoller::new(&current, Vec::from_iter(others), STATUS_TIMEOUT)
-                .once(|_| async { Ok(()) })
-                .await;
+            let replies =
+                current.poller(Vec::from_iter(others), STATUS_TIMEOUT).once(|_| async { Ok(()) }).await;
             if replies.iter().any(|(_, reply)| reply.is_err()) {
                 return Err(self.unknown(&rosters.now));
             }
@@ -200,9 +199,12 @@ impl HostReplacement {
 }
 
 /// Fails if a role answers at the address that it is to leave.
-async fn refuse_survivors(cluster: &Cluster, roles: &BTreeMap<NodeId, String>) -> Result<(), HostError> {
+async fn refuse_survivors(
+    cluster: &ScopedCluster,
+    roles: &BTreeMap<NodeId, String>,
+) -> Result<(), HostError> {
     let moving = roles.keys().copied().filter(|node| cluster.address(*node) != Some(roles[node].as_str()));
-    let poller = StatusPoller::new(cluster, moving, SHORT_TIMEOUT);
+    let poller = cluster.poller(moving, SHORT_TIMEOUT);
     let replies = poller.once(|_| async { Ok(()) }).await;
 
     match replies.into_iter().find(|(_, reply)| reply.is_ok()) {
@@ -213,12 +215,12 @@ async fn refuse_survivors(cluster: &Cluster, roles: &BTreeMap<NodeId, String>) -
 
 /// Waits until all roles answer, so that no mistyped address gets into the roster.
 async fn wait_until_started(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     roles: &BTreeMap<NodeId, String>,
     timeout: Duration,
     report: &mut impl FnMut(&str),
 ) -> Result<(), HostError> {
-    let poller = StatusPoller::new(cluster, roles.keys().copied(), STATUS_TIMEOUT);
+    let poller = cluster.poller(roles.keys().copied(), STATUS_TIMEOUT);
     let began = Instant::now();
     let mut reported = BTreeSet::new();
     loop {

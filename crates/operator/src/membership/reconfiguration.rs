@@ -20,8 +20,9 @@ use tokio::time::{Instant, sleep};
 
 use super::edit::{self, AcceptorList, Edit, next_roster};
 use super::{Membership, RPC_TIMEOUT, ReconfigurationError, SHORT_TIMEOUT, discover};
-use crate::poller::{StatusPoller, wait_until_listening};
+use crate::poller::wait_until_listening;
 use crate::rpc;
+use crate::scoped_cluster::ScopedCluster;
 
 /// Time between two requests to the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -37,13 +38,13 @@ pub async fn reconfigure(
     timeout: Duration,
     report: impl FnMut(&str),
 ) -> Result<(Rosters, bool), ReconfigurationError> {
-    reconfigure_and_move(file, edit, &BTreeMap::new(), timeout, report).await
+    reconfigure_and_move(&ScopedCluster::of(file), edit, &BTreeMap::new(), timeout, report).await
 }
 
 /// The same, while some members get the addresses in `moves`. Unlike the one that an edit moves,
 /// they run there already, so there may be several.
 pub(super) async fn reconfigure_and_move(
-    file: &Cluster,
+    file: &ScopedCluster,
     edit: &Edit,
     moves: &BTreeMap<NodeId, String>,
     timeout: Duration,
@@ -55,10 +56,11 @@ pub(super) async fn reconfigure_and_move(
     {
         return Err(ReconfigurationError::OtherHost(remote.address.clone()));
     }
-    let file = &synod_link::affiliated(file);
+    let file = &file.affiliated();
     let mut reported_number = None;
     loop {
         let membership = discover(file, rpc_timeout(timeout)).await?;
+        let current = &file.with_cluster(&membership.cluster);
         let now = &membership.rosters.now;
         keep_member_list(now, edit)?;
 
@@ -67,11 +69,11 @@ pub(super) async fn reconfigure_and_move(
             moved.addresses.get_mut(node).ok_or(edit::EditError::NoMember(*node))?.clone_from(address);
         }
 
-        refuse_older_releases(&membership, &moved, edit, timeout).await?;
-        let disks = join_acceptors(&membership, &moved, edit, timeout, &mut report).await?;
+        refuse_older_releases(current, &moved, edit, timeout).await?;
+        let disks = join_acceptors(current, &membership, &moved, edit, timeout, &mut report).await?;
         let next = next_roster(&moved, edit, &disks)?;
         if file.with_rosters(&Rosters::formed(next.clone()), None).shared_address().is_some()
-            && cluster_version(&membership.cluster).await < Some(ClusterVersion::V4)
+            && cluster_version(current).await < Some(ClusterVersion::V4)
         {
             let why = "two members would have one address, which needs cluster version 4: `synod admin upgrade` raises it";
             return Err(edit::EditError::Fault(why).into());
@@ -90,7 +92,9 @@ pub(super) async fn reconfigure_and_move(
             reported_number = Some(target.number);
             report(&edit::difference(now, &target));
         }
-        if let Some(rosters) = drive_reconfiguration(&membership, target, edit, timeout, &mut report).await? {
+        if let Some(rosters) =
+            drive_reconfiguration(current, &membership.rosters, target, edit, timeout, &mut report).await?
+        {
             return Ok((rosters, true));
         }
     }
@@ -127,7 +131,7 @@ pub(super) fn rpc_timeout(timeout: Duration) -> Duration {
 /// Refuses new members that answer with a release that is too old for the cluster version. The
 /// members would refuse their connections.
 async fn refuse_older_releases(
-    membership: &Membership,
+    current: &ScopedCluster,
     now: &Roster,
     edit: &Edit,
     timeout: Duration,
@@ -139,22 +143,19 @@ async fn refuse_older_releases(
         .filter(|member| !matches!(member.node, NodeId::Acceptor(_)) && !now.contains(member.node));
 
     for (node, address) in acceptors.chain(others.map(|member| (member.node, member.address.clone()))) {
-        let mut cluster = membership.cluster.clone();
-        match node {
-            NodeId::Acceptor(id) => drop(cluster.acceptors.insert(id, address)),
-            NodeId::Proposer(id) => drop(cluster.proposers.insert(id, address)),
-            NodeId::Learner(id) => drop(cluster.learners.insert(id, address)),
-            NodeId::Client(_) => continue,
+        if matches!(node, NodeId::Client(_)) {
+            continue;
         }
+        let cluster = current.with_node(node, &address);
 
         // The process may have just been started. If it doesn't reply, a later step reports that.
         wait_until_listening(&cluster, std::iter::once(node), SHORT_TIMEOUT.min(timeout), |_| {}).await;
-        let Ok(connection) = rpc::connect(&cluster, node, SHORT_TIMEOUT).await else { continue };
+        let Ok(connection) = cluster.connect(node, SHORT_TIMEOUT).await else { continue };
         if connection.protocol() >= ClusterVersion::NEWEST.min_protocol(node) {
             continue;
         }
 
-        let version = cluster_version(&membership.cluster).await;
+        let version = cluster_version(current).await;
         if let Some(version) = version.filter(|version| connection.protocol() < version.min_protocol(node)) {
             let why = format!(
                 "{node} runs a release that doesn't support cluster version {version}; start it with a newer release"
@@ -167,14 +168,15 @@ async fn refuse_older_releases(
 }
 
 /// The highest cluster version that a member or observer reports.
-async fn cluster_version(cluster: &Cluster) -> Option<ClusterVersion> {
-    let poller = StatusPoller::members_and_observers(cluster, rpc::STATUS_TIMEOUT);
+async fn cluster_version(cluster: &ScopedCluster) -> Option<ClusterVersion> {
+    let poller = cluster.poller_of_all(rpc::STATUS_TIMEOUT);
     let reports = poller.once(|mut connection| async move { connection.versions().await }).await;
     reports.into_iter().filter_map(|(_, report)| report.ok()??.known).max()
 }
 
 /// Makes the new acceptors join the cluster, and returns their disk ids.
 async fn join_acceptors(
+    current: &ScopedCluster,
     membership: &Membership,
     now: &Roster,
     edit: &Edit,
@@ -183,14 +185,13 @@ async fn join_acceptors(
 ) -> Result<BTreeMap<AcceptorId, DiskId>, ReconfigurationError> {
     let mut disks = BTreeMap::new();
     for (acceptor, address) in edit.joining_acceptors(now)? {
-        let mut cluster = membership.cluster.clone();
-        cluster.acceptors.insert(acceptor, address.clone());
+        let cluster = current.with_node(acceptor.into(), &address);
         let peer = std::iter::once(acceptor.into());
         let report_wait = |_| report(&format!("{acceptor} doesn't listen at {address} yet: waits for it"));
         wait_until_listening(&cluster, peer, timeout, report_wait).await;
         let rosters = Box::new(membership.rosters.in_force());
         let step = FormStep::Join { disk: DiskId(host::random()), cluster: membership.id, rosters };
-        match rpc::form(&cluster, acceptor, step, RPC_TIMEOUT).await {
+        match cluster.form(acceptor, step, RPC_TIMEOUT).await {
             Ok((Formation::Open { disk, .. }, None)) => drop(disks.insert(acceptor, disk)),
             Ok((_, why)) => {
                 let why = why.unwrap_or_else(|| "it has old data".into());
@@ -206,17 +207,20 @@ async fn join_acceptors(
 /// learned it. Returns `None` if another reconfiguration has replaced the roster on which it was
 /// based.
 async fn drive_reconfiguration(
-    Membership { cluster, rosters, .. }: &Membership,
+    current: &ScopedCluster,
+    rosters: &Rosters,
     next: Roster,
     edit: &Edit,
     timeout: Duration,
     report: &mut impl FnMut(&str),
 ) -> Result<Option<Rosters>, ReconfigurationError> {
     // The current leader may be removed and exit, so the new proposers are asked too.
-    let mut cluster = cluster.clone();
+    let mut cluster = current.clone();
     for (node, address) in &next.addresses {
-        if let NodeId::Proposer(id) = node {
-            cluster.proposers.entry(*id).or_insert_with(|| address.clone());
+        if let NodeId::Proposer(id) = node
+            && !cluster.proposers.contains_key(id)
+        {
+            cluster = cluster.with_node(*node, address);
         }
     }
     let proposers: Vec<ProposerId> = cluster.proposers.keys().copied().collect();
@@ -239,7 +243,7 @@ async fn drive_reconfiguration(
             proposers[(next_proposer - 1) % proposers.len()]
         });
         let change = ReconfigRequest { heir: next.clone(), without: edit.without.clone() };
-        match rpc::reconfigure(&cluster, peer, change, rpc_timeout(timeout)).await {
+        match cluster.reconfigure(peer, change, rpc_timeout(timeout)).await {
             Ok(ReconfigReply::Done { untold }) => {
                 let message =
                     format!("{peer}: the members are in force; notifies {}", AcceptorList(untold.clone()));

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use synod_protocol::advice::{Deployment, Remedy};
 use synod_protocol::{Cluster, NodeId};
 
-use crate::poller::StatusPoller;
 use crate::rpc::STATUS_TIMEOUT;
+use crate::scoped_cluster::ScopedCluster;
 
 /// Names the members of a cluster file that don't answer, if a new cluster would wait for them. A
 /// recovery says that at its start, since it examines the survivors long before it restores.
 pub async fn absent_founders(file: &Cluster) -> Option<String> {
-    let file = &synod_link::unaffiliated(file);
-    let replies = StatusPoller::members(file, STATUS_TIMEOUT).once(|_| async { Ok(()) }).await;
+    let file = &ScopedCluster::any(file);
+    let replies = file.poller_of_members(STATUS_TIMEOUT).once(|_| async { Ok(()) }).await;
     let absent = Vec::from_iter(replies.iter().filter(|(_, reply)| reply.is_err()).map(|(node, _)| *node));
 
     // If nothing runs, or members have etcd's flags, this file isn't that of the new cluster.

@@ -37,7 +37,6 @@ impl FirstCopy {
             cluster,
             settings,
             &Lineage::new(0, Revision(1)),
-            None,
             &Default::default(),
             &mut report,
         )

@@ -5,29 +5,28 @@ use std::time::Duration;
 
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{Formation, Status};
-use synod_protocol::{Cluster, ClusterId, Lineage, Predecessors, Revision, Slot};
+use synod_protocol::{Cluster, ClusterId, Lineage, Revision, Slot};
 use tokio::time::sleep;
 
 use super::{LoadError, absent};
-use crate::bootstrap::{form_for_load, form_successor};
-use crate::poller::StatusPoller;
+use crate::bootstrap::{Descent, form_for_load, form_successor};
 use crate::report::{Level, Report};
 use crate::rpc::{Connection, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
 use crate::source::DISCOVERY_TIMEOUT;
 use crate::{bootstrap, membership};
 
-/// Forms the cluster for a restore with this lineage. The members of `old` stop when they meet it.
+/// Forms the cluster for a restore with this lineage.
 pub(super) async fn form_if_new(
     cluster: &Cluster,
     settings: &Settings,
     lineage: &Lineage,
-    old: Option<ClusterId>,
-    earlier: &Predecessors,
+    descent: &Descent,
     report: &mut impl Report,
 ) -> Result<(), LoadError> {
-    let cluster = &synod_link::unaffiliated(cluster);
+    let cluster = &ScopedCluster::any(cluster);
     let ask = |mut connection: Connection| async move { connection.status().await };
-    let poller = StatusPoller::members(cluster, STATUS_TIMEOUT);
+    let poller = cluster.poller_of_members(STATUS_TIMEOUT);
     let (replies, members) = tokio::join!(poller.once(ask), membership::discover(cluster, DISCOVERY_TIMEOUT));
 
     // The restore's first call says what doesn't match.
@@ -67,7 +66,7 @@ pub(super) async fn form_if_new(
     let is_formed = (is_open || members.is_ok() || !learners.is_empty()) && !is_empty && !is_interrupted;
 
     // Silence at an outdated address of the file says nothing.
-    let current = members.as_ref().map_or(cluster, |members| &members.cluster);
+    let current = members.as_ref().map_or(&**cluster, |members| &members.cluster);
     silent.retain(|node| current.address(*node) == cluster.address(*node));
     if let Some(line) = absent::describe(current, &silent, is_formed) {
         report.line(Level::Info, &line);
@@ -76,7 +75,7 @@ pub(super) async fn form_if_new(
         return Ok(());
     }
 
-    if let Some(old) = old
+    if let Some(old) = descent.replaces
         && claimants(cluster).await.contains(&old)
     {
         report.line(Level::Warning, &format!(
@@ -95,16 +94,16 @@ pub(super) async fn form_if_new(
 
     // Below cluster version 3, only its revision shows that a cluster was loaded.
     if lineage.loaded_revision() == Revision::ZERO {
-        form_successor(cluster, settings, old, bootstrap::STARTUP_TIMEOUT, step).await?;
+        form_successor(cluster, settings, descent.replaces, bootstrap::STARTUP_TIMEOUT, step).await?;
     } else {
-        form_for_load(cluster, settings, old, earlier, step).await?;
+        form_for_load(cluster, settings, descent, step).await?;
     }
     Ok(())
 }
 
 /// The clusters that serve, and dial an empty acceptor of `cluster` as one of their own (S13).
 pub async fn claimants(cluster: &Cluster) -> Vec<ClusterId> {
-    let cluster = &synod_link::unaffiliated(cluster);
+    let cluster = &ScopedCluster::any(cluster);
     let ask = |mut connection: Connection| async move {
         if connection.cluster().is_some() {
             return Ok(None);
@@ -114,7 +113,6 @@ pub async fn claimants(cluster: &Cluster) -> Vec<ClusterId> {
         sleep(Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2).saturating_sub(age)).await;
         connection.health().await
     };
-    let replies =
-        StatusPoller::new(cluster, cluster.acceptors.keys().copied(), STATUS_TIMEOUT).once(ask).await;
+    let replies = cluster.poller(cluster.acceptors.keys().copied(), STATUS_TIMEOUT).once(ask).await;
     replies.into_iter().filter_map(|(_, reply)| reply.ok()??.claimed_by).collect()
 }

@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use super::RestoreError;
 use crate::report::{Level, Report};
+use crate::scoped_cluster::ScopedCluster;
 use crate::source::Source;
 use crate::waiter::{STALL_TIMEOUT, Waiter};
 
@@ -219,7 +220,7 @@ pub(super) async fn end(
 
 impl<R: Report> Progress<R> {
     pub(super) async fn begin(client: &Client, report: R) -> Progress<R> {
-        let mut source = Source::new(client.cluster(), None).with_observers();
+        let mut source = Source::new(&ScopedCluster::of(client.cluster()), None).with_observers();
         source.attach(client, Slot::FIRST).await;
 
         let client = client.clone();

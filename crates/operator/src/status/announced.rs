@@ -4,10 +4,11 @@
 
 use futures::future::join_all;
 use serde::Deserialize;
-use synod_protocol::{AcceptorId, Cluster, LearnerId, Roster};
+use synod_protocol::{AcceptorId, LearnerId, Roster};
 
 use super::query_process;
-use crate::rpc::{self, STATUS_TIMEOUT};
+use crate::rpc::STATUS_TIMEOUT;
+use crate::scoped_cluster::ScopedCluster;
 
 #[derive(Default, Deserialize)]
 struct MemberList {
@@ -23,19 +24,18 @@ struct Member {
 }
 
 /// The name of each unhealthy one, and the reason.
-pub(super) async fn troubles(cluster: &Cluster, roster: &Roster) -> Vec<(String, String)> {
+pub(super) async fn troubles(cluster: &ScopedCluster, roster: &Roster) -> Vec<(String, String)> {
     let list: MemberList =
         roster.annotation().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     let announced = list.members.iter().filter(|member| roster.announces(AcceptorId(member.number)));
     join_all(announced.map(|member| trouble(cluster, member))).await.into_iter().flatten().collect()
 }
 
-async fn trouble(cluster: &Cluster, member: &Member) -> Option<(String, String)> {
+async fn trouble(cluster: &ScopedCluster, member: &Member) -> Option<(String, String)> {
     let url = member.peer_urls.first()?;
     let learner = LearnerId(member.number);
-    let mut cluster = cluster.clone();
-    cluster.learners.insert(learner, url.rsplit("://").next()?.trim_end_matches('/').into());
-    let answer = async { query_process(rpc::connect(&cluster, learner.into(), STATUS_TIMEOUT).await?).await };
+    let cluster = cluster.with_node(learner.into(), url.rsplit("://").next()?.trim_end_matches('/'));
+    let answer = async { query_process(cluster.connect(learner.into(), STATUS_TIMEOUT).await?).await };
     let why = match answer.await {
         Ok(answer) if member.is_learner => answer.report?.troubles.first()?.reason.clone(),
         Ok(_) => "it was added, and has no vote yet".into(),

@@ -5,21 +5,33 @@
 
 use std::collections::BTreeMap;
 
-use synod_link::Affiliation;
-use synod_protocol::{Cluster, ClusterId, HealthReport, NodeId, Profile};
+use synod_protocol::policy::{Caller, Reason, Verdict, judge};
+use synod_protocol::{ClusterId, HealthReport, NodeId, Profile, Sightings};
+
+use crate::scoped_cluster::ScopedCluster;
 
 /// The members that count as down because another cluster has their addresses (S13), each with the
 /// reason. A proposer or learner that is merely left over from before a restore isn't among them.
-pub(super) fn taken_addresses(cluster: &Cluster, found: &[(NodeId, &Profile)]) -> BTreeMap<NodeId, String> {
-    let own = Affiliation::of_or_new(cluster);
-    let is_stranger = |other: &Profile| {
-        let has_acceptor =
-            found.iter().any(|(node, it)| it.id == other.id && matches!(node, NodeId::Acceptor(_)));
-        own.doubt().is_some()
-            || own.own().is_some_and(|own| has_acceptor || !other.may_be_called(own.name.as_ref()))
+pub(super) fn taken_addresses(
+    cluster: &ScopedCluster,
+    found: &[(NodeId, &Profile)],
+) -> BTreeMap<NodeId, String> {
+    let affiliation = cluster.affiliation_or_new();
+    let own = affiliation.own();
+    let seen = sightings(found.iter().map(|(node, cluster)| (*node, (*cluster).clone())));
+
+    let objection = |other: &Profile| match judge(Caller::Observer(own.as_ref(), other), &seen) {
+        Verdict::Refuse(reason) => Some(reason.to_string()),
+        Verdict::Stay | Verdict::Move(..) | Verdict::Wait(_) => affiliation.doubt(),
     };
-    let strangers = found.iter().filter(|(_, other)| is_stranger(other));
-    strangers.filter_map(|(node, other)| Some((*node, own.objection_to(other)?))).collect()
+    found.iter().filter_map(|(node, other)| Some((*node, objection(other)?))).collect()
+}
+
+/// An observer goes by the nodes, wherever they are.
+fn sightings(found: impl Iterator<Item = (NodeId, Profile)>) -> Sightings {
+    let mut seen = Sightings::default();
+    found.for_each(|(node, cluster)| seen.record(node, "", Some(cluster)));
+    seen
 }
 
 /// The cluster that each process names in its hello.
@@ -31,11 +43,15 @@ impl Belonging {
         self.0.insert(node, cluster);
     }
 
-    /// The cluster of most acceptors that have answered, if any is formed.
-    fn cluster(&self) -> Option<ClusterId> {
-        let acceptors = self.0.iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)));
-        let named = Vec::from_iter(acceptors.filter_map(|(_, cluster)| *cluster));
-        named.iter().copied().max_by_key(|id| (named.iter().filter(|other| *other == id).count(), *id))
+    /// Why `node` is no part of the acceptors' cluster, if it names another.
+    fn left_over(&self, node: NodeId) -> Option<Reason> {
+        let own = Profile::new((*self.0.get(&node)?)?);
+        let seen = sightings(self.0.iter().filter_map(|(node, id)| Some((*node, Profile::new((*id)?)))));
+        if let Verdict::Wait(reason) = judge(Caller::Observer(None, &own), &seen) {
+            Some(reason)
+        } else {
+            None
+        }
     }
 
     /// Whether `node` may be a part of the cluster: it says so, or hasn't answered.
@@ -45,23 +61,23 @@ impl Belonging {
 
     /// Whether `node` is a proposer or learner of another cluster than the acceptors'.
     pub(super) fn is_foreign(&self, node: NodeId) -> bool {
-        let own = self.0.get(&node).copied().flatten();
-        !matches!(node, NodeId::Acceptor(_)) && own.zip(self.cluster()).is_some_and(|(own, ours)| own != ours)
+        !matches!(node, NodeId::Acceptor(_)) && self.left_over(node).is_some()
     }
 
     /// What the row of a proposer or learner says, if it is no part of a formed cluster.
     pub(super) fn problem(&self, node: NodeId) -> Option<String> {
-        let ours = self.cluster()?;
-        match (node, *self.0.get(&node)?) {
-            (NodeId::Proposer(_), Some(own)) if own != ours => Some(format!(
-                "it belongs to cluster {own}, not to the acceptors', and can't lead: restart it"
-            )),
-            (NodeId::Learner(_), Some(own)) if own != ours => Some(format!(
-                "it belongs to cluster {own}, not to the acceptors', and can't serve: restart it with another data directory"
-            )),
-            (NodeId::Proposer(_) | NodeId::Learner(_), None) => Some(
-                "it takes no part yet: it hasn't reached a quorum of formed acceptors since its start".into(),
-            ),
+        let is_formed = self.0.iter().any(|(node, id)| matches!(node, NodeId::Acceptor(_)) && id.is_some());
+        match (node, self.left_over(node)) {
+            (NodeId::Proposer(_), Some(reason)) => Some(format!("{reason}, and can't lead: restart it")),
+            (NodeId::Learner(_), Some(reason)) => {
+                Some(format!("{reason}, and can't serve: restart it with another data directory"))
+            }
+            (NodeId::Proposer(_) | NodeId::Learner(_), None) if is_formed && self.0.get(&node)?.is_none() => {
+                Some(
+                    "it takes no part yet: it hasn't reached a quorum of formed acceptors since its start"
+                        .into(),
+                )
+            }
             _ => None,
         }
     }

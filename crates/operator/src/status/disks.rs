@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::{Formation, PhaseName, Promise, ProposerStatus, Status};
-use synod_protocol::{AcceptorId, Cluster, DiskPositions, NodeId, Rosters, Slot, Voter};
+use synod_protocol::{AcceptorId, DiskPositions, NodeId, Rosters, Slot, Voter};
 
-use crate::poller::StatusPoller;
-use crate::rpc::{self, STATUS_TIMEOUT};
+use crate::rpc::STATUS_TIMEOUT;
+use crate::scoped_cluster::ScopedCluster;
 
 /// Each process with its address and its status.
 type Answers = [(NodeId, String, Result<Status, String>)];
@@ -26,7 +26,7 @@ pub(super) struct Disks {
 }
 
 /// Changes the answers of acceptors that don't count, so that they aren't counted.
-pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> Disks {
+pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> Disks {
     let mut signs = ahead_of_leader(cluster, answers).await;
     let clusters = answers.iter().filter_map(|(node, _, answer)| match (node, answer) {
         (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) => Some((*id, status.formation.cluster()?)),
@@ -80,7 +80,7 @@ pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> Disks {
 
 /// The disks of the acceptors that only the next roster has, as far as they answer.
 async fn newcomers(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     rosters: &Rosters,
     asked: &BTreeMap<AcceptorId, Promise>,
 ) -> Vec<Voter> {
@@ -91,20 +91,20 @@ async fn newcomers(
 }
 
 /// The state of these acceptors, without their votes.
-async fn heads(cluster: &Cluster, ids: Vec<AcceptorId>) -> BTreeMap<AcceptorId, Promise> {
-    let poller = StatusPoller::new(cluster, ids, STATUS_TIMEOUT);
+async fn heads(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTreeMap<AcceptorId, Promise> {
+    let poller = cluster.poller(ids, STATUS_TIMEOUT);
     let replies = poller.once(|mut acceptor| async move { acceptor.votes(Slot(u64::MAX)).await }).await;
     replies.into_iter().filter_map(|(id, reply)| Some((id, reply.ok()??))).collect()
 }
 
 /// The processes that have chosen slots which the leader lacks. Its quorum has forgotten them.
-async fn ahead_of_leader(cluster: &Cluster, answers: &Answers) -> BTreeMap<String, String> {
+async fn ahead_of_leader(cluster: &ScopedCluster, answers: &Answers) -> BTreeMap<String, String> {
     let leaders = answers.iter().filter_map(|(_, _, answer)| leading(answer.as_ref().ok()?));
     let Some(leader) = leaders.max_by_key(|leader| leader.ballot) else { return BTreeMap::new() };
     if signs_against(leader, answers).is_empty() {
         return BTreeMap::new();
     }
-    let again = rpc::status(cluster, leader.ballot.proposer.into(), STATUS_TIMEOUT).await.ok();
+    let again = cluster.status(leader.ballot.proposer.into(), STATUS_TIMEOUT).await.ok();
     again.as_ref().and_then(leading).map(|leader| signs_against(leader, answers)).unwrap_or_default()
 }
 

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use synod_protocol::{Cluster, HealthReport, NodeId, Symptom};
+use synod_protocol::{HealthReport, NodeId, Symptom};
 use tokio::time::{Instant, sleep};
 
-use crate::poller::StatusPoller;
 use crate::rpc::{Connection, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
 
 /// Time between two questions to the ends of a link that is down.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -20,7 +20,7 @@ const BACKOFFS: u64 = 3;
 
 /// Renews `reports` until all links between the members that are up work, or have had their time.
 pub(super) async fn await_links(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
     reports: &mut BTreeMap<NodeId, HealthReport>,
     is_up: impl Fn(NodeId) -> bool,
 ) {
@@ -35,7 +35,7 @@ pub(super) async fn await_links(
 
         sleep(POLL_INTERVAL).await;
         let ask = |mut connection: Connection| async move { connection.health().await };
-        let replies = StatusPoller::new(cluster, Vec::from_iter(ends), STATUS_TIMEOUT).once(ask).await;
+        let replies = cluster.poller(Vec::from_iter(ends), STATUS_TIMEOUT).once(ask).await;
         reports.extend(replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??))));
     }
 }

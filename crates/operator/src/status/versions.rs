@@ -13,9 +13,9 @@ use synod_protocol::{Cluster, ClusterVersion, NodeId, Slot, Stage, StallReport, 
 use super::diagnosis::Diagnosis;
 use super::{ClusterStatus, Process, State, announced, status_of_members};
 use crate::membership;
-use crate::poller::StatusPoller;
 use crate::restore::how_to_finish;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
 
 /// The only release whose gateways have cards, but don't name their release.
 const UNNAMED_RELEASE: &str = "0.1.0";
@@ -132,7 +132,7 @@ async fn query_gateway_cards(mut connection: Connection) -> Result<Vec<Bytes>, R
 
 /// Asks every member and observer for its status and its release.
 pub async fn overview(cluster: &Cluster) -> Overview {
-    let (cluster, rosters) = &membership::current_members(cluster).await;
+    let (cluster, rosters) = &membership::current_members(&ScopedCluster::of(cluster)).await;
     let ((status, mut diagnosis), (mut versions, stalls, loading), announced) = tokio::join!(
         status_of_members(cluster),
         versions_and_stalls(cluster),
@@ -150,15 +150,15 @@ pub async fn overview(cluster: &Cluster) -> Overview {
     Overview { status, versions, diagnosis, stalls, loading }
 }
 
-pub(crate) async fn versions_of_members(cluster: &Cluster) -> Versions {
+pub(crate) async fn versions_of_members(cluster: &ScopedCluster) -> Versions {
     versions_and_stalls(cluster).await.0
 }
 
 async fn versions_and_stalls(
-    cluster: &Cluster,
+    cluster: &ScopedCluster,
 ) -> (Versions, BTreeMap<String, StallReport>, Option<Loading>) {
-    let all = StatusPoller::members_and_observers(cluster, STATUS_TIMEOUT);
-    let learners = StatusPoller::new(cluster, cluster.learners.keys().copied(), STATUS_TIMEOUT);
+    let all = cluster.poller_of_all(STATUS_TIMEOUT);
+    let learners = cluster.poller(cluster.learners.keys().copied(), STATUS_TIMEOUT);
     let (answers, cards) = tokio::join!(all.once(query_release), learners.once(query_gateway_cards));
     let mut cluster_version = None;
     let mut upgrade_blocked_by = BTreeMap::new();

@@ -447,12 +447,12 @@ impl Network {
         self.identity().cluster.or(self.neighbours.stored())
     }
 
-    pub(super) fn meant_cluster(&self) -> Option<ClusterId> {
-        self.identity().cluster.or_else(|| self.neighbours.meant(&self.file).ok()?)
+    pub(super) fn chosen_cluster(&self) -> Option<ClusterId> {
+        self.identity().cluster.or_else(|| self.neighbours.choice(&self.file))
     }
 
     fn stranger_at(&self, node: NodeId, address: &str) -> Option<String> {
-        self.neighbours.stranger_at(self.meant_cluster()?, node, address)
+        self.neighbours.stranger_at(self.chosen_cluster()?, node, address)
     }
 
     /// The members of its current roster, or of its file if it knows no roster.
@@ -512,7 +512,7 @@ impl Network {
             let dial = &self.dials[&to];
             if let State::AwaitingAdoption { connection, .. } = dial.state
                 && let Some(why) =
-                    self.stranger_at(to, &dial.address).or_else(|| self.neighbours.meant(&self.file).err())
+                    self.stranger_at(to, &dial.address).or_else(|| self.neighbours.refusal(&self.file))
             {
                 if self.membership.addresses(&self.file, to).len() > 1 {
                     self.fail(now, to, connection, DialError::Severe(why));

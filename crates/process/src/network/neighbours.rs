@@ -1,16 +1,9 @@
 //! Which cluster this process means before it has adopted one, and which others it has met (S13).
 //!
-//! With data, it means the cluster of that data. Without, it goes by its cluster file.
+//! This is what it knows and has seen. The protocol's policy decides.
 
+use synod_protocol::policy::{Caller, Daemon, Tie, Verdict, judge};
 use synod_protocol::{Cluster, ClusterId, ClusterName, NodeId, Profile, Sightings};
-
-/// What ties a process to a cluster from its start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tie {
-    OnlyFile,
-    OwnData(ClusterId),
-    Server(ClusterId),
-}
 
 #[derive(Debug)]
 pub(super) struct Neighbours {
@@ -79,61 +72,24 @@ impl Neighbours {
         self.sightings.profile(id).is_some_and(|cluster| !cluster.may_be_called(Some(&self.name)))
     }
 
-    /// The cluster that this process means, by what it has seen so far; or why its file can't tell.
-    pub(super) fn meant(&self, file: &Cluster) -> Result<Option<ClusterId>, String> {
-        if let Some(id) = self.stored() {
-            return Ok(Some(id));
-        }
+    fn as_caller<'a>(&'a self, file: &'a Cluster) -> Daemon<'a> {
+        Daemon { node: self.node, name: &self.name, file, tie: self.tie }
+    }
 
-        let addresses = file.addresses();
-        let choose = |must_list: bool| {
-            self.sightings.choose(Some(&self.name), &addresses, |cluster| {
-                !must_list || cluster.rosters.now.contains(self.node)
-            })
-        };
-        // A cluster that lists this process is preferred.
-        let chosen = if let Ok(Some(listing)) = choose(true) { Some(listing) } else { choose(false)? };
-        Ok(chosen.map(|cluster| cluster.id))
+    /// The cluster that this process looks for, by what it has seen so far.
+    pub(super) fn choice(&self, file: &Cluster) -> Option<ClusterId> {
+        let verdict = judge(Caller::Daemon(self.as_caller(file)), &self.sightings);
+        if let Verdict::Move(cluster, _) = verdict { Some(cluster) } else { None }
+    }
+
+    /// Why its file can't tell, if it can't.
+    pub(super) fn refusal(&self, file: &Cluster) -> Option<String> {
+        let verdict = judge(Caller::Daemon(self.as_caller(file)), &self.sightings);
+        if let Verdict::Refuse(reason) = verdict { Some(reason.to_string()) } else { None }
     }
 
     /// Whether this process may adopt the cluster, once a quorum of its acceptors has answered.
     pub(super) fn may_adopt(&self, file: &Cluster, id: ClusterId) -> bool {
-        let Some(cluster) = self.sightings.profile(id) else { return false };
-        let roster = &cluster.rosters.now;
-        let fits_file = self.sightings.has_most_of(cluster, &file.addresses());
-
-        match self.tie {
-            Tie::Server(own) => id == own,
-            // It was started as that cluster's member, so its directory is wrong. The role says so.
-            Tie::OwnData(own) => {
-                id == own
-                    || fits_file
-                        && !self.is_renamed(id)
-                        && roster
-                            .addresses
-                            .get(&self.node)
-                            .is_some_and(|listed| file.address(self.node) == Some(listed))
-            }
-            Tie::OnlyFile if fits_file && !self.is_renamed(id) => true,
-            Tie::OnlyFile => {
-                let has_tried_all = file
-                    .acceptors
-                    .iter()
-                    .all(|(id, address)| self.sightings.has_tried((*id).into(), address));
-                let acceptors = file.acceptors.values().map(String::as_str).collect();
-                let is_meant = match self.meant(file) {
-                    Ok(Some(meant)) => {
-                        meant == id && (has_tried_all || self.sightings.has_most_of(cluster, &acceptors))
-                    }
-                    // Whoever has told of its members has left the file's addresses since.
-                    Ok(None) => !self.sightings.are_mixed() && !self.is_renamed(id),
-                    Err(_) => false,
-                };
-
-                // A learner catches up before it becomes a member. A proposer can wait for that.
-                let is_needed = roster.contains(self.node) || matches!(self.node, NodeId::Learner(_));
-                is_meant && is_needed
-            }
-        }
+        matches!(judge(Caller::Adopter(self.as_caller(file), id), &self.sightings), Verdict::Move(..))
     }
 }

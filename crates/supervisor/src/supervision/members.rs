@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use synod_operator::ScopedCluster;
 use synod_operator::membership::discover;
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterId, NodeId};
@@ -64,7 +65,7 @@ impl MemberTracker {
         self.id.set(Some(found.id));
 
         // The supervisor goes on polling these addresses if a new cluster is formed at them.
-        let mut members = found.cluster.with_attachment(None);
+        let mut members = ScopedCluster::any(&found.cluster).to_cluster();
         if members.members == known.members {
             let state = self.supervisor.state();
             keep_own_addresses(&mut members.acceptors, &state);

@@ -11,9 +11,9 @@ use synod_client::{CallError, Failure, Refusal};
 use synod_console::eprintln;
 use synod_operator::certificates::{self, AUTHORITY_KEY};
 use synod_operator::membership::{self, Edit, HostReplacement, MemberAddress, Membership, parse_node};
-use synod_operator::{bootstrap, restore, status, wait_for_redundancy};
+use synod_operator::{ScopedCluster, bootstrap, restore, status, wait_for_redundancy};
 use synod_protocol::membership::redundancy::SpareDisks;
-use synod_protocol::{AcceptorId, ClientId, Cluster, LearnerId, NodeId, Rosters};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, Rosters};
 
 use super::recover::Recover;
 use super::sites::{self, MoveLeader, Place};
@@ -209,7 +209,7 @@ impl Change {
 
 /// Admits the new host, and waits until the cluster can count on it.
 async fn replace_lost_host(
-    file: &Cluster,
+    file: &ScopedCluster,
     host: &HostReplacement,
     without: BTreeSet<AcceptorId>,
     timeout: Duration,
@@ -217,13 +217,7 @@ async fn replace_lost_host(
     let report = |line: &str| eprintln!("{line}");
     let (rosters, changed) = host.admit(file, without, timeout, report).await?;
 
-    let current = synod_link::locate_members(
-        file,
-        &rosters,
-        ClientId(synod_link::host::random()),
-        membership::RPC_TIMEOUT,
-    )
-    .await;
+    let current = file.locate_members(&rosters, membership::RPC_TIMEOUT).await;
     let newcomers = Vec::from_iter(host.roles(&rosters.now)?.into_keys());
     let status = wait_for_redundancy(&current, &newcomers, timeout, report).await?;
     if let Some(trouble) = host.check_gateway(file, &current).await {
@@ -293,7 +287,7 @@ impl Admin {
                 let text = std::fs::read_to_string(file)?;
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
                 let placement = sites::known_placement(invocation, &present.cluster).await;
-                let mut cluster = invocation.cluster.with_rosters(&present.rosters, None);
+                let mut cluster = invocation.cluster.with_rosters(&present.rosters, None).to_cluster();
                 cluster.gateways = membership::current_gateways(&invocation.cluster, &cluster).await;
                 let file = membership::cluster_file_with(&text, &cluster, &placement)?;
                 output::print(format!("{file}\n").as_bytes());

@@ -40,7 +40,7 @@ impl Top {
             return Ok(Exit::Usage);
         }
         let mut stop = Shutdown::listen()?;
-        let monitor = Monitor::start(invocation.cluster.clone());
+        let monitor = Monitor::start(invocation.cluster.to_cluster());
         // A panic restores the terminal too.
         let mut terminal = ratatui::try_init().context("this terminal can't be drawn on")?;
         let (input, reader) = input();

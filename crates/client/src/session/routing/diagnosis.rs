@@ -21,6 +21,12 @@ pub(super) fn diagnose(
 ) -> Option<String> {
     let learners = || learner.all().iter().copied().map(NodeId::from);
     let timed_out_at = learner.timed_out_at();
+    if let Some(why) = links.refusal()
+        && (timed_out_at.is_some() || !learners().any(|node| links.is_up(node)))
+    {
+        return Some(why.clone());
+    }
+
     let hangs = |node| timed_out_at.is_some_and(|time| links.was_dialing_before(node, time));
     let is_cut_off = learners().any(hangs) && !learners().any(|node| links.is_up(node));
     let is_unformed = learners().any(|node| links.error(node) == Some(&DownReason::NoCluster))

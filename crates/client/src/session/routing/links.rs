@@ -75,6 +75,8 @@ pub(super) struct Links {
     errors: BTreeMap<NodeId, DownReason>,
     /// Whether peers have answered, and none of them knows its cluster. For error messages.
     is_cluster_unknown: bool,
+    /// Why this client refuses the clusters that answer, if it does. For error messages.
+    refusal: Option<String>,
     /// The nodes that refuse this client because the cluster files differ, with their reasons.
     mismatches: BTreeMap<NodeId, String>,
 }
@@ -89,6 +91,7 @@ impl Links {
             ),
             errors: BTreeMap::new(),
             is_cluster_unknown: false,
+            refusal: None,
             mismatches: BTreeMap::new(),
         }
     }
@@ -212,6 +215,14 @@ impl Links {
 
     pub(super) fn set_cluster_unknown(&mut self, is_unknown: bool) {
         self.is_cluster_unknown = is_unknown;
+    }
+
+    pub(super) fn set_refusal(&mut self, why: Option<String>) {
+        self.refusal = why;
+    }
+
+    pub(super) fn refusal(&self) -> Option<&String> {
+        self.refusal.as_ref()
     }
 
     pub(super) fn is_cluster_unknown(&self) -> bool {

@@ -1,0 +1,218 @@
+//! A survey asks every known address for its cluster and roster, and lets the caller's
+//! [`Affiliation`] conclude from the answers (S13). It decides only whom to ask, and for how long.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::ready;
+use futures::stream::{FuturesUnordered, StreamExt};
+use synod_protocol::policy::{ClientKnowledge, Ground, Verdict};
+use synod_protocol::transport::handshake::Members;
+use synod_protocol::{ClientId, Cluster, ClusterId, NodeId, Profile, Sightings};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::affiliation::Affiliation;
+use crate::error::LinkError;
+use crate::handshake::{RosterReply, ask_rosters, with_timeout};
+use crate::host;
+use crate::seed::with_lineage;
+use crate::socket::sockets_of;
+
+/// The shortest time between two surveys that connections cause.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause before the other addresses of a provisional choice are asked again.
+const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a silent address is waited for. TCP repeats a lost first packet after this time.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// Until when silent addresses are waited for, once an answer that was asked for at `began` would
+/// do. They get twice its time, and a grace.
+pub fn last_call(began: Instant) -> Instant {
+    Instant::now() + began.elapsed() + GRACE
+}
+
+/// The same, once `cluster` would be taken. A recovery has given up hosts, so silence is expected.
+pub fn last_call_for(cluster: &Profile, began: Instant) -> Instant {
+    last_call(began) - if cluster.is_recovered() { GRACE * 3 / 4 } else { Duration::ZERO }
+}
+
+/// What a survey must find out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    Cluster,
+    /// Only a quorum of acceptors knows that for certain.
+    NewestRoster,
+}
+
+/// The answer that has caused a survey.
+pub(crate) struct Encounter {
+    pub(crate) node: NodeId,
+    pub(crate) address: String,
+    pub(crate) cluster: Profile,
+}
+
+/// One round of questions.
+pub(crate) struct Survey {
+    cluster: Cluster,
+    affiliation: Arc<Affiliation>,
+    from: NodeId,
+    /// How long one reply may take.
+    timeout: Duration,
+}
+
+impl Survey {
+    pub(crate) fn new(
+        affiliation: Arc<Affiliation>,
+        cluster: &Cluster,
+        from: NodeId,
+        timeout: Duration,
+    ) -> Survey {
+        Survey { cluster: cluster.clone(), affiliation, from, timeout }
+    }
+
+    /// Returns the newest members that the caller's cluster reports.
+    pub(crate) async fn find_members(self) -> Option<Members> {
+        let seen = self.run(Goal::NewestRoster, None, None).await;
+        seen.profile(self.affiliation.id()?).filter(|own| own.rosters.now.is_known()).map(Profile::members)
+    }
+
+    /// Finds out what it means that a connection has met an unexpected cluster. Connections that
+    /// are made at about the time `began` share one survey.
+    pub(crate) async fn explain(self, met: Encounter, began: Instant) {
+        let end = last_call(began);
+        let mut surveyed_at = self.affiliation.surveyed_at().lock().await;
+        if surveyed_at.is_none_or(|at| at + SURVEY_INTERVAL <= began) {
+            self.run(Goal::Cluster, Some(met), Some(end)).await;
+            *surveyed_at = Some(Instant::now());
+        }
+    }
+
+    async fn ask(&self, node: NodeId, address: &str) -> Result<RosterReply, LinkError> {
+        let to = (node != ClientKnowledge::ANY_MEMBER).then_some(node);
+        with_timeout(self.timeout, ask_rosters(&self.cluster, self.from, to, address)).await
+    }
+
+    /// Asks until the goal is reached, all have answered, or the `end` has come.
+    async fn run(&self, goal: Goal, met: Option<Encounter>, mut end: Option<Instant>) -> Sightings {
+        let began = Instant::now();
+        let known = self.affiliation.known();
+        let own = known.own().map(|own| own.id);
+        let mut seen = known.new_sightings();
+        if let Some(Encounter { node, address, cluster }) = met {
+            seen.record(node, &address, Some(cluster));
+        }
+
+        let mut places = Vec::from_iter(self.cluster.nodes().map(|(node, address)| (node, address.into())));
+        places.extend(known.seeds().iter().cloned().chain(known.own().into_iter().flat_map(members_of)));
+        let mut asked = BTreeSet::new();
+        let mut looked_up = BTreeSet::new();
+        let mut replies = FuturesUnordered::new();
+        let mut lookups = FuturesUnordered::new();
+        let mut traced = BTreeSet::new();
+        let mut lineages = FuturesUnordered::new();
+
+        loop {
+            for (node, address) in places.drain(..).filter(|place| asked.insert(place.clone())) {
+                if looked_up.insert(address.clone()) {
+                    lookups.push(sockets_of(address.clone()));
+                }
+                replies.push(async move { (node, self.ask(node, &address).await, address) });
+            }
+
+            if replies.is_empty() && lineages.is_empty() {
+                break;
+            }
+            tokio::select! {
+                biased;
+                Some((address, sockets)) = lookups.next() => seen.record_sockets(&address, sockets),
+                Some((node, reply, address)) = replies.next() => record(&mut seen, node, &address, reply),
+                Some(cluster) = lineages.next() => seen.describe(cluster),
+                () = sleep_until(end.unwrap_or(began)), if end.is_some() => break,
+            }
+
+            let verdict = self.affiliation.verdict(&known, &seen);
+            let chosen =
+                if let Verdict::Move(cluster, _) = verdict { Some(cluster) } else { self.affiliation.id() };
+
+            // Rosters name further addresses, at which a candidate may have its quorum.
+            let candidates =
+                seen.clusters().filter(|it| Some(it.id) == chosen || self.is_candidate(&known, it));
+            places.extend(candidates.flat_map(members_of));
+            for other in verdict.lacking_sources().into_iter().filter(|it| traced.insert(it.id)) {
+                lineages.push(with_lineage(self.cluster.clone(), other, self.timeout));
+            }
+
+            let chosen = chosen.and_then(|id| seen.profile(id));
+            if let Some(chosen) = chosen.filter(|it| it.rosters.now.is_known() && seen.has_quorum(it)) {
+                if self.is_beyond_doubt(&verdict, chosen, &seen)
+                    && (goal == Goal::Cluster || seen.has_reached_quorum(chosen))
+                {
+                    break;
+                }
+                let last = last_call_for(chosen, began);
+                end = Some(end.map_or(last, |end| end.min(last)));
+            }
+        }
+
+        self.affiliation.conclude(own, &seen);
+        seen
+    }
+
+    fn is_candidate(&self, known: &ClientKnowledge, cluster: &Profile) -> bool {
+        !self.affiliation.is_of_server()
+            && (known.is_provisional() || cluster.may_be_called(Some(self.affiliation.name())))
+    }
+
+    /// Whether the missing answers needn't be waited for.
+    fn is_beyond_doubt(&self, verdict: &Verdict, chosen: &Profile, seen: &Sightings) -> bool {
+        let fits = matches!(verdict, Verdict::Move(_, Ground::MostAddresses))
+            && chosen.may_be_called(Some(self.affiliation.name()));
+        !seen.are_mixed() && self.affiliation.id().map_or(fits, |own| own == chosen.id)
+    }
+}
+
+fn members_of(cluster: &Profile) -> impl Iterator<Item = (NodeId, String)> {
+    cluster.rosters.now.nodes().map(|(node, address)| (*node, address.clone()))
+}
+
+fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<RosterReply, LinkError>) {
+    match reply {
+        Ok(RosterReply { cluster: Some(cluster), has_quorum, .. }) => {
+            // An acceptor only knows whether it hears a leader.
+            if has_quorum && matches!(node, NodeId::Proposer(_) | NodeId::Learner(_)) {
+                seen.record_quorum(cluster.id);
+            }
+            seen.record(node, address, Some(cluster));
+        }
+        Err(LinkError::NoHello(_)) => {}
+        Ok(_) | Err(_) => seen.record(node, address, None),
+    }
+}
+
+/// Keeps asking the addresses that the provisional choice `own` doesn't have, until the caller has
+/// moved. Of several such tasks, one asks at a time. Cancel-safe.
+pub async fn question_choice(affiliation: Arc<Affiliation>, cluster: &Cluster, own: ClusterId) {
+    let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
+    let survey = &Survey::new(affiliation, cluster, ClientId(host::random()).into(), timeout);
+    let _turn = survey.affiliation.questioning().lock().await;
+    let is_over = || survey.affiliation.id() != Some(own);
+
+    while !is_over() {
+        let ask = |(node, address): (NodeId, String)| async move {
+            let other = survey.ask(node, &address).await.ok()?.cluster?;
+            (other.id != own).then_some(Encounter { node, address, cluster: other })
+        };
+        let replies =
+            FuturesUnordered::from_iter(survey.affiliation.known().other_seeds().into_iter().map(ask));
+
+        // The own members are spared the questions while nobody else answers.
+        let met = replies.filter_map(ready).next().await;
+        if met.is_some() {
+            survey.run(Goal::Cluster, met, None).await;
+        }
+        if !is_over() {
+            sleep(QUESTION_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! The policy for clients. They have no data, and so can outlive their cluster.
+
+use std::collections::BTreeSet;
+
+use super::choice::{choose_cluster, successor_of};
+use super::verdict::{Found, Ground, Reason, Verdict};
+use crate::cluster::Cluster;
+use crate::identity::{ClusterName, Introduction, Layout, Profile, Sightings};
+use crate::ids::{ClientId, ClusterId, NodeId};
+
+/// Nodes with their addresses.
+#[derive(Clone, Debug)]
+struct Places(Vec<(NodeId, String)>);
+
+impl Places {
+    fn addresses(&self) -> BTreeSet<&str> {
+        self.0.iter().map(|(_, address)| address.as_str()).collect()
+    }
+
+    /// The addresses that a firewall must open to clients.
+    fn open_addresses(&self) -> BTreeSet<&str> {
+        let open = self.0.iter().filter(|(node, _)| !matches!(node, NodeId::Acceptor(_)));
+        open.map(|(_, address)| address.as_str()).collect()
+    }
+
+    /// Whether `holds` is true of more than half of the addresses, or of the open ones.
+    fn are_mostly(&self, holds: impl Fn(&str) -> bool) -> bool {
+        [self.addresses(), self.open_addresses()]
+            .iter()
+            .any(|all| all.iter().filter(|address| holds(address)).count() * 2 > all.len())
+    }
+}
+
+/// What a client knows: what it was given, and what it has chosen.
+#[derive(Clone, Debug)]
+pub struct ClientKnowledge {
+    /// The name in its cluster file. Endpoints have none.
+    file_name: Option<ClusterName>,
+    /// The members in its file, or its endpoints.
+    seeds: Places,
+    own: Option<Profile>,
+    /// The name of its first cluster.
+    first_name: Option<ClusterName>,
+    /// Whether it has chosen on a minority of its seeds.
+    is_provisional: bool,
+    /// Whether its cluster has listed none of its seeds, as behind a tunnel. What answers at the
+    /// roster's addresses then says nothing about the cluster.
+    is_translated: bool,
+    /// Where those seeds have led that the roster spells in another way. A name that is given to
+    /// a new host thus takes the place of the old one's IP address.
+    spellings: Sightings,
+}
+
+impl ClientKnowledge {
+    /// Stands for whichever member answers at an endpoint.
+    pub const ANY_MEMBER: NodeId = NodeId::Client(ClientId(0));
+
+    fn new<'a>(file_name: Option<ClusterName>, seeds: impl Iterator<Item = (NodeId, &'a str)>) -> Self {
+        ClientKnowledge {
+            file_name,
+            seeds: Places(seeds.map(|(node, address)| (node, address.into())).collect()),
+            own: None,
+            first_name: None,
+            is_provisional: false,
+            is_translated: false,
+            spellings: Sightings::default(),
+        }
+    }
+
+    /// A new client with this cluster file.
+    pub fn of_file(file: &Cluster) -> ClientKnowledge {
+        ClientKnowledge::new(Some(ClusterName::new(&file.name, None)), file.nodes())
+    }
+
+    /// A new client with these endpoints.
+    pub fn of_endpoints(addresses: &[String]) -> ClientKnowledge {
+        ClientKnowledge::new(None, addresses.iter().map(|address| (Self::ANY_MEMBER, address.as_str())))
+    }
+
+    /// Its cluster, once it has one.
+    pub fn own(&self) -> Option<&Profile> {
+        self.own.as_ref()
+    }
+
+    /// The nodes and addresses that it was given.
+    pub fn seeds(&self) -> &[(NodeId, String)] {
+        &self.seeds.0
+    }
+
+    /// Whether it must keep asking its [other seeds](Self::other_seeds).
+    pub fn is_provisional(&self) -> bool {
+        self.is_provisional
+    }
+
+    /// The seeds that its cluster doesn't list.
+    pub fn other_seeds(&self) -> Vec<(NodeId, String)> {
+        let listed = self.own.as_ref().map(Profile::addresses).unwrap_or_default();
+        self.seeds.0.iter().filter(|(_, address)| !listed.contains(address.as_str())).cloned().collect()
+    }
+
+    /// What a new round of questions begins with.
+    pub fn new_sightings(&self) -> Sightings {
+        self.spellings.clone()
+    }
+
+    /// Whether a process serves just the cluster that the file describes. A new client then needs
+    /// to ask nobody else.
+    pub fn is_described_by(&self, introduction: &Introduction) -> bool {
+        let layout = || Layout::of(self.seeds.0.iter().map(|(node, address)| (*node, address.as_str())));
+        introduction.has_quorum
+            && self.file_name.as_ref().is_some_and(|name| introduction.name.matches(name))
+            && introduction.layout == layout()
+    }
+
+    /// Takes this cluster if it has none yet, and otherwise a newer roster of its own. Returns
+    /// whether that is news.
+    pub fn bind(&mut self, cluster: &Profile) -> bool {
+        match &mut self.own {
+            Some(own) => own.merge(cluster),
+            None => {
+                self.first_name.clone_from(&cluster.name);
+                self.own = Some(cluster.clone());
+                true
+            }
+        }
+    }
+
+    /// Carries out a verdict to move, which was reached from `seen`.
+    pub fn move_to(&mut self, cluster: ClusterId, ground: Ground, seen: &Sightings) {
+        let mut new = seen.profile(cluster).expect("S13: a verdict names a cluster that was seen").clone();
+        // Releases before 0.1.3 don't tell their names.
+        new.name = new.name.or_else(|| self.usual_name().cloned());
+
+        let seeds = self.seeds.addresses();
+        if matches!(ground, Ground::MostAddresses | Ground::FewAddresses) {
+            self.first_name.clone_from(&new.name);
+            self.is_provisional = ground == Ground::FewAddresses;
+            self.is_translated =
+                new.rosters.now.is_known() && !seeds.iter().any(|seed| seen.lists(&new, seed));
+        }
+
+        self.spellings = seen.sockets_of(&(&seeds - &new.addresses()));
+        self.own = Some(new);
+    }
+
+    /// The name in its file, or else of its first cluster.
+    fn usual_name(&self) -> Option<&ClusterName> {
+        self.file_name.as_ref().or(self.first_name.as_ref())
+    }
+
+    fn has_most_seeds(&self, cluster: &Profile, seen: &Sightings) -> bool {
+        self.seeds.are_mostly(|seed| seen.has(cluster, seed))
+    }
+
+    pub(super) fn judge(&self, seen: &Sightings) -> Verdict {
+        let Some(mut own) = self.own.clone() else { return self.choose_first(seen) };
+        seen.profile(own.id).inspect(|reported| _ = own.merge(reported));
+
+        // A file's addresses are dialed, while an endpoint only tells the roster's.
+        let members = if self.is_translated && self.file_name.is_some() || !own.rosters.now.is_known() {
+            self.seeds.clone()
+        } else {
+            Places(own.rosters.now.nodes().map(|(node, address)| (*node, address.clone())).collect())
+        };
+        let addresses = members.addresses();
+        let others = || seen.clusters().filter(|other| other.id != own.id);
+
+        if let Some(successor) = successor_of(seen, &own, &addresses) {
+            return Verdict::Move(successor.id, Ground::Successor);
+        }
+        if let Some(better) = others().find(|other| self.corrects_choice(&own, other, seen)) {
+            return Verdict::Move(better.id, Ground::MostAddresses);
+        }
+
+        if seen.can_serve(&own) {
+            return Verdict::Stay;
+        }
+
+        let intruders = || others().filter(|other| seen.count_at(other, &addresses) > 0);
+        let replacements = || others().filter(|other| self.may_replace(&own, &members, other, seen));
+        match replacements().max_by_key(|other| seen.has_quorum(other)) {
+            Some(other) if seen.has_quorum(other) => Verdict::Move(other.id, Ground::Replacement),
+            Some(_) => Verdict::Wait(Reason::TooFewAnswers),
+            None if intruders().next().is_none() => Verdict::Stay,
+            None => {
+                let found = Found::at(&addresses, intruders(), seen);
+                let reason = Reason::TakenAddresses(own.clone().into(), found);
+                // At the addresses that are left, its own cluster may still come back.
+                let is_displaced = members.are_mostly(|address| seen.is_taken_from(&own, address));
+                if is_displaced { Verdict::Refuse(reason) } else { Verdict::Wait(reason) }
+            }
+        }
+    }
+
+    fn choose_first(&self, seen: &Sightings) -> Verdict {
+        let seeds = self.seeds.addresses();
+        let best = match choose_cluster(seen, self.file_name.as_ref(), &seeds, |_| true) {
+            Ok(best) if self.has_most_seeds(best, seen) => {
+                return Verdict::Move(best.id, Ground::MostAddresses);
+            }
+            Ok(best) => best,
+            Err(verdict) => return verdict,
+        };
+
+        // A change of members or a recovery explains why the other seeds aren't its own.
+        let is_unexplained = best.rosters.now.number == 1 && !best.is_recovered();
+        let mut silent = self.seeds.open_addresses();
+        silent.retain(|seed| seen.is_silent(seed));
+
+        // A file describes one cluster in full. Endpoints may be tunnels, or have a stray entry.
+        let may_hide_another = match self.file_name {
+            Some(_) => !silent.is_empty(),
+            None => {
+                seeds.iter().any(|seed| seen.lists(best, seed)) && silent.len() > seen.count_at(best, &seeds)
+            }
+        };
+
+        if is_unexplained && may_hide_another {
+            let silent = silent.into_iter().map(String::from).collect();
+            return Verdict::Wait(Reason::SilentAddresses(best.clone().into(), silent));
+        }
+        Verdict::Move(best.id, Ground::FewAddresses)
+    }
+
+    /// Whether `other` is the cluster that was away when `own` was chosen on few seeds.
+    fn corrects_choice(&self, own: &Profile, other: &Profile, seen: &Sightings) -> bool {
+        let fits = self.is_provisional
+            && seen.has_quorum(other)
+            && self.has_most_seeds(other, seen)
+            && other.may_be_called(self.file_name.as_ref());
+
+        // The seeds may instead be retired hosts of `own`, which have found other uses.
+        let is_original = other.may_be_called(own.name.as_ref())
+            || own.is_loaded_from(other)
+            || self.seeds.addresses().iter().all(|seed| seen.lists(other, seed));
+
+        // A recovery that is rehearsed on a retired host makes no successor.
+        let is_on_retired_host =
+            seen.count_at(own, &self.seeds.addresses()) > 0 && seen.share_of(own, &other.addresses()) == 0;
+        let is_predecessor = own.succeeds(other) && !is_on_retired_host;
+        fits && is_original && !other.is_loaded_from(own) && !is_predecessor
+    }
+
+    /// Whether `other` has taken the place of `own`, which is at the addresses of `members`.
+    fn may_replace(&self, own: &Profile, members: &Places, other: &Profile, seen: &Sightings) -> bool {
+        // From here, the addresses that an endpoint announces may always have led elsewhere.
+        if self.is_translated && self.file_name.is_none() && seen.count_at(own, &self.seeds.addresses()) > 0 {
+            return false;
+        }
+
+        let answers_at_most = members.are_mostly(|address| seen.is_at(other, address));
+        if own.succeeds(other) {
+            // Dropped members that return take nobody back. The end of a rehearsal does: somebody
+            // has started the predecessor where its successor was.
+            let was_renamed = !own.may_be_called(self.usual_name())
+                && self.has_most_seeds(other, seen)
+                && seen.count_at(other, &members.addresses()) > 0;
+            return other.may_be_called(self.usual_name()) && (answers_at_most || was_renamed);
+        }
+
+        let has_name = other.may_be_called(own.name.as_ref());
+        let has_usual_name = !own.may_be_called(self.usual_name()) && other.may_be_called(self.usual_name());
+        has_name && members.are_mostly(|address| seen.has(other, address))
+            || has_usual_name && self.has_most_seeds(other, seen)
+            || other.is_restore_of(own) && answers_at_most
+    }
+}
