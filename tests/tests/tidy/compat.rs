@@ -101,6 +101,13 @@ impl Visit<'_> for Names {
     }
 }
 
+/// The paths that a file names or imports, as they are written.
+pub(crate) fn paths_in(text: &str) -> BTreeSet<Path> {
+    let mut names = Names::default();
+    names.read_tokens(text.parse().unwrap());
+    names.paths
+}
+
 /// The module of a file, beginning with its crate's folder. A test outside `src` is its own crate.
 fn module_of(file: &str) -> Path {
     let inside = file.strip_prefix("crates/").and_then(|path| path.strip_suffix(".rs")?.split_once("/src/"));

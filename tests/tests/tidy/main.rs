@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 mod compat;
+mod dials;
 mod files;
 mod readmes;
 mod structure;

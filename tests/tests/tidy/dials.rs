@@ -1,0 +1,47 @@
+//! Our own dials name their scope (S13). The released functions take it from the attachment of a
+//! `Cluster`, and check nothing if that has none.
+
+use crate::compat::paths_in;
+use crate::files::Files;
+use crate::{crate_of, hold, rust_files};
+
+/// The released functions that dial, after their module or type.
+const RELEASED: [(&str, &[&str]); 3] = [
+    ("synod_link", &["dial", "dial_member", "discover_members", "locate_members"]),
+    ("rpc", &["connect", "status", "form", "reconfigure"]),
+    ("StatusPoller", &["new", "members", "members_and_observers", "follow"]),
+];
+/// These ask the processes that they have started themselves, whichever cluster those are in.
+const EXEMPT: [&str; 2] = ["bench", "supervisor"];
+
+fn dials_without_scope(files: &Files) -> Vec<String> {
+    let is_checked = |file: &str| {
+        crate_of(file).is_some_and(|name| !EXEMPT.contains(&name))
+            && !file.contains("/tests")
+            && !file.ends_with("/compat.rs")
+    };
+
+    let mut complaints = Vec::new();
+    for (file, text) in rust_files(files).filter(|(file, _)| is_checked(file)) {
+        for path in paths_in(text) {
+            if let [.., parent, name] = &path[..]
+                && RELEASED.iter().any(|(known, names)| known == parent && names.contains(&name.as_str()))
+            {
+                complaints
+                    .push(format!("{file}: {parent}::{name} takes no scope; use a Scope or a ScopedCluster"));
+            }
+        }
+    }
+    complaints
+}
+
+#[test]
+fn our_own_dials_name_their_scope() {
+    let bad = [
+        ("crates/member/src/a.rs", "use synod_link::{Scope, dial}; fn f() { join!(rpc::status(file)); }"),
+        ("crates/gateway/src/a.rs", "fn f() { synod_operator::StatusPoller::members(file); }"),
+        ("crates/gateway/src/b.rs", "fn f() { scope.dial(file); scoped.status(node); } // rpc::status"),
+        ("crates/daemon/src/tests.rs", "fn f() { synod_link::dial(file); }"),
+    ];
+    hold(dials_without_scope, &bad, 3);
+}
