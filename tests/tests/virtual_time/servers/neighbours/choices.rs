@@ -178,3 +178,46 @@ fn s13_no_client_follows_a_restored_copy_at_a_minority_of_its_addresses() {
         applications.wait_in_vain_for(PRODUCTION).await;
     });
 }
+
+#[test]
+fn s13_a_watch_and_a_waiter_outlast_a_brief_stranger_and_name_one_that_stays() {
+    for_seeds(async || {
+        let mut world = production(Kind::Servers).await;
+        let members = world.members.clone();
+        let [holder, client] = [(); 2].map(|()| Client::connect(world.file(), Options::default()));
+        let _lock = holder.lock("lock", TTL).await.unwrap();
+        let watch = watch_news(&client).await;
+        let waiter = host::spawn(async move { client.lock("lock", TTL).await.map(drop) });
+        sleep(BRIEF).await;
+
+        world.give_all_hosts_to_staging().await;
+        let other = discover(&world.operators_file(), PATIENT).await.unwrap().id.to_string();
+        sleep(2 * BRIEF).await;
+        members.values().for_each(|unit| world.pool.start(unit));
+        sleep(BOUND).await;
+        assert!(!watch.is_finished() && !waiter.is_finished(), "a brief stranger has ended a call");
+
+        world.start_members().await;
+        let ends = timeout(BOUND, async { (watch.await.unwrap(), waiter.await.unwrap()) }).await;
+        let (watched, waited) = ends.expect("S13: a client that refuses a cluster hangs");
+        for error in [watched.unwrap_err().to_string(), waited.unwrap_err().to_string()] {
+            assert!(error.contains(&other) && error.contains("restart it"), "{error}");
+        }
+    });
+}
+
+#[test]
+fn s13_a_move_ends_a_lock_whose_key_was_restored() {
+    for_seeds(async || {
+        let mut world = production(Kind::Servers).await;
+        let client = Client::connect(world.file(), Options::default());
+        let lock = client.lock("lock", TTL).await.unwrap();
+
+        let saved = world.save(false).await;
+        world.restore_on(&[1, 2, 3], &saved).await;
+        timeout(BOUND, lock.lost()).await.expect("S13: a lock is held across two histories");
+
+        lock.unlock().await.unwrap();
+        drop(timeout(BOUND, client.lock("lock", TTL)).await.expect("its copy blocks the lock").unwrap());
+    });
+}
