@@ -208,8 +208,9 @@ pub async fn question_choice(affiliation: Arc<Affiliation>, cluster: &Cluster, o
 
         // The own members are spared the questions while nobody else answers.
         let met = replies.filter_map(ready).next().await;
-        if met.is_some() {
-            survey.run(Goal::Cluster, met, None).await;
+        if let Some(met) = met {
+            survey.affiliation.log_stranger(&met.address, &met.cluster);
+            survey.run(Goal::Cluster, Some(met), None).await;
         }
         if !is_over() {
             sleep(QUESTION_INTERVAL).await;

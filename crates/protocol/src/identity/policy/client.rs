@@ -233,12 +233,7 @@ impl ClientKnowledge {
         let is_original = other.may_be_called(own.name.as_ref())
             || own.is_loaded_from(other)
             || self.seeds.addresses().iter().all(|seed| seen.lists(other, seed));
-
-        // A recovery that is rehearsed on a retired host makes no successor.
-        let is_on_retired_host =
-            seen.count_at(own, &self.seeds.addresses()) > 0 && seen.share_of(own, &other.addresses()) == 0;
-        let is_predecessor = own.succeeds(other) && !is_on_retired_host;
-        fits && is_original && !other.is_loaded_from(own) && !is_predecessor
+        fits && is_original && !other.is_loaded_from(own) && !own.succeeds(other)
     }
 
     /// Whether `other` has taken the place of `own`, which is at the addresses of `members`.

@@ -63,12 +63,12 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("file", "2 a 1 1, refuse 23", "2 a 1 1, 1 a 123 2", "Stay"),
     ("endpoints", "2 b 1 1, refuse 23", "2 b 1 1, 1 a 123 23", "Move 1 MostAddresses"),
     ("endpoints", "2 b 1 1 <1, refuse 23", "2 b 1 1, 1 a 234 23", "Move 1 MostAddresses"),
-    ("file", "12 a 1 1 <1", "12 a 1 1, 1 a 234 23", "Move 1 MostAddresses"),
     ("file", "1 a 345 345 changed", "1 a 345 345, 2 a 12 12 <1", "Stay"),
     ("endpoints", "1 a 345 345 changed", "1 a 345 345, 2 b 12 12", "Stay"),
     ("file", "1 a 123 123", "1 a 345 345 changed, 2 a 12 12", "Stay"),
     // Only the end of a rehearsal leads back to a predecessor.
     ("file", "12 a 145 145 <1", "12 a 145 145, 1 a 123 23", "Stay"),
+    ("file", "12 a 1 1 <1", "12 a 1 1, 1 a 234 23", "Stay"),
     ("file", "12 a 1 1 <1", "1 a 123 23", "Stay"),
     ("file", "1 a 123 123; 12 a 1 1", "1 a 123 23", "Stay"),
     ("file", "1 a 123 123; 12 b 145 145", "1 a 123 23", "Stay"),
