@@ -145,8 +145,10 @@ impl Survey {
 
             let chosen = chosen.and_then(|id| seen.profile(id));
             if let Some(chosen) = chosen.filter(|it| it.rosters.now.is_known() && seen.has_quorum(it)) {
+                let is_outdated =
+                    known.own().is_some_and(|own| own.rosters.now.number > chosen.rosters.now.number);
                 if self.is_beyond_doubt(&verdict, chosen, &seen)
-                    && (goal == Goal::Cluster || seen.has_reached_quorum(chosen))
+                    && (goal == Goal::Cluster || seen.has_reached_quorum(chosen) && !is_outdated)
                 {
                     break;
                 }

@@ -92,10 +92,10 @@ impl ClientKnowledge {
         self.is_provisional
     }
 
-    /// The seeds that its cluster doesn't list.
+    /// The seeds that its cluster doesn't list, each address once.
     pub fn other_seeds(&self) -> Vec<(NodeId, String)> {
-        let listed = self.own.as_ref().map(Profile::addresses).unwrap_or_default();
-        self.seeds.0.iter().filter(|(_, address)| !listed.contains(address.as_str())).cloned().collect()
+        let mut covered = self.own.as_ref().map(Profile::addresses).unwrap_or_default();
+        self.seeds.0.iter().filter(|(_, address)| covered.insert(address.as_str())).cloned().collect()
     }
 
     /// What a new round of questions begins with.
