@@ -387,6 +387,10 @@ impl Network {
         self.peers.insert(now, node, connection);
         if let (NodeId::Proposer(_) | NodeId::Learner(_), NodeId::Client(_)) = (self.node, node) {
             self.adoption.on_client(node);
+            // A client whose file is right asks for no roster, but must know the ancestors (S13).
+            if self.membership.rosters().now.has_ancestors() {
+                self.controls.push((node, Control::Members(self.members().into())));
+            }
         }
         self.commands.push_back(HostCommand::Open { connection, node });
         self.send_cluster_version(node);

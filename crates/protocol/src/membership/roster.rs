@@ -82,6 +82,11 @@ impl Roster {
         self.addresses.extend((!all.is_empty()).then_some((Roster::SOURCES, text)));
     }
 
+    /// Whether it records sources or predecessors.
+    pub fn has_ancestors(&self) -> bool {
+        self.contains(Roster::SOURCES) || self.contains(Roster::ANCESTRY)
+    }
+
     /// Replaces the annotation.
     pub fn annotate(&mut self, text: String, announced: impl IntoIterator<Item = AcceptorId>) {
         self.addresses.retain(|node, _| {

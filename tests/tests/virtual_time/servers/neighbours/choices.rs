@@ -221,3 +221,17 @@ fn s13_a_move_ends_a_lock_whose_key_was_restored() {
         drop(timeout(BOUND, client.lock("lock", TTL)).await.expect("its copy blocks the lock").unwrap());
     });
 }
+
+#[test]
+fn s13_clients_follow_a_second_restore_of_their_clusters_snapshot() {
+    for_seeds(async || {
+        let mut world = production(Kind::LikeEtcd).await;
+        let saved = world.save(true).await;
+        world.restore_by_etcdutl_on(&[1, 2, 3], &saved).await;
+        let applications = world.applications().await;
+
+        // Other flags give the next cluster another id of etcd's.
+        world.restore_on(&[1, 2, 4], &saved).await;
+        applications.are_served_by(&world.who).await.unwrap();
+    });
+}
