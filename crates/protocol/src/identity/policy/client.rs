@@ -185,9 +185,10 @@ impl ClientKnowledge {
             None => {
                 let found = Found::at(&addresses, intruders(), seen);
                 let reason = Reason::TakenAddresses(own.clone().into(), found);
-                // At the addresses that are left, its own cluster may still come back.
-                let is_displaced = members.are_mostly(|address| seen.is_taken_from(&own, address));
-                if is_displaced { Verdict::Refuse(reason) } else { Verdict::Wait(reason) }
+                // A part of its own cluster answers, and the rest has room to come back.
+                let may_return = seen.profile(own.id).is_some()
+                    && !members.are_mostly(|address| seen.is_taken_from(&own, address));
+                if may_return { Verdict::Wait(reason) } else { Verdict::Refuse(reason) }
             }
         }
     }

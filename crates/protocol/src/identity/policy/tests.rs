@@ -44,7 +44,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("file", "1 a 123 123", "2 a 123 12, 1 a 123 3", "Move 2 Replacement"),
     ("endpoints", "1 a 123 123", "2 a 123 23, 1 a 123 1", "Move 2 Replacement"),
     ("file", "1 a 123 123", "2 b 123 123", "Refuse TakenAddresses"),
-    ("file", "1 a 123 123", "2 a 145 145", "Wait TakenAddresses"),
+    ("file", "1 a 123 123", "2 a 145 145", "Refuse TakenAddresses"),
+    ("file", "1 a 123 123", "2 a 145 145, 1 a 123 2", "Wait TakenAddresses"),
     ("file", "1 a 123 123", "2 a 123 1", "Wait TooFewAnswers"),
     ("file", "1 a 123 123", "2 a 12345 145, 1 a 123 23", "Stay"),
     ("file", "1 a 123 123", "refuse 123", "Stay"),
@@ -57,7 +58,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("file", "12 a 123 123 #1", "3 a 123 12 #3 <1", "Move 3 Replacement"),
     ("file", "1 a 123 123 #1", "2 a 123 123 #2 <7", "Refuse TakenAddresses"),
     ("file", "1 a 123 123 #1", "2 b 123 123 #2 <1", "Refuse TakenAddresses"),
-    ("file", "1 a 123 123 #1", "2 a 12345 145 #2 <1", "Wait TakenAddresses"),
+    ("file", "1 a 123 123 #1", "2 a 12345 145 #2 <1", "Refuse TakenAddresses"),
     // A choice on few addresses is corrected, unless the others are retired hosts.
     ("file", "2 a 1 1, refuse 23", "2 a 1 1, 1 a 123 23", "Move 1 MostAddresses"),
     ("file", "2 a 1 1, refuse 23", "2 a 1 1, 1 a 123 2", "Stay"),
