@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use synod_link::Affiliation;
 use synod_link::host::{self, Spawner};
 use synod_protocol::Cluster;
 use synod_protocol::command::Operation;
@@ -53,6 +54,7 @@ pub(crate) struct Background {
     /// The cluster and the actor with which to connect again after the runtime has stopped.
     cluster: Cluster,
     actor: Option<Actor>,
+    affiliation: Arc<Affiliation>,
 }
 
 // A panic leaves none of this half changed, and programs may pass a client to `catch_unwind`.
@@ -104,13 +106,18 @@ impl Background {
         &self.cluster
     }
 
+    pub(crate) fn affiliation(&self) -> &Affiliation {
+        &self.affiliation
+    }
+
     /// Spawns a new client's driver and its lease renewal task in the current runtime.
     pub(crate) fn spawn(
         cluster: Cluster,
         actor: Option<Actor>,
         deadline: Duration,
     ) -> (Arc<Background>, DriverHandle) {
-        let cluster = synod_link::Affiliation::of_or_new(&cluster).attached_to(&cluster);
+        let affiliation = Affiliation::of_or_new(&cluster);
+        let cluster = affiliation.attached_to(&cluster);
         let background = Arc::new(Background {
             runtime: Spawner::current(),
             leases: LeaseRenewer::default(),
@@ -124,6 +131,7 @@ impl Background {
             }),
             cluster: cluster.clone(),
             actor: actor.clone(),
+            affiliation,
         });
         let (driver, handle) = Driver::new(cluster, deadline, actor);
         let (mut renewal_task, shared, weak) = (JoinSet::new(), Arc::clone(&background), handle.downgrade());

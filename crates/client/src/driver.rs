@@ -318,9 +318,9 @@ impl Driver {
     #[cold]
     fn on_discovered(&mut self) {
         self.discovery = None;
-        match self.affiliation.refusal() {
-            Some(why) if self.affiliation.is_refusal_lasting() => self.session.give_up_calls(why, self.now()),
-            refusal => self.session.set_refusal(refusal),
+        self.session.set_refusal(self.affiliation.refusal());
+        if let Some(why) = self.affiliation.lasting_refusal() {
+            self.session.interrupt_watches(why);
         }
     }
 

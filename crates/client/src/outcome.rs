@@ -29,8 +29,7 @@ pub enum Failure {
         /// The fault that the client has seen, if any, with its connection errors and advice.
         trouble: Option<String>,
     },
-    /// The cluster file is another cluster's, another cluster keeps answering at its addresses, or
-    /// this client has no certificate that works.
+    /// The cluster file is another cluster's, or this client has no certificate that works.
     #[error("this client's setup doesn't match the running cluster: nothing was done; {why}")]
     Mismatch {
         /// The reason that a learner gave.

@@ -210,12 +210,11 @@ impl Affiliation {
         self.state().doubt.as_ref().filter(|doubt| doubt.is_recent()).map(|doubt| doubt.reason.to_string())
     }
 
-    /// Whether that refusal has lasted so long that no call should wait for its end.
-    pub fn is_refusal_lasting(&self) -> bool {
-        self.state().doubt.as_ref().is_some_and(|doubt| {
-            doubt.is_recent()
-                && doubt.hopeless_since.is_some_and(|since| doubt.confirmed_at >= since + REFUSAL_PATIENCE)
-        })
+    /// The same, if it has lasted so long that calls without a deadline must tell of it.
+    pub fn lasting_refusal(&self) -> Option<String> {
+        let state = self.state();
+        let doubt = state.doubt.as_ref().filter(|doubt| doubt.is_recent())?;
+        (doubt.confirmed_at >= doubt.hopeless_since? + REFUSAL_PATIENCE).then(|| doubt.reason.to_string())
     }
 
     /// Why a process of this cluster must count as down, if it must.

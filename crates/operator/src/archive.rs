@@ -229,14 +229,13 @@ impl Archiver<'_> {
         loop {
             match work().await {
                 Err(ArchiveError::OtherCluster) => return Err(ArchiveError::OtherCluster),
-                // Waiting would hide from its supervisor that nothing is archived.
-                Err(_) if self.cluster().affiliation_or_new().is_refusal_lasting() => {
-                    return Err(ArchiveError::OtherCluster);
-                }
                 Err(ArchiveError::Call(error)) => {
                     waiter.pause(&format!("the cluster doesn't answer: {error}"), self.report).await;
                 }
-                Err(error) => waiter.pause(&error.to_string(), self.report).await,
+                Err(error) => {
+                    let why = self.client.lasting_refusal().unwrap_or_else(|| error.to_string());
+                    waiter.pause(&why, self.report).await;
+                }
                 Ok(()) => {
                     waiter.on_progress(self.report);
                     sleep(pause).await;

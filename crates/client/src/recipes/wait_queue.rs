@@ -518,7 +518,9 @@ impl Ticket {
             match claimed {
                 Ok(Some(revision)) => return Ok(Ok(revision)),
                 Ok(None) => {}
-                Err(RecipeError::Call(error)) if error.is_transient() => {
+                Err(RecipeError::Call(error))
+                    if error.is_transient() && self.queue.client.lasting_refusal().is_none() =>
+                {
                     self.queue.client.background().pause_before_retry().await
                 }
                 Err(error) => return Err(error),

@@ -80,14 +80,9 @@ impl<T> Session<T> {
         self.router.set_refusal(why);
     }
 
-    /// Ends all calls, since this client keeps refusing the clusters that answer.
-    pub(crate) fn give_up_calls(&mut self, why: String, now: Duration) {
-        let cause = || Failure::Mismatch { why: why.clone() };
-        if self.writes.expire(Duration::MAX, cause, &mut self.effects) {
-            self.lifecycle.fence_unknown_writes(now);
-        }
-        self.reads.expire(Duration::MAX, cause, &mut self.effects);
-        self.queries.fail_all(cause, &mut self.effects);
+    /// Fails the watches with that reason. Their users may go on with them.
+    pub(crate) fn interrupt_watches(&mut self, why: String) {
+        self.queries.fail_watches(&Failure::NoQuorum { trouble: Some(why) }, &mut self.effects);
     }
 
     /// Reports that a node refuses this client because their cluster files differ.

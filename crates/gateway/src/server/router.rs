@@ -43,6 +43,11 @@ pub(crate) async fn dispatch(
 ) -> Response<Body> {
     respond(&ctx, request, origin).await.unwrap_or_else(|status| {
         origin.log_denial(ctx.user(), &status);
+        if status.code() == tonic::Code::Unavailable
+            && let Some(why) = ctx.client.lasting_refusal()
+        {
+            return Status::unavailable(format!("{}; its gateway says: {why}", status.message())).into_http();
+        }
         status.into_http()
     })
 }
