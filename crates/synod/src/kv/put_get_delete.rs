@@ -255,7 +255,7 @@ impl Get {
                 match follow().await {
                     Err(CallError::Failed(
                         Failure::NoQuorum { .. } | Failure::Busy | Failure::Compacted { .. },
-                    )) => {}
+                    )) if client.lasting_refusal().is_none() => {}
                     ended => return ended,
                 }
             }
