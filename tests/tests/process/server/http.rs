@@ -142,7 +142,7 @@ fn is_excused(class: &str, path: &str, [ours, theirs]: [&str; 2], is_old: bool) 
 #[test]
 fn every_route_answers_in_http_as_etcds_does() {
     let Some(scene) = Scene::new("http", &["etcd"]) else { return };
-    let _servers = (scene.start(HTTPS), scene.start_etcd(&format!("{HTTPS} --bcrypt-cost 4")));
+    let servers = (scene.start(HTTPS), scene.start_etcd(&format!("{HTTPS} --bcrypt-cost 4")));
     until("etcd to serve", || scene.range(URLS[1]) == Some(0));
     let is_old = scene.run("etcd", "--version").1.contains("Version: 3.4");
     let mut both = Comparison { scene, is_old, tokens: Default::default(), differences: BTreeSet::new() };
@@ -193,6 +193,8 @@ fn every_route_answers_in_http_as_etcds_does() {
         until("a watch to be cancelled", || both.scene.curl(&watch).1.contains(r#""canceled":true"#));
     }
     assert!(both.differences.is_empty(), "{:#?}", both.differences);
+    // They must have stopped writing before the scene removes its folder.
+    drop(servers);
 }
 
 #[test]
