@@ -182,7 +182,8 @@ impl Profile {
 
     /// Whether it records that a recovery has made it.
     pub fn is_recovered(&self) -> bool {
-        !self.rosters.now.predecessors().is_empty()
+        self.lineage.is_some_and(|lineage| lineage.is_recovery)
+            || !self.rosters.now.predecessors().is_empty()
             || self.sources().iter().any(|old| self.succeeds(&Profile::new(*old)))
     }
 

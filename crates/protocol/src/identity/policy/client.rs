@@ -234,7 +234,8 @@ impl ClientKnowledge {
         let is_original = other.may_be_called(own.name.as_ref())
             || own.is_loaded_from(other)
             || self.seeds.addresses().iter().all(|seed| seen.lists(other, seed));
-        fits && is_original && !other.is_loaded_from(own) && !own.succeeds(other)
+        let is_predecessor = own.succeeds(other) || own.is_recovered() && own.is_loaded_from(other);
+        fits && is_original && !other.is_loaded_from(own) && !is_predecessor
     }
 
     /// Whether `other` has taken the place of `own`, which is at the addresses of `members`.
