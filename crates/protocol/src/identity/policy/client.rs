@@ -8,6 +8,9 @@ use crate::cluster::Cluster;
 use crate::identity::{ClusterName, Introduction, Layout, Profile, Sightings};
 use crate::ids::{ClientId, ClusterId, NodeId};
 
+/// How many of its former clusters a client remembers (I14).
+const MAX_FORMER: usize = 16;
+
 /// Nodes with their addresses.
 #[derive(Clone, Debug)]
 struct Places(Vec<(NodeId, String)>);
@@ -39,6 +42,8 @@ pub struct ClientKnowledge {
     /// The members in its file, or its endpoints.
     seeds: Places,
     own: Option<Profile>,
+    /// The clusters that it has left, the latest first.
+    former: Vec<Profile>,
     /// The name of its first cluster.
     first_name: Option<ClusterName>,
     /// Whether it has chosen on a minority of its seeds.
@@ -60,6 +65,7 @@ impl ClientKnowledge {
             file_name,
             seeds: Places(seeds.map(|(node, address)| (node, address.into())).collect()),
             own: None,
+            former: Vec::new(),
             first_name: None,
             is_provisional: false,
             is_translated: false,
@@ -140,7 +146,10 @@ impl ClientKnowledge {
         }
 
         self.spellings = seen.sockets_of(&(&seeds - &new.addresses()));
-        self.own = Some(new);
+        if let Some(old) = self.own.replace(new) {
+            self.former.insert(0, old);
+            self.former.truncate(MAX_FORMER);
+        }
     }
 
     /// The name in its file, or else of its first cluster.
@@ -234,8 +243,23 @@ impl ClientKnowledge {
         let is_original = other.may_be_called(own.name.as_ref())
             || own.is_loaded_from(other)
             || self.seeds.addresses().iter().all(|seed| seen.lists(other, seed));
-        let is_predecessor = own.succeeds(other) || own.is_recovered() && own.is_loaded_from(other);
-        fits && is_original && !other.is_loaded_from(own) && !is_predecessor
+
+        // A drill is loaded from production itself, and not from one of its descendants.
+        let is_abandoned = self.is_predecessor(own, other) || own.sources().get(1) == Some(&other.id);
+        fits && is_original && !other.is_loaded_from(own) && !is_abandoned
+    }
+
+    /// Whether a recovery has given up `other`, for `own` or for a former cluster.
+    fn is_predecessor(&self, own: &Profile, other: &Profile) -> bool {
+        self.former
+            .iter()
+            .chain([own])
+            .any(|it| it.succeeds(other) || it.is_recovered() && it.is_loaded_from(other))
+    }
+
+    /// Whether `other` was restored from the history of `own`, or of a former cluster.
+    fn is_restored(&self, own: &Profile, other: &Profile) -> bool {
+        self.former.iter().chain([own]).any(|it| other.is_restore_of(it))
     }
 
     /// Whether `other` has taken the place of `own`, which is at the addresses of `members`.
@@ -246,7 +270,7 @@ impl ClientKnowledge {
         }
 
         let answers_at_most = members.are_mostly(|address| seen.is_at(other, address));
-        if own.succeeds(other) {
+        if self.is_predecessor(own, other) {
             // Dropped members that return take nobody back. The end of a rehearsal does: somebody
             // has started the predecessor where its successor was.
             let was_renamed = !own.may_be_called(self.usual_name())
@@ -259,6 +283,6 @@ impl ClientKnowledge {
         let has_usual_name = !own.may_be_called(self.usual_name()) && other.may_be_called(self.usual_name());
         has_name && members.are_mostly(|address| seen.has(other, address))
             || has_usual_name && self.has_most_seeds(other, seen)
-            || other.is_restore_of(own) && answers_at_most
+            || self.is_restored(own, other) && answers_at_most
     }
 }

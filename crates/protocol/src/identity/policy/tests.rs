@@ -2,7 +2,7 @@
 //! the addresses 1, 2 and 3.
 //!
 //! A cluster is written `ID NAME ROSTER ANSWERING`, and an id of two digits was recovered from the
-//! first. More words may follow: `<ID` for its source, `#N` for etcd's cluster id, `changed` if its
+//! first. More words may follow: `<ID` for a source, `#N` for etcd's cluster id, `changed` if its
 //! members have, `walled` if its acceptors can't be reached, and `named` if its roster spells the
 //! addresses in another way. `refuse HOSTS` are those that are down, but not silent.
 
@@ -55,12 +55,14 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     // etcdutl gives a restored cluster another id of etcd's.
     ("file", "1 a 123 123 #1", "2 a 123 12 #2 <1", "Move 2 Replacement"),
     ("file", "2 a 123 123 #2 <1", "3 a 123 12 #3 <1", "Move 3 Replacement"),
+    ("file", "2 a 123 123 #2 <1; 3 a 123 123 #3 <1", "4 a 123 12 #4 <2", "Move 4 Replacement"),
     ("file", "12 a 123 123 #1", "3 a 123 12 #3 <1", "Move 3 Replacement"),
     ("file", "1 a 123 123 #1", "2 a 123 123 #2 <7", "Refuse TakenAddresses"),
     ("file", "1 a 123 123 #1", "2 b 123 123 #2 <1", "Refuse TakenAddresses"),
     ("file", "1 a 123 123 #1", "2 a 12345 145 #2 <1", "Refuse TakenAddresses"),
     // A choice on few addresses is corrected, unless the others are retired hosts.
     ("file", "2 a 1 1, refuse 23", "2 a 1 1, 1 a 123 23", "Move 1 MostAddresses"),
+    ("file", "2 a 1 1 <1, refuse 23; 3 a 1 1 <1", "3 a 1 1, 1 a 123 23", "Move 1 MostAddresses"),
     ("file", "2 a 1 1, refuse 23", "2 a 1 1, 1 a 123 2", "Stay"),
     ("endpoints", "2 b 1 1, refuse 23", "2 b 1 1, 1 a 123 23", "Move 1 MostAddresses"),
     ("endpoints", "2 b 1 1 <1, refuse 23", "2 b 1 1, 1 a 234 23", "Move 1 MostAddresses"),
@@ -74,6 +76,9 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("file", "1 a 123 123; 12 a 1 1", "1 a 123 23", "Stay"),
     ("file", "1 a 123 123; 12 b 145 145", "1 a 123 23", "Stay"),
     ("file", "1 a 123 123; 12 b 145 145", "1 a 123 123", "Move 1 Replacement"),
+    ("file", "12 a 1 1 <1; 3 a 1 1 <12", "3 a 1 1, 1 a 123 23", "Stay"),
+    ("file", "12 a 1 1 <1; 3 a 1 1 <12", "1 a 123 23", "Stay"),
+    ("file", "3 a 1 1 <12 <1, refuse 23", "3 a 1 1, 1 a 123 23", "Stay"),
     ("file", "12 a 123 123", "1 a 123 123", "Move 1 Replacement"),
     // The daemons p3 and l3. What they have seen before is their data.
     ("daemon", "1 a 123 1", "2 a 123 123", "Move 1 Data"),
@@ -106,16 +111,17 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
 ];
 
 fn profile(words: &[&str]) -> Profile {
-    let number = |mark: char| words.iter().find_map(|word| word.strip_prefix(mark)?.parse::<u64>().ok());
+    let numbers =
+        |mark: char| words.iter().filter_map(move |word| word.strip_prefix(mark)?.parse::<u64>().ok());
     let mut profile = cluster(words[0].parse().unwrap(), "", words[2]);
-    profile.name = Some(ClusterName::new(words[1], number('#')));
+    profile.name = Some(ClusterName::new(words[1], numbers('#').next()));
 
     let roster = Arc::make_mut(&mut profile.rosters.now);
     roster.number += u64::from(words.contains(&"changed"));
     if words.contains(&"named") {
         roster.addresses.values_mut().for_each(|address| address.insert_str(0, "host"));
     }
-    roster.set_sources(number('<').map(|id| ClusterId(id.into())).as_slice());
+    roster.set_sources(&Vec::from_iter(numbers('<').map(|id| ClusterId(id.into()))));
     profile
 }
 
