@@ -194,9 +194,13 @@ impl ClientKnowledge {
             None => {
                 let found = Found::at(&addresses, intruders(), seen);
                 let reason = Reason::TakenAddresses(own.clone().into(), found);
-                // A part of its own cluster answers, and the rest has room to come back.
-                let may_return = seen.profile(own.id).is_some()
-                    && !members.are_mostly(|address| seen.is_taken_from(&own, address));
+
+                // A stranger on a dead member's host explains no outage. A namesake may.
+                let is_replaced = seen.profile(own.id).is_none()
+                    && intruders()
+                        .any(|it| it.may_be_called(own.name.as_ref()) || self.is_restored(&own, it));
+                let may_return =
+                    !is_replaced && !members.are_mostly(|address| seen.is_taken_from(&own, address));
                 if may_return { Verdict::Wait(reason) } else { Verdict::Refuse(reason) }
             }
         }

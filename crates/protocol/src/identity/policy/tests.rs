@@ -46,6 +46,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("file", "1 a 123 123", "2 b 123 123", "Refuse TakenAddresses"),
     ("file", "1 a 123 123", "2 a 145 145", "Refuse TakenAddresses"),
     ("file", "1 a 123 123", "2 a 145 145, 1 a 123 2", "Wait TakenAddresses"),
+    ("file", "1 a 123 123", "2 b 145 145", "Wait TakenAddresses"),
     ("file", "1 a 123 123", "2 a 123 1", "Wait TooFewAnswers"),
     ("file", "1 a 123 123", "2 a 12345 145, 1 a 123 23", "Stay"),
     ("file", "1 a 123 123", "refuse 123", "Stay"),
