@@ -281,8 +281,8 @@ impl Affiliation {
             ),
             (Some(old), _) => warn!("moves to cluster {new}, which has taken the place of {old}"),
             (None, Ground::FewAddresses) => warn!(
-                "uses {new}, which has few of this client's addresses, and keeps asking the others: if it is the right \
-                 cluster, name its current members in the cluster file or the endpoints"
+                "uses {new}, which has few of this client's addresses, and may leave it for a cluster that returns to \
+                 the others: if it is the right one, name its current members in the cluster file or the endpoints"
             ),
             (None, _) if !new.may_be_called(Some(&self.name)) => warn!(
                 "the cluster file is for {}, but its addresses are those of {new}, which is used: correct the file",
