@@ -51,7 +51,8 @@ impl Scope {
     /// Connects to the node that `hello` is for.
     pub async fn dial(&self, cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
         let began = Instant::now();
-        let link = exchange_hellos(cluster, hello, timeout).await?;
+        // The box keeps callers' futures far from the compiler's limit of nesting.
+        let link = Box::pin(exchange_hellos(cluster, hello, timeout)).await?;
         let (Scope::Own(affiliation), Some(theirs)) = (self, link.profile()) else { return Ok(link) };
         let address = cluster.address(hello.to).unwrap_or_default();
 
@@ -83,7 +84,7 @@ impl Scope {
         timeout: Duration,
     ) -> Option<Members> {
         let affiliation = self.affiliation().cloned().unwrap_or_else(|| Affiliation::of_file(cluster));
-        Survey::new(affiliation, cluster, from, timeout).find_members().await
+        Box::pin(Survey::new(affiliation, cluster, from, timeout).find_members()).await
     }
 
     /// See [`dial_member`].
