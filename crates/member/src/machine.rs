@@ -35,7 +35,7 @@ use crate::like_etcd::home::Home;
 use crate::like_etcd::load::Source;
 use crate::like_etcd::{Origin, Started};
 use crate::member_list::{Entry, Known, Report};
-use crate::wait::Wait;
+use crate::wait::{ACCEPTOR_TIMEOUT, Wait};
 pub(crate) use reason::Reason;
 pub use reason::Removed;
 use reason::{Loss, Others};
@@ -425,7 +425,7 @@ impl Machine {
     /// This directory may be the best that is left, so the advice depends on the other members.
     fn explain(&mut self, loss: Loss) -> Vec<Action> {
         self.state = State::Explaining(loss);
-        vec![Action::Cancel, Action::Do(Task::Settle(FAREWELL))]
+        vec![Action::Cancel, Action::Do(Task::Settle(ACCEPTOR_TIMEOUT))]
     }
 
     fn on_settled(&mut self, settled: Option<Known>) -> Vec<Action> {

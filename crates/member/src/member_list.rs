@@ -12,6 +12,7 @@ mod reconfiguration;
 mod registry;
 
 pub use list::{Change, ChangeError, Entry, MemberList, checked_urls, stable_id};
+pub(crate) use reconfiguration::SILENCE_TIMEOUT;
 pub use reconfiguration::{REQUEST_TIMEOUT, change, reach_moved};
 pub(crate) use registry::Report;
 pub use registry::{Known, Registry};

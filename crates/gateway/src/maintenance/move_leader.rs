@@ -16,8 +16,10 @@ use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::settings::address;
 
-/// How long the handover is tried.
+/// How long the handover is tried on quick disks.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The replies of a quorum that it waits for: to the open slots, to Phase 1, and to a first slot.
+const QUORUM_REPLIES: u32 = 3;
 
 impl CallContext {
     pub(crate) async fn move_leader(
@@ -53,7 +55,8 @@ impl CallContext {
             return Err(bad_target());
         }
         if let Some(to) = near.into_iter().find(|proposer| Some(*proposer) != leader) {
-            synod_operator::move_leader(&cluster, Some(to), TIMEOUT)
+            let timeout = TIMEOUT + QUORUM_REPLIES * membership.poller().disk_delay();
+            synod_operator::move_leader(&cluster, Some(to), timeout)
                 .await
                 .map_err(|error| unavailable(&error))?;
         }

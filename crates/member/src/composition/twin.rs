@@ -18,9 +18,10 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::Composition;
 use crate::member_list::Registry;
+use crate::wait::ACCEPTOR_TIMEOUT;
 
-/// How long a process may take to reply.
-pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a process of any role may take to reply.
+pub(crate) const REPLY_TIMEOUT: Duration = ACCEPTOR_TIMEOUT;
 
 /// Longer than a peer pauses between two attempts to connect.
 pub(crate) fn listening_time(cluster: &Cluster) -> Duration {

@@ -36,11 +36,10 @@ use super::home::Home;
 use super::plan;
 use crate::member_list::{Entry, Registry};
 use crate::syntax::{address, is_https, socket_path};
+use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// Time between two reviews of the open connections.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a member may take to tell its key's digest.
-const DIGEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long an outsider's handshake waits for a quorum. `synod status` must work without one.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -125,7 +124,7 @@ impl PeerGate {
     }
 
     async fn digest_at(&self, address: &str) -> Option<String> {
-        Some(with_timeout(DIGEST_TIMEOUT, facts_at(&self.cluster, address, None)).await.ok()??.key_digest)
+        Some(with_timeout(ACCEPTOR_TIMEOUT, facts_at(&self.cluster, address, None)).await.ok()??.key_digest)
     }
 
     /// Whether this member answers at its listed `address`. Behind a NAT, only the others may reach
@@ -135,7 +134,7 @@ impl PeerGate {
         let expected = &Some((address.to_string(), self.own_digest()));
         let list = self.registry.list();
         let asked = list.voters().filter(|other| other.number != number).map(|other| async move {
-            let reply = self.registry.call(other, Trailer::LookFor(number), 2 * DIGEST_TIMEOUT).await;
+            let reply = self.registry.call(other, Trailer::LookFor(number), 2 * ACCEPTOR_TIMEOUT).await;
             reply.is_ok_and(|facts| facts.map_or(is_advertised, |facts| facts.found == *expected))
         });
 
@@ -149,7 +148,7 @@ impl PeerGate {
         let list = self.registry.list();
         let others = list.voters().filter(|other| other.number != key.number);
         let told =
-            others.map(|other| self.registry.call(other, Trailer::Moved(key, url.into()), DIGEST_TIMEOUT));
+            others.map(|other| self.registry.call(other, Trailer::Moved(key, url.into()), ACCEPTOR_TIMEOUT));
         join_all(Vec::from_iter(told)).await;
     }
 

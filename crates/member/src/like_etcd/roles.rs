@@ -102,8 +102,8 @@ impl MemberRoles {
         );
 
         let own = server.own_cluster();
-        let registry =
-            Arc::new(Registry::new(own.clone(), number, home.record.known.clone(), config.max_learners));
+        let registry = Registry::new(own.clone(), number, home.record.known.clone(), config.max_learners);
+        let registry = Arc::new(registry.with_probes(server.roles().probes().clone()));
         let gate = Arc::new(PeerGate::new(&config.flags, &security, home.clone(), Arc::clone(&registry)));
         server.roles().set_gate(gate.clone());
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use synod_client::{Client, Consistency, Options};
+use synod_protocol::transport::timeouts::JOIN_RETRY;
 use synod_protocol::{LearnerId, Slot};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -17,7 +18,7 @@ use super::roles::{MemberRoles, POLL_INTERVAL};
 use super::{plan, quota};
 use crate::composition::announce;
 use crate::gateway::{ClientPorts, Gateway};
-use crate::member_list::{Change, ChangeError, Entry, REQUEST_TIMEOUT, Registry, change};
+use crate::member_list::{Change, ChangeError, Entry, REQUEST_TIMEOUT, Registry, SILENCE_TIMEOUT, change};
 use crate::wait::{Wait, Waiting};
 
 /// How long the clients' ports stay closed while there is no leader: many programs take an open
@@ -196,8 +197,11 @@ async fn insist(registry: &Registry, wanted: &Change) {
             Ok(_) => return,
             Err(ChangeError::TimedOut) => waiting.pause(Wait::Unrecorded).await,
             Err(error) => {
-                // The leader makes one change at a time, and others get their turn meanwhile.
-                sleep(2 * began.elapsed()).await;
+                // The leader makes one change at a time, and others get their turn meanwhile. An
+                // attempt that has failed sooner has left no request there.
+                if began.elapsed() >= SILENCE_TIMEOUT {
+                    sleep(JOIN_RETRY).await;
+                }
                 waiting.pause(Wait::Unadmitted(error.to_string())).await;
             }
         }

@@ -18,13 +18,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::list::{Change, ChangeError, Entry, MemberList, precondition};
 use super::registry::{REPLY_TIMEOUT, Registry, is_quorum, pause_since};
+use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// How long a call to the cluster may take. etcd gives up after 7 seconds too.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// The chosen slots that a member may have left to apply, and still count as caught up.
 const MAX_LAG_SLOTS: u64 = 1_000;
 /// How long the leader may fail to reach a new acceptor. Other changes wait meanwhile.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The replies of a quorum that a change waits for, one after the other, with its checks.
+const REPLIES_PER_CHANGE: u32 = 8;
 
 fn not_in_sync() -> ChangeError {
     precondition("can only promote a learner member which is in sync with leader")
@@ -32,7 +35,13 @@ fn not_in_sync() -> ChangeError {
 
 /// Returns the settled list with this change. After a timeout, the change may still take effect.
 pub async fn change(registry: &Registry, change: &Change) -> Result<MemberList, ChangeError> {
-    timeout(REQUEST_TIMEOUT, put_in_force(registry, change)).await.unwrap_or(Err(ChangeError::TimedOut))
+    let mut silent_since = None;
+    let work = Box::pin(put_in_force(registry, change, &mut silent_since));
+    match registry.within(REQUEST_TIMEOUT, REPLIES_PER_CHANGE, work).await {
+        Some(result) => result,
+        None if silent_since.is_some() => Err(not_in_sync()),
+        None => Err(ChangeError::TimedOut),
+    }
 }
 
 /// Lets all roles reach the member `id`, if it runs at these URLs and not where the list says. The
@@ -51,13 +60,23 @@ pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
     registry.expect_at(&places);
     let places = &places;
     let tell = |(node, address): (NodeId, String)| async move {
-        registry.file().with_node(node, &address).connect(node, REPLY_TIMEOUT).await?.expect_at(places).await
+        registry
+            .file()
+            .with_node(node, &address)
+            .connect(node, ACCEPTOR_TIMEOUT)
+            .await?
+            .expect_at(places)
+            .await
     };
     // Those that can't be told learn it from the next roster.
     join_all(registry.addresses().into_iter().map(tell)).await;
 }
 
-async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList, ChangeError> {
+async fn put_in_force(
+    registry: &Registry,
+    change: &Change,
+    silent_since: &mut Option<Instant>,
+) -> Result<MemberList, ChangeError> {
     // The roles may have found a moved member of which this registry knows nothing.
     if let Change::Update { id, peer_urls } = change
         && timeout(REPLY_TIMEOUT, registry.settled()).await.is_err()
@@ -65,17 +84,16 @@ async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList
         reach_moved(registry, *id, peer_urls).await;
     }
 
-    let began = Instant::now();
-    let mut request: Option<ReconfigRequest> = None;
-    loop {
-        if !registry.known().is_replicated {
-            check_version(registry).await?;
-        }
+    if !registry.known().is_replicated {
+        check_version(registry).await?;
+    }
 
-        let rosters = registry.settled().await;
+    let mut rosters = registry.settled().await;
+    let mut has_asked = false;
+    loop {
         let replicated = MemberList::of(&rosters.now);
         let list = replicated.clone().unwrap_or_else(|| registry.list());
-        if request.is_some() && list.shows(change) {
+        if has_asked && list.shows(change) {
             return Ok(list);
         }
         let next = list.after(change, registry.max_learners())?;
@@ -83,32 +101,61 @@ async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList
             return Ok(next);
         }
 
-        // The same request is repeated while it fits, so that the leader goes on with it.
-        let current = match request.take().filter(|request| request.heir.number == rosters.now.number + 1) {
-            Some(current) => current,
-            // The joint step waits for a quorum, so no member has to answer that is down.
-            None => ReconfigRequest {
-                heir: next_roster(registry, &rosters, &list, &next).await?,
-                without: rosters.acceptors(),
-            },
+        // The joint step waits for a quorum, so no member has to answer that is down.
+        let request = ReconfigRequest {
+            heir: next_roster(registry, &rosters, &list, &next).await?,
+            without: rosters.acceptors(),
         };
+        has_asked = true;
+        rosters = tokio::select! {
+            biased;
+            newer = settled_from(registry, request.heir.number) => newer,
+            error = keep_requesting(registry, &request, silent_since) => return Err(error),
+        };
+        *silent_since = None;
+    }
+}
 
-        match ask_leader(registry, request.insert(current)).await {
-            Some(ReconfigReply::UnderWay(progress))
-                if !progress.silent.is_empty() && began.elapsed() > SILENCE_TIMEOUT =>
-            {
-                return Err(not_in_sync());
-            }
-            Some(ReconfigReply::Refused { why }) => return Err(precondition(&why)),
-            Some(_) | None => sleep(pause_since(began)).await,
+/// Waits until a roster with this number or a higher one is settled.
+async fn settled_from(registry: &Registry, number: u64) -> Rosters {
+    let began = Instant::now();
+    loop {
+        sleep(pause_since(began)).await;
+        let rosters = registry.settled().await;
+        if rosters.now.number >= number {
+            return rosters;
         }
+    }
+}
+
+/// Repeats a request until it fails. The leader drops a change that nobody requests, so this waits
+/// for no acceptor. `silent_since` tells since when the leader hasn't reached a new one.
+async fn keep_requesting(
+    registry: &Registry,
+    request: &ReconfigRequest,
+    silent_since: &mut Option<Instant>,
+) -> ChangeError {
+    let began = Instant::now();
+    loop {
+        match ask_leader(registry, request).await {
+            Some(ReconfigReply::UnderWay(progress)) if !progress.silent.is_empty() => {
+                let silence = silent_since.get_or_insert_with(Instant::now).elapsed();
+                if silence > SILENCE_TIMEOUT + registry.disk_delay().await {
+                    return not_in_sync();
+                }
+            }
+            Some(ReconfigReply::Refused { why }) => return precondition(&why),
+            Some(_) => *silent_since = None,
+            None => {}
+        }
+        sleep(pause_since(began)).await;
     }
 }
 
 /// Release 0.1.1 knows no member list, and a cluster may go back to it below version 4.
 async fn check_version(registry: &Registry) -> Result<(), ChangeError> {
     let own = AcceptorId(registry.number()).into();
-    let report = async { registry.file().connect(own, REPLY_TIMEOUT).await?.versions().await };
+    let report = async { registry.file().connect(own, ACCEPTOR_TIMEOUT).await?.versions().await };
     if report.await.ok().flatten().and_then(|report| report.known) >= Some(ClusterVersion::V4) {
         return Ok(());
     }
@@ -179,7 +226,7 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
     match registry
         .file()
         .with_node(acceptor, &address)
-        .form(AcceptorId(member.number), step, REPLY_TIMEOUT)
+        .form(AcceptorId(member.number), step, 2 * ACCEPTOR_TIMEOUT)
         .await
     {
         // A learner that hears no leader may have missed the roster that its acceptor has just got.
@@ -212,14 +259,17 @@ async fn check_quorum(
         replies.extend([ask(place.clone(), false), ask(place, true)]);
     }
 
-    let mut answered = BTreeSet::new();
-    while let Some(reply) = replies.next().await {
-        answered.extend(reply);
-        if is_quorum(roster, |acceptor| answered.contains(&acceptor)) {
-            return Ok(());
+    let quorum = async {
+        let mut answered = BTreeSet::new();
+        while let Some(reply) = replies.next().await {
+            answered.extend(reply);
+            if is_quorum(roster, |acceptor| answered.contains(&acceptor)) {
+                return Ok(());
+            }
         }
-    }
-    Err(ChangeError::Unhealthy)
+        Err(ChangeError::Unhealthy)
+    };
+    registry.within(ACCEPTOR_TIMEOUT, 1, quorum).await.unwrap_or(Err(ChangeError::Unhealthy))
 }
 
 /// Sends the request to all proposers, so that a dead one costs no time. Returns a leader's reply.

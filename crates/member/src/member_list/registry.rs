@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use synod_client::Client;
+use synod_daemon::Probes;
 use synod_link::{LinkError, facts_at, host, with_timeout};
 use synod_operator::ScopedCluster;
 use synod_protocol::member_key::{PublicFacts, Trailer};
@@ -23,8 +24,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::list::{Entry, MemberList};
+use crate::wait::ACCEPTOR_TIMEOUT;
 
-/// How long one process may take to reply.
+/// How long a proposer or a learner may take to reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long only the own link to a member is tried.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -72,6 +74,8 @@ pub struct Registry {
     /// The number of the newest roster that was found settled.
     settled: AtomicU64,
     unlisted_urls: watch::Sender<Vec<String>>,
+    /// This member's roles, if they run.
+    probes: Option<Probes>,
 }
 
 impl Registry {
@@ -88,6 +92,36 @@ impl Registry {
             served,
             settled,
             unlisted_urls: watch::Sender::default(),
+            probes: None,
+        }
+    }
+
+    pub(crate) fn with_probes(self, probes: Probes) -> Registry {
+        Registry { probes: Some(probes), ..self }
+    }
+
+    /// What slow disks add to a quorum's reply, as the own learner has measured it.
+    pub(super) async fn disk_delay(&self) -> Duration {
+        let report = async { self.probes.as_ref()?.report_of(LearnerId(self.number).into()).await };
+        timeout(HEAD_START, report).await.ok().flatten().map_or(Duration::ZERO, |report| report.disk_delay)
+    }
+
+    /// Gives `work` this `limit`, and what slow disks add to so many `replies` of a quorum.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        replies: u32,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        // Idle disks turn out to be slow only during the work.
+        let expiry = async {
+            sleep(limit).await;
+            sleep(replies * self.disk_delay().await).await;
+        };
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = expiry => None,
         }
     }
 
@@ -202,7 +236,7 @@ impl Registry {
     /// shortcut to this process's own roles.
     pub(super) async fn answers_at(&self, address: &str) -> bool {
         let reply =
-            timeout(REPLY_TIMEOUT, synod_link::members_at(&self.file, address, ClientId(host::random())))
+            timeout(ACCEPTOR_TIMEOUT, synod_link::members_at(&self.file, address, ClientId(host::random())))
                 .await;
         matches!(reply, Ok(Ok(Some(members))) if members.cluster == self.known.borrow().cluster)
     }
@@ -211,7 +245,7 @@ impl Registry {
     pub(crate) async fn ask(&self, node: NodeId, address: &str) -> Option<Rosters> {
         let cluster = self.file.with_node(node, address);
         let from = ClientId(host::random()).into();
-        let reported = synod_link::fetch_members(&cluster, from, node, REPLY_TIMEOUT).await.ok()?;
+        let reported = synod_link::fetch_members(&cluster, from, node, ACCEPTOR_TIMEOUT).await.ok()?;
         // The record of a directory of release 0.1.1 may not name its cluster yet.
         let is_own = cluster.scope().affiliation().is_none_or(|server| server.id() == reported.cluster);
         (is_own && self.adopt(&reported)).then_some(reported.rosters)
@@ -237,7 +271,7 @@ impl Registry {
         let others = list.voters().filter(|other| ![self.number, number].contains(&other.number));
 
         let mut replies = FuturesUnordered::from_iter(others.map(|other| async move {
-            let facts = self.call(other, Trailer::LookFor(number), REPLY_TIMEOUT).await.ok()??;
+            let facts = self.call(other, Trailer::LookFor(number), 2 * ACCEPTOR_TIMEOUT).await.ok()??;
             let ((found_at, _), (id, roster)) = facts.found.zip(facts.found_roster)?;
             (found_at == address && Some(id) == cluster).then_some(roster)
         }));
@@ -253,7 +287,7 @@ impl Registry {
     pub(crate) async fn refresh(&self) {
         if !self.ask_own_roles().await {
             // Without a quorum, the list stays as it is known.
-            let _ = timeout(REPLY_TIMEOUT, self.settled()).await;
+            let _ = timeout(ACCEPTOR_TIMEOUT, self.settled()).await;
         }
     }
 
