@@ -12,10 +12,12 @@ mod from_file;
 mod member_calls;
 mod mishaps;
 mod neighbours;
+mod pace;
 mod peer_port;
 mod quiet;
 #[path = "../../src/restored.rs"]
 mod restored;
+mod slowness;
 
 use std::time::Duration;
 
@@ -92,5 +94,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             sleep(Duration::from_millis(200)).await;
         }
     };
-    timeout(Duration::from_secs(90), wait).await.unwrap_or_else(|_| panic!("waited in vain for {what}"));
+    timeout(Duration::from_secs(90) + pace::syncs(60), wait)
+        .await
+        .unwrap_or_else(|_| panic!("waited in vain for {what}"));
 }

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::etcds::{CALL_TIMEOUT, Etcd, by_url, error_of, found, hosts};
 use super::mishaps::{self, below};
+use super::pace::{self, syncs};
 use super::until;
 use crate::seeds::for_several_seeds;
 
@@ -47,7 +48,11 @@ impl World {
         let mut answer = Value::Null;
         until(&format!("{call} {ask}"), async || {
             self.called.set(self.any_member());
-            let time = if below(3) == 0 { Duration::from_millis(below(80) as u64) } else { CALL_TIMEOUT };
+            let time = if below(3) == 0 {
+                Duration::from_millis(below(80) as u64)
+            } else {
+                CALL_TIMEOUT + syncs(20)
+            };
             answer = self.all[self.called.get()]
                 .call_within(time, "", &format!("cluster/member/{call}"), ask.clone())
                 .await;
@@ -128,7 +133,7 @@ impl World {
 
     async fn disturb(&self) {
         for _ in 0..4 {
-            pause(1_200).await;
+            pause(1_200 + syncs(4).as_millis() as usize).await;
             let index = if below(2) == 0 { self.called.get() } else { self.any_member() };
             let victim = &self.all[index];
             let kind = below(4);
@@ -158,7 +163,9 @@ impl World {
         for key in (0..).map(|number| format!("k{number}")).take_while(|_| !self.is_over.get()) {
             pause(300).await;
             let call = async |call| {
-                self.all[self.any_member()].call_within(CALL_TIMEOUT / 4, "", call, json!({"key": key})).await
+                self.all[self.any_member()]
+                    .call_within(CALL_TIMEOUT / 4 + syncs(4), "", call, json!({"key": key}))
+                    .await
             };
             if call("kv/put").await["header"].is_object() {
                 let read = call("kv/range").await;
@@ -185,6 +192,7 @@ fn members_come_and_go_among_crashes_and_cuts() {
             called: Cell::default(),
             is_over: Cell::default(),
         };
+        pace::draw(&world.all);
         found(&world.all[..founders], "").await;
         world.all[0].put("k", "first").await;
         let changes = async {

@@ -7,8 +7,8 @@ use synod_operator::{current_leader, overview};
 use tokio::time::sleep;
 
 use super::etcds::{Etcd, error_of, found, hosts};
-use super::{page, until};
-use crate::for_seeds;
+use super::{pace, page, until};
+use crate::seeds::{for_seeds, for_several_seeds};
 
 async fn status(member: &Etcd) -> Value {
     member.call("maintenance/status", json!({})).await
@@ -47,14 +47,15 @@ fn the_leader_is_the_member_whose_proposer_leads_and_its_loss_leaves_the_others_
 
 #[test]
 fn a_member_that_no_leader_reaches_is_alive_but_not_healthy() {
-    for_seeds(async || {
+    for_several_seeds(2, async || {
         let all = hosts::<3>();
+        pace::draw(&all);
         found(&all, "").await;
         assert_eq!(defects(&all[0]).await, "");
         let leader = leader(&all).await;
         let member = all.iter().find(|it| it.name != leader.name).unwrap();
         member.host.change_route(&leader.host, |route| route.is_cut = true);
-        sleep(Duration::from_secs(5)).await;
+        sleep(pace::notice_time()).await;
         for path in ["/health", "/readyz"] {
             let (code, text) = page(&member.address(), path).await;
             assert!(code == 503 && text.contains("hears no leader"), "it is healthy without a vote: {text}");

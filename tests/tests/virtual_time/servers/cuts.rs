@@ -7,18 +7,19 @@ use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::etcds::{Etcd, found, hosts};
+use super::pace::{self, syncs};
 use super::until;
 use crate::seeds::{for_several_seeds, seed};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Eight election timeouts.
+/// For a call on quick disks, at any election timeout.
 const PROMISE: Duration = Duration::from_secs(2);
 
 async fn call(member: &Etcd, call: &str, ask: Value) -> Value {
-    let answer = member.call_within(PROMISE, "", call, ask).await;
+    let answer = member.call_within(PROMISE + syncs(5), "", call, ask).await;
     let answer = answer.get("result").unwrap_or(&answer).clone();
     assert!(answer["header"].is_object(), "I26: {} doesn't serve {call}: {answer}", member.name);
     answer
@@ -26,16 +27,19 @@ async fn call(member: &Etcd, call: &str, ask: Value) -> Value {
 
 /// The clients of one member, for twelve seconds. They read what they have written at `other`.
 async fn work(member: &Etcd, other: &Etcd) {
-    let lease = json!({"ID": call(member, "lease/grant", json!({"TTL": 3})).await["ID"]});
+    // A holder renews only once it has the last reply.
+    let ttl = 3 + syncs(2).as_secs();
+    let lease = json!({"ID": call(member, "lease/grant", json!({"TTL": ttl})).await["ID"]});
+    let end = Instant::now() + 12 * SECOND;
     let renew = async {
-        for _ in 0..12 {
+        while Instant::now() < end {
             sleep(SECOND).await;
             let renewed = call(member, "lease/keepalive", lease.clone()).await;
             assert!(!renewed["TTL"].is_null(), "I26: a live holder at {} has lost its lease", member.name);
         }
     };
     let write_and_read = async {
-        for round in 0..24 {
+        for round in (0..24).take_while(|_| Instant::now() < end) {
             let value = format!("v{round}");
             call(other, "kv/put", json!({"key": member.name, "value": value})).await;
             let read = call(member, "kv/range", json!({"key": member.name})).await;
@@ -61,6 +65,7 @@ fn i26_a_member_that_reaches_the_leader_serves_every_call() {
         let mut random = StdRng::seed_from_u64(seed());
         let all = hosts::<5>();
         let all = &all[..[3, 4, 5, 5, 5][random.random_range(0..5)]];
+        pace::draw(all);
         found(all, "").await;
         sleep(3 * SECOND).await;
         let id = all[0].call("maintenance/status", json!({})).await["leader"].take();

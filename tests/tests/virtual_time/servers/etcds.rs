@@ -11,7 +11,7 @@ use synod_link::host::Host;
 use synod_protocol::Cluster;
 use tokio::time::timeout;
 
-use super::{Running, page, request, until};
+use super::{Running, pace, page, request, until};
 use crate::json::{request_text, strip};
 use crate::seeds::{folder, log_of};
 
@@ -87,10 +87,11 @@ impl Etcd {
     pub(super) fn restart(&self, more: &str) {
         self.kill();
         let line = format!(
-            "--name {} --listen-peer-urls {} --listen-client-urls http://{} {} {more} --data-dir",
+            "--name {} --listen-peer-urls {} --listen-client-urls http://{} {} {} {more} --data-dir",
             self.name,
             self.peer_url(),
             self.address(),
+            pace::flag(),
             self.flags.borrow()
         );
         let mut arguments = Vec::from_iter(line.split_whitespace().map(String::from));
@@ -182,7 +183,7 @@ impl Etcd {
     }
 
     pub(super) async fn call(&self, call: &str, ask: Value) -> Value {
-        self.call_within(PATIENT, "", call, ask).await
+        self.call_within(PATIENT + pace::syncs(20), "", call, ask).await
     }
 
     pub(super) async fn put(&self, key: &str, value: &str) {

@@ -1,0 +1,206 @@
+//! On slow disks and with long election timeouts, members are slow and nothing worse.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use synod_gateway::api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use synod_operator::overview;
+use tokio::time::{sleep, timeout};
+
+use super::condition::leader;
+use super::etcds::{Etcd, error_of, found, hosts};
+use super::mishaps::below;
+use super::pace::{self, syncs};
+use super::{page, until};
+use crate::frames::Connection;
+use crate::seeds::{for_seeds, for_several_seeds};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Plays a scene while a client of `member` keeps the disks busy.
+async fn under_writes(member: &Etcd, scene: impl Future<Output = ()>) {
+    let write = async {
+        loop {
+            member.call_within(SECOND, "", "kv/put", json!({"key": "load"})).await;
+            sleep(SECOND / 4).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = scene => {}
+        () = write => {}
+    }
+}
+
+async fn leader_and_term(member: &Etcd) -> [Value; 2] {
+    let status = member.call("maintenance/status", json!({})).await;
+    ["leader", "raftTerm"].map(|field| status[field].clone())
+}
+
+async fn grant(member: &Etcd, id: i64) {
+    assert_eq!(error_of(&member.call("lease/grant", json!({"ID": id, "TTL": 5})).await), "");
+}
+
+async fn has_ended(member: &Etcd, id: i64) -> bool {
+    member.call("lease/timetolive", json!({"ID": id})).await["TTL"] == "-1"
+}
+
+/// Renews the leases 1 to 3 in turn on one stream, for half a minute.
+async fn hold_leases(member: &Etcd) {
+    let connection = Connection::open(&member.address()).await;
+    let mut stream = connection.call("/etcdserverpb.Lease/LeaseKeepAlive", &[]).await;
+    for turn in 0..60 {
+        stream.send(&LeaseKeepAliveRequest { id: 1 + turn % 3 });
+        sleep(SECOND / 2).await;
+    }
+
+    for turn in 0..60 {
+        let renewed: LeaseKeepAliveResponse = stream.next().await.unwrap().unwrap();
+        assert!(renewed.ttl > 0, "a live holder has lost its lease at renewal {turn}");
+    }
+}
+
+async fn stays_healthy(member: &Etcd) {
+    let probe = async {
+        for path in ["/health", "/readyz"].iter().cycle() {
+            let (code, text) = page(&member.address(), path).await;
+            assert_eq!(code, 200, "slow disks fail {path} of {}: {text}", member.name);
+            sleep(SECOND / 2).await;
+        }
+    };
+    timeout(30 * SECOND, probe).await.unwrap_err();
+}
+
+#[test]
+fn disks_that_all_turn_slow_now_and_then_cost_no_lead_no_health_and_no_live_lease() {
+    for_several_seeds(2, async || {
+        let all = hosts::<3>();
+        pace::draw(&[]);
+        found(&all, "").await;
+        sleep(3 * SECOND).await;
+        let before = leader_and_term(&all[0]).await;
+        join_all((1..=4).map(|id| grant(&all[0], id))).await;
+
+        let disks = async {
+            for sync_ms in [2_000, 0, 1_000, 0, below(2_000)] {
+                pace::slow_down(&all, Duration::from_millis(sync_ms as u64));
+                sleep(Duration::from_millis((3 * sync_ms + below(5_000)) as u64)).await;
+            }
+        };
+        under_writes(&all[1], async {
+            tokio::join!(biased; disks, hold_leases(&all[below(3)]), join_all(all.iter().map(stays_healthy)));
+            assert!(has_ended(&all[0], 4).await, "a lease lives that nobody renews");
+        })
+        .await;
+        assert_eq!(leader_and_term(&all[0]).await, before, "slow disks have moved the lead");
+    });
+}
+
+#[test]
+fn the_lead_moves_on_request_at_any_pace_and_an_unrenewed_lease_ends_meanwhile() {
+    for_several_seeds(2, async || {
+        let all = hosts::<3>();
+        pace::draw(&[]);
+        pace::slow_down(
+            &all,
+            Duration::from_millis([below(2_000) as u64, 0, 2_000][(crate::seed() % 3) as usize]),
+        );
+        found(&all, "").await;
+        grant(&all[0], 1).await;
+
+        under_writes(&all[0], async {
+            for target in all.iter().cycle().take(6) {
+                sleep(2 * SECOND).await;
+                let ask = json!({"targetID": target.id_of(target).await["ID"]});
+                assert_eq!(error_of(&target.call("maintenance/transfer-leadership", ask).await), "");
+                assert_eq!(leader(&all).await.name, target.name);
+            }
+            assert!(has_ended(&all[0], 1).await, "elections keep a lease alive that nobody renews");
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_hung_disk_holds_up_nobody_and_its_member_is_not_healthy() {
+    for_several_seeds(2, async || {
+        let all = hosts::<3>();
+        pace::draw(&[]);
+        found(&all, "").await;
+        let index = below(3);
+        let hung = &all[index];
+        hung.host.set_sync_time(1_000 * SECOND);
+
+        let write = async {
+            for other in [1, 2].repeat(8) {
+                let answer =
+                    all[(index + other) % 3].call_within(SECOND, "", "kv/put", json!({"key": "a"})).await;
+                assert_eq!(error_of(&answer), "", "a hung disk holds up the others");
+                sleep(SECOND / 2).await;
+            }
+        };
+        let probe = async {
+            sleep(pace::notice_time()).await;
+            assert!(!hung.is_healthy().await, "it is healthy with a hung disk");
+        };
+        tokio::join!(biased; write, probe);
+
+        hung.host.set_sync_time(Duration::ZERO);
+        until("its health", async || hung.is_healthy().await).await;
+    });
+}
+
+#[test]
+fn each_change_of_members_succeeds_at_any_pace() {
+    for_several_seeds(2, async || {
+        let all = hosts::<4>();
+        let [first, second, third, new] = &all;
+        pace::draw(&all);
+        found(&all[..3], "").await;
+
+        under_writes(first, async {
+            let entry = json!({"peerURLs": [new.peer_url()], "isLearner": true});
+            assert_eq!(second.change("add", entry).await, "", "a slow change fails");
+            new.join([second]);
+            third.insist("promote", second.id_of(new).await).await;
+            new.ready().await;
+            assert_eq!(new.change("remove", new.id_of(third).await).await, "", "a slow change fails");
+            third.wipe();
+
+            second.restart("");
+            second.ready().await;
+            let file = second.file();
+            until("a status without defects", async || overview(&file).await.defects(&file).is_empty()).await;
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_joiner_that_nobody_reaches_blocks_neither_other_changes_nor_its_removal() {
+    for_seeds(async || {
+        let all = hosts::<4>();
+        let [members @ .., joiner] = &all;
+        let first = &members[0];
+        pace::draw(&all);
+        found(members, "").await;
+
+        // It is listed at a port at which it doesn't listen.
+        first.insist("add", json!({"peerURLs": [joiner.peer_url()]})).await;
+        let id = first.id_of(joiner).await;
+        joiner.set_cluster(&all.each_ref(), "existing");
+        let url = joiner.peer_url();
+        joiner.restart(&format!(
+            "--listen-peer-urls {} --initial-advertise-peer-urls {url}",
+            url.replace("2380", "2390")
+        ));
+        until("its name", async || first.members().await[&url]["name"] == "m4").await;
+
+        let other = json!({"peerURLs": ["http://127.9.9.9:1"], "isLearner": true});
+        for (call, ask) in [("add", other), ("remove", id)] {
+            sleep(syncs(4) + Duration::from_millis(1_000 + below(9_000) as u64)).await;
+            assert_eq!(first.change(call, ask).await, "", "the joiner blocks {call}");
+        }
+    });
+}
