@@ -248,9 +248,23 @@ impl ClientKnowledge {
             || own.is_loaded_from(other)
             || self.seeds.addresses().iter().all(|seed| seen.lists(other, seed));
 
-        // A drill is loaded from production itself, and not from one of its descendants.
-        let is_abandoned = self.is_predecessor(own, other) || own.sources().get(1) == Some(&other.id);
+        let is_abandoned = self.is_predecessor(own, other) || self.may_hide_recovery(own, other);
         fits && is_original && !other.is_loaded_from(own) && !is_abandoned
+    }
+
+    /// Whether a recovery of `other` may lie further back than the client can see. A backup names
+    /// its cluster and the source of that, and the client knows those that it has used.
+    fn may_hide_recovery(&self, own: &Profile, other: &Profile) -> bool {
+        let mut sources = own.sources();
+        for former in &self.former {
+            if sources.first() == Some(&former.id) && former.id != other.id {
+                sources = former.sources();
+            }
+        }
+
+        let Some(source) = sources.first() else { return false };
+        let was_loaded_itself = sources.iter().any(|earlier| earlier != source);
+        was_loaded_itself && *source != other.id && !other.sources().contains(source)
     }
 
     /// Whether a recovery has given up `other`, for `own` or for a former cluster.

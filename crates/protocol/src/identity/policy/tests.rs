@@ -80,6 +80,11 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("file", "12 a 1 1 <1; 3 a 1 1 <12", "3 a 1 1, 1 a 123 23", "Stay"),
     ("file", "12 a 1 1 <1; 3 a 1 1 <12", "1 a 123 23", "Stay"),
     ("file", "3 a 1 1 <12 <1, refuse 23", "3 a 1 1, 1 a 123 23", "Stay"),
+    ("file", "4 a 1 1 <3 <12, refuse 23", "4 a 1 1 <3 <12, 1 a 123 23", "Stay"),
+    ("file", "3 a 1 1 <12 <1, refuse 23; 4 a 1 1 <3 <12", "4 a 1 1, 1 a 123 23", "Stay"),
+    ("file", "2 a 1 1 <1, refuse 23; 3 a 1 1 <2 <1", "3 a 1 1, 1 a 123 23", "Move 1 MostAddresses"),
+    ("file", "3 a 1 1 <2 <1, refuse 23", "3 a 1 1, 2 a 123 23 <1", "Move 2 MostAddresses"),
+    ("file", "4 a 1 1 <2 <1, refuse 23", "4 a 1 1, 3 a 123 23 <2 <1", "Move 3 MostAddresses"),
     ("file", "12 a 123 123", "1 a 123 123", "Move 1 Replacement"),
     // The daemons p3 and l3. What they have seen before is their data.
     ("daemon", "1 a 123 1", "2 a 123 123", "Move 1 Data"),
