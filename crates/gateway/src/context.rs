@@ -148,7 +148,7 @@ impl CallContext {
     /// Whether the client has asked to fail rather than wait for a leader. Fails if it has, and
     /// there is no leader.
     pub(crate) fn needs_leader(&self, headers: &HeaderMap) -> Result<bool, EtcdError> {
-        let is_required = headers.get(&HAS_LEADER).is_some_and(|is_required| is_required == "true");
+        let is_required = requires_leader(headers);
         if is_required && !self.membership.poller().has_leader() {
             Err(EtcdError::NoLeader)
         } else {
@@ -267,6 +267,11 @@ pub(crate) async fn local_revision(client: &Client, poller: &ClusterPoller) -> R
         }
         local = caught_up => local,
     }
+}
+
+/// Whether the client has asked to fail rather than wait for a leader.
+pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
+    headers.get(&HAS_LEADER).is_some_and(|is_required| is_required == "true")
 }
 
 /// Whether a quorum soon confirms that the cluster has reached `revision`. Then the high-water mark

@@ -210,6 +210,13 @@ impl Affiliation {
         self.state().doubt.as_ref().filter(|doubt| doubt.is_recent()).map(|doubt| doubt.reason.to_string())
     }
 
+    /// The same, if it is in vain to wait for the own cluster.
+    pub fn firm_refusal(&self) -> Option<String> {
+        let state = self.state();
+        let doubt = state.doubt.as_ref().filter(|doubt| doubt.is_recent())?;
+        doubt.hopeless_since.map(|_| doubt.reason.to_string())
+    }
+
     /// The same, if it has lasted so long that calls without a deadline must tell of it.
     pub fn lasting_refusal(&self) -> Option<String> {
         let state = self.state();

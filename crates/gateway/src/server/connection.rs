@@ -264,7 +264,10 @@ impl Connection {
                 Arc::clone(&self.anonymous)
             }
             Err(error) => {
-                let status = Status::from(error);
+                let mut status = Status::from(error);
+                if !router::compares_errors(&request) {
+                    status = router::with_refusal(&self.anonymous, status);
+                }
                 origin.log_denial(&claimed_user(identity, request.headers()), &status);
                 recorder.finish(status.code());
                 return if is_grpc { status.into_http() } else { json::error_response(&status) };

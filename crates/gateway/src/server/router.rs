@@ -9,7 +9,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::authentication::identity::Login;
-use crate::context::CallContext;
+use crate::context::{CallContext, requires_leader};
 use crate::election;
 use crate::error::EtcdError;
 use crate::grpc::{self, Framed, RequestReader};
@@ -41,15 +41,27 @@ pub(crate) async fn dispatch(
     request: Box<Request<Body>>,
     origin: &Origin,
 ) -> Response<Body> {
+    let is_compared = compares_errors(&request);
     respond(&ctx, request, origin).await.unwrap_or_else(|status| {
         origin.log_denial(ctx.user(), &status);
-        if status.code() == tonic::Code::Unavailable
-            && let Some(why) = ctx.client.lasting_refusal()
-        {
-            return Status::unavailable(format!("{}; its gateway says: {why}", status.message())).into_http();
-        }
-        status.into_http()
+        if is_compared { status } else { with_refusal(&ctx, status) }.into_http()
     })
+}
+
+/// Whether the call is a stream that asks to end without a leader. Go's client takes any other
+/// text than etcd's for a broken connection, and would try again in silence.
+pub(super) fn compares_errors<B>(request: &Request<B>) -> bool {
+    is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive"]) && requires_leader(request.headers())
+}
+
+/// Adds to an outage why this gateway refuses the cluster that answers, if it does (S13).
+pub(super) fn with_refusal(ctx: &CallContext, status: Status) -> Status {
+    if status.code() == tonic::Code::Unavailable
+        && let Some(why) = ctx.client.firm_refusal()
+    {
+        return Status::unavailable(format!("{}; its gateway says: {why}", status.message()));
+    }
+    status
 }
 
 async fn respond(
@@ -113,6 +125,7 @@ fn streaming_response<A: Framed>(
     guards: Guards,
     batches: impl Stream<Item = Result<Vec<A>, Status>> + Send + 'static,
 ) -> Response<Body> {
+    let is_compared = guards.needs_leader;
     let guarded = stream::try_unfold((Arc::clone(&ctx), guards, batches.boxed()), |mut state| async {
         let (ctx, Guards { needs_leader, login }, batches) = &mut state;
         let next = if *needs_leader {
@@ -131,7 +144,10 @@ fn streaming_response<A: Framed>(
         }
         Ok(next.map(|next| (next, state)))
     });
-    grpc::streaming(guarded.inspect_err(move |status| origin.log_denial(ctx.user(), status)))
+    grpc::streaming(guarded.map_err(move |status| {
+        origin.log_denial(ctx.user(), &status);
+        if is_compared { status } else { with_refusal(&ctx, status) }
+    }))
 }
 
 /// Makes each message a batch of its own.
