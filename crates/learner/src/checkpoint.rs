@@ -23,8 +23,6 @@ use crate::timer::{Out, Timer};
 
 /// The timer of timed checkpoints.
 pub(crate) const TIMED_CHECKPOINT: NamedTimer = NamedTimer::new("timed checkpoint");
-/// The time after which changes get a checkpoint, however few they are: 10 s by default.
-const INTERVAL_ELECTION_TIMEOUTS: u64 = 40;
 /// A checkpoint has all leases, leased keys and sessions, changed or not. Each this many of them
 /// delay a timed checkpoint by one more interval, which bounds the cost per second.
 const ITEMS_PER_INTERVAL: u64 = 20_000;
@@ -132,7 +130,7 @@ impl Checkpoints {
     }
 
     pub(crate) fn enable_timer(&mut self, tuning: &Tuning) {
-        self.interval_ms = Some(INTERVAL_ELECTION_TIMEOUTS * tuning.election_timeout_ms);
+        self.interval_ms = Some(tuning.times.checkpoint_ms());
     }
 
     pub(crate) fn set_timer(&self, effects: &mut Out) {

@@ -157,6 +157,13 @@ pub enum Control {
     /// too if they are newer, as from an acceptor.
     #[doc(hidden)]
     ReadSlot(u64, Slot, Option<Box<Rosters>>),
+    /// An acceptor tells proposers and learners how many milliseconds its syncs take, or 0 once
+    /// they are quick again.
+    #[doc(hidden)]
+    SyncTime(u64),
+    /// The milliseconds that slow disks add to a write. A client gets it with a pong.
+    #[doc(hidden)]
+    DiskDelay(u64),
 }
 
 /// One control message in a daemon's trace, or a run of messages of one kind.
@@ -213,6 +220,9 @@ impl Control {
             Control::HearsLeader => "relay: hears the leader",
             Control::AskReadSlot(..) => "relay: asks for a quorum read",
             Control::ReadSlot(..) => "relay: the slot of a quorum read",
+            Control::SyncTime(0) => "the disk is quick again",
+            Control::SyncTime(_) => "the disk is slow",
+            Control::DiskDelay(_) => "replies wait for slow disks",
             Control::AskVotes(_) => "recovery: asks for the votes",
             Control::SerializableReads => "asks for serializable reads",
             Control::AskVersions

@@ -26,6 +26,9 @@ pub struct HealthReport {
     /// The cluster that has a quorum, and has lately dialed it as one of its members.
     #[doc(hidden)]
     pub claimed_by: Option<ClusterId>,
+    /// From a proposer or learner: the milliseconds that slow disks add to a quorum's votes.
+    #[doc(hidden)]
+    pub disk_delay_ms: u64,
 }
 
 /// A reason why a role isn't healthy. Probes, alarms and `synod status` all show these.

@@ -72,8 +72,7 @@ macro_rules! tuning {
 
 tuning! {
     /// Milliseconds without a message from the leader after which an acceptor considers it silent;
-    /// longer with long round trips. All other timeouts derive from this one and from the round
-    /// trips.
+    /// longer with long round trips. Other timeouts follow it only up to a second.
     election_timeout_ms = 250, 5, 50..=10_000;
     /// New slots go to one Phase-2 quorum at once, and to the other acceptors after this many
     /// milliseconds. The same delay applies to chosen values for learners that no client waits for

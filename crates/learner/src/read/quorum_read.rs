@@ -305,7 +305,7 @@ impl QuorumReads {
         let config = &state.config;
         if self.timer_round.is_none() && !self.in_flight.is_empty() {
             self.timer_round = self.oldest_round();
-            effects.set_timer(Timer::Round, Delay::exactly(config.tuning.times.resend_ms));
+            effects.set_timer(Timer::Round, Delay::exactly(config.tuning.times.read_retry_ms()));
         }
         if self.timer_slot.is_none() && !self.unsettled.is_empty() {
             self.timer_slot = self.highest_unsettled(Slot(u64::MAX));

@@ -18,11 +18,11 @@ use tracing::info;
 use super::catch_up::POLL;
 use crate::timer::Out;
 
-/// The election timeouts between two polls. Slots are late if the last one has found them.
+/// The timeouts of `patience_ms` between two polls. Slots that the last one has found are late.
 const PERIOD_TIMEOUTS: u64 = 4;
 /// An acceptor must reply in this fraction of the time for which slots have been late.
 const ADVANTAGE: u64 = 4;
-/// The most election timeouts that it gets, and that a transfer may pause.
+/// The most of those timeouts that it gets, and that a transfer may pause.
 const MAX_TIMEOUTS: u64 = 16;
 /// After a lost race, the next one waits this many times as long as that one took.
 const PAUSE_FACTOR: u64 = 8;
@@ -70,8 +70,7 @@ impl Bypass {
     pub(super) fn on_tick(&mut self, elapsed_ms: u64, now: &Context<'_>, effects: &mut Out) -> bool {
         self.calm_ms = if now.is_trickling { 0 } else { self.calm_ms + elapsed_ms };
         // TCP pauses for seconds on a link that drops much.
-        let is_paused =
-            self.calm_ms < MAX_TIMEOUTS * now.times.election_timeout_ms && now.delivered < self.held;
+        let is_paused = self.calm_ms < MAX_TIMEOUTS * now.times.patience_ms() && now.delivered < self.held;
         let is_needed = now.is_trickling || is_paused;
         if is_needed {
             self.poll_and_race(elapsed_ms, now, effects);
@@ -80,7 +79,7 @@ impl Bypass {
     }
 
     fn poll_and_race(&mut self, elapsed_ms: u64, now: &Context<'_>, effects: &mut Out) {
-        let timeout_ms = now.times.election_timeout_ms;
+        let timeout_ms = now.times.patience_ms();
         self.poll_ms += elapsed_ms;
         if self.poll_ms >= PERIOD_TIMEOUTS * timeout_ms {
             let period_ms = std::mem::take(&mut self.poll_ms);

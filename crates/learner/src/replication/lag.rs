@@ -8,7 +8,7 @@
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{Handicap, Slot};
 
-/// A learner is behind if it takes this many election timeouts to apply what it knows to be chosen.
+/// A learner is behind if it takes this many times `patience_ms` to apply what is chosen.
 const BEHIND_TIMEOUTS: u64 = 2;
 /// It is stuck if it gets no further for this many.
 const STUCK_TIMEOUTS: u64 = 4;
@@ -67,8 +67,8 @@ impl Lag {
             self.target = known;
             self.last_target_ms = std::mem::take(&mut self.target_ms);
         }
-        let is_late = self.target_ms.max(self.last_target_ms) > BEHIND_TIMEOUTS * times.election_timeout_ms;
-        self.handicap = if self.idle_ms > STUCK_TIMEOUTS * times.election_timeout_ms {
+        let is_late = self.target_ms.max(self.last_target_ms) > BEHIND_TIMEOUTS * times.patience_ms();
+        self.handicap = if self.idle_ms > STUCK_TIMEOUTS * times.patience_ms() {
             Handicap::NoLearner
         } else if is_late || position.snapshot_bytes.is_some() {
             Handicap::LearnerBehind

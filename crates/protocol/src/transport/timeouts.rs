@@ -1,9 +1,16 @@
-//! Adaptive timeouts: every timeout of a role derives from the round trips that its process
-//! measures.
+//! The timers of all roles, derived in one place.
 //!
-//! Roles have no clock. The host measures round trips ([`super::keepalive`]), computes [`Timeouts`]
-//! and passes them to its role ([`crate::role::Role::on_times`]). So the same defaults work on one
-//! host and across continents. Safety doesn't depend on any timeout.
+//! Roles have no clock. The host measures round trips ([`super::keepalive`]), acceptors report
+//! slow syncs, and the host passes the resulting [`Timeouts`] to its role
+//! ([`crate::role::Role::on_times`]). Safety doesn't depend on any of them.
+//!
+//! | timers | follow | because |
+//! |---|---|---|
+//! | election timeout, quorum check | the setting | they say when a silent leader is dead |
+//! | heartbeats, retries, ticks | its first second, the *pace* | they must fit into it |
+//! | waits for a reply | round trips too | one default must serve across continents |
+//! | waits for a vote or promise | slow syncs too | an acceptor is silent while it syncs |
+//! | the constants | nothing | other processes and people count on them |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +20,27 @@ use crate::membership::roster::Roster;
 
 /// Round trips are capped at this, so that one hanging peer can't inflate all timeouts.
 const MAX_ROUND_TRIP_MS: u64 = 2_000;
+
+/// More patience with a leader than this is no reason to do anything else more slowly.
+const MAX_PACE_MS: u64 = 1_000;
+/// The longest time between two checks of a leader, which are a reconfiguration's clock.
+const MAX_CHECK_MS: u64 = 500;
+/// The shortest time for which a leader keeps a change: a requester has to connect again.
+const MIN_UNREQUESTED_MS: u64 = 1_250;
+
+/// The most that slow disks add to a timeout.
+#[doc(hidden)]
+pub const MAX_DISK_DELAY: Duration = Duration::from_millis(2 * MAX_ROUND_TRIP_MS);
+/// The longest time for which a leader keeps a revocable change that nobody requests.
+#[doc(hidden)]
+pub const UNREQUESTED_CHANGE: Duration = Duration::from_secs(3);
+/// The pause of a joiner that wasn't admitted. Other changes get their turn in it.
+#[doc(hidden)]
+pub const JOIN_RETRY: Duration = Duration::from_secs(6);
+/// How long a role may be stuck, or a vote not count, while its member is healthy. Neither an
+/// election nor a slow sync is a trouble.
+#[doc(hidden)]
+pub const HEALTH_GRACE: Duration = Duration::from_secs(3);
 
 /// Round-trip times to a process's peers, in whole milliseconds. 0 on one host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -99,23 +127,32 @@ pub struct Timeouts {
 impl Timeouts {
     /// The timeouts for a base election timeout, which applies on one host, and these round trips.
     pub fn new(election_timeout_ms: u64, trips: RoundTrips) -> Timeouts {
+        Timeouts::on_disks(election_timeout_ms, trips, RoundTrips::default())
+    }
+
+    /// The same, where `syncs` has what a sync takes at a quorum and at the slowest acceptor.
+    #[doc(hidden)]
+    pub fn on_disks(election_timeout_ms: u64, trips: RoundTrips, syncs: RoundTrips) -> Timeouts {
         let RoundTrips { quorum_ms, farthest_ms } = trips;
-        let fraction = |of: u64| (election_timeout_ms / of).max(1);
-        // More patience with a leader is no reason to work more slowly.
-        let pace = |of: u64| fraction(of).min(1_000 / of);
+        let pace = |of: u64| (election_timeout_ms.min(MAX_PACE_MS) / of).max(1);
+
+        // A request waits for the sync that is under way, and then for its own. Acceptors hear a
+        // new leader only a second round trip after their promises.
+        let silence = |trip_ms: u64, sync_ms: u64| election_timeout_ms + trip_ms + trip_ms.max(2 * sync_ms);
+
         Timeouts {
             heartbeat_ms: pace(6),
-            // Acceptors hear a new leader only a round trip after their promises.
-            election_timeout_ms: election_timeout_ms + 2 * farthest_ms,
-            step_down_ms: election_timeout_ms + 2 * quorum_ms,
-            // A proposer with a longer delay must notice in time that another has begun.
-            election_jitter_ms: 2 * fraction(5) + 2 * quorum_ms,
-            probe_ms: fraction(5),
-            resend_ms: 2 * fraction(5) + quorum_ms,
+            election_timeout_ms: silence(farthest_ms, syncs.farthest_ms),
+            step_down_ms: silence(quorum_ms, syncs.quorum_ms),
+            // A proposer with a longer delay must notice in time that another has begun. Syncs
+            // lengthen pings, but end with the leader.
+            election_jitter_ms: 2 * pace(5) + 2 * quorum_ms.saturating_sub(syncs.quorum_ms),
+            probe_ms: pace(5),
+            resend_ms: 2 * pace(5) + quorum_ms + 2 * syncs.quorum_ms,
             heal_ms: pace(12) + farthest_ms,
-            subscribe_ms: 2 * fraction(5),
-            catch_up_ms: fraction(6) + farthest_ms,
-            settle_ms: fraction(6) + quorum_ms,
+            subscribe_ms: 2 * pace(5),
+            catch_up_ms: pace(6) + farthest_ms,
+            settle_ms: pace(6) + quorum_ms,
             busy_retry_ms: pace(12),
             round_trip_ms: quorum_ms,
         }
@@ -125,6 +162,56 @@ impl Timeouts {
     /// host.
     pub fn window_factor(&self) -> u64 {
         1 + self.round_trip_ms / 4
+    }
+}
+
+/// Further timers. The fields are frozen, so these work the measurements out of them.
+#[doc(hidden)]
+impl Timeouts {
+    /// Until an unanswered quorum read is repeated and relayed. It needs no sync of its own.
+    #[inline]
+    pub fn read_retry_ms(&self) -> u64 {
+        let quorum_ms = self.settle_ms.saturating_sub(self.heartbeat_ms);
+        self.resend_ms.min(self.subscribe_ms + quorum_ms)
+    }
+
+    /// What slow disks add to a quorum's votes; 0 if a quorum has quick ones.
+    pub fn disk_delay_ms(&self) -> u64 {
+        self.resend_ms - self.read_retry_ms()
+    }
+
+    /// How long anybody but a leader may take for a step: a successor, a new member, a learner.
+    /// Giving up on them costs no election.
+    pub fn patience_ms(&self) -> u64 {
+        let farthest_ms = self.catch_up_ms.saturating_sub(self.heartbeat_ms);
+        self.election_timeout_ms.min(MAX_PACE_MS + 2 * farthest_ms + self.disk_delay_ms())
+    }
+
+    /// Into how many checks a leader divides a period of its quorum check.
+    pub fn checks_in(period_ms: u64) -> u64 {
+        period_ms.div_ceil(MAX_CHECK_MS).max(1)
+    }
+
+    /// A leader drops a revocable change at the first check that comes later than this after its
+    /// last request. Where members are far, the requester may be too.
+    pub fn unrequested_ms(&self) -> u64 {
+        let most_ms = UNREQUESTED_CHANGE.as_millis() as u64 - MAX_CHECK_MS;
+        (MIN_UNREQUESTED_MS + 10 * self.round_trip_ms + self.disk_delay_ms()).min(most_ms)
+    }
+
+    /// The mean time between two ticks of the succession, each of which needs a new probe.
+    pub fn succession_tick_ms(&self) -> u64 {
+        2 * self.probe_ms
+    }
+
+    /// From here on a sync is slow: the shortest timeouts of leaders or clients would notice it.
+    pub fn slow_sync_ms(&self) -> u64 {
+        self.subscribe_ms.min(100)
+    }
+
+    /// Until changes get a checkpoint, however few they are. It bounds what a restart replays.
+    pub fn checkpoint_ms(&self) -> u64 {
+        (200 * self.probe_ms).min(10_000)
     }
 }
 
@@ -198,6 +285,42 @@ mod tests {
             assert!(waits.iter().all(|wait| *wait > trip), "{trip}: {times:?}");
             assert!(times.heartbeat_ms * 2 <= times.election_timeout_ms);
         }
+    }
+
+    #[test]
+    fn the_timers_keep_their_order_at_every_setting() {
+        let ms = |time: Duration| time.as_millis() as u64;
+        let all_at = |ms| RoundTrips { quorum_ms: ms, farthest_ms: ms };
+        let delays = [0, 1, 100, 700, MAX_ROUND_TRIP_MS];
+        assert!(2 * UNREQUESTED_CHANGE <= JOIN_RETRY, "a joiner leaves other changes no turn");
+        assert!(MAX_ROUND_TRIP_MS < ms(HEALTH_GRACE), "a slow sync counts as a stuck role");
+
+        for setting in 50..=10_000 {
+            for (trip, sync) in delays.into_iter().flat_map(|trip| delays.map(|sync| (trip, sync))) {
+                let it = Timeouts::on_disks(setting, all_at(trip), all_at(sync));
+                let check_ms = it.step_down_ms.div_ceil(Timeouts::checks_in(it.step_down_ms));
+                let chains: [&[u64]; 7] = [
+                    &[2 * it.heartbeat_ms, it.subscribe_ms, setting / 2],
+                    &[trip + 2 * sync + 1, it.resend_ms, it.patience_ms(), it.election_timeout_ms],
+                    &[it.resend_ms + it.heartbeat_ms, it.step_down_ms],
+                    &[it.slow_sync_ms(), it.read_retry_ms(), 400 + trip],
+                    &[it.disk_delay_ms(), 2 * sync, it.disk_delay_ms(), ms(MAX_DISK_DELAY)],
+                    &[1_000 + check_ms, it.unrequested_ms() + check_ms, ms(UNREQUESTED_CHANGE)],
+                    &[it.probe_ms + it.election_jitter_ms, ms(HEALTH_GRACE) / 4 + 2 * trip],
+                ];
+                for chain in chains {
+                    assert!(chain.is_sorted(), "{chain:?} is out of order, with syncs of {sync} ms: {it:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_long_election_timeout_lengthens_only_the_wait_for_a_leader() {
+        let [usual, long] = [1_000, 10_000].map(|ms| Timeouts::new(ms, RoundTrips::default()));
+        assert_eq!(long, Timeouts { election_timeout_ms: 10_000, step_down_ms: 10_000, ..usual });
+        assert_eq!(long.patience_ms(), usual.patience_ms());
+        assert_eq!(long.checkpoint_ms(), Timeouts::default().checkpoint_ms());
     }
 
     #[test]

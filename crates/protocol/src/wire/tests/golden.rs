@@ -151,6 +151,7 @@ fn controls() -> Vec<Control> {
             are_edits_durable: true,
             troubles: vec![crate::TroubleKind::NoSpace.because("r")],
             claimed_by: Some(ClusterId(7)),
+            disk_delay_ms: 8,
         })),
         Control::Relay(
             p2,
@@ -198,6 +199,8 @@ fn controls() -> Vec<Control> {
         Control::AlsoAt(p2.into(), "h:1".into()),
         Control::AskReadSlot(7, 1),
         Control::ReadSlot(7, Slot(5), None),
+        Control::SyncTime(7),
+        Control::DiskDelay(7),
     ]
 }
 
