@@ -43,9 +43,6 @@ pub use network::Network;
 use network::Notification;
 pub use timers::Timers;
 
-/// How much coalescing may delay a timer. Heartbeats drive a reconfiguration, so they must keep
-/// their pace at any election timeout.
-const MAX_TIMER_DELAY: Duration = Duration::from_millis(200);
 /// How much coalescing may delay a ping.
 const MAX_PING_DELAY: Duration = Duration::from_millis(50);
 
@@ -98,7 +95,7 @@ impl<R: Role> Process<R> {
     #[doc(hidden)]
     pub fn coalesce_timers(&mut self, origin: Duration) {
         let interval = Duration::from_millis(self.network.cluster().tuning.times.probe_ms);
-        self.grid = Some(Grid::new(interval.min(MAX_TIMER_DELAY), origin));
+        self.grid = Some(Grid::new(interval, origin));
         self.network.coalesce_pings(Grid::new(interval.min(MAX_PING_DELAY), origin));
     }
 
@@ -143,9 +140,7 @@ impl<R: Role> Process<R> {
         disk: &mut D,
         clock: impl Fn() -> Duration,
     ) -> Result<Option<StepOutput>, D::Error> {
-        if self.network.wake_at() <= now {
-            self.network.wake(now, self.role.positions());
-        }
+        self.wake_network(now);
         let (due, named) = (self.timers.due(now), self.named_timers.due(now));
         if due.is_empty() && named.is_empty() && !self.network.has_notifications() {
             return Ok(None);
@@ -160,6 +155,14 @@ impl<R: Role> Process<R> {
         self.notify_role(&mut batch);
         self.role.end_of_batch(&mut batch);
         self.release(batch, disk, clock).map(Some)
+    }
+
+    /// The part of [`Process::wake`] that fires no timer of the role: dials and keepalives.
+    #[doc(hidden)]
+    pub fn wake_network(&mut self, now: Duration) {
+        if self.network.wake_at() <= now {
+            self.network.wake(now, self.role.positions());
+        }
     }
 
     /// Lets the disk do its background work. Call it after the messages were sent.
@@ -228,6 +231,8 @@ impl<R: Role> Process<R> {
             self.network.on_cluster_version(from, version);
         } else if let Control::Receiving = control {
             self.network.on_transfer(now, from);
+        } else if let (Control::SyncTime(ms), NodeId::Acceptor(_)) = (&control, from) {
+            self.network.on_sync_time(from, Duration::from_millis(*ms));
         } else if let Control::Placement(edits) = &control {
             self.network.on_placement(from, edits);
         } else if let (Control::AlsoAt(node, address), NodeId::Client(_)) = (&control, from) {
@@ -274,7 +279,8 @@ impl<R: Role> Process<R> {
             let grid = if is_routine { self.grid } else { None };
             self.timers.apply(command, |delay| deadline(now, delay, grid, network.random()));
         }
-        if synced_from.is_some() {
+        if let Some(from) = synced_from {
+            network.on_sync(now, now.saturating_sub(from));
             self.idle_at = now + network.idle_delay();
         }
 

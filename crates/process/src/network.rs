@@ -10,6 +10,7 @@
 //! | Which of its own handshakes wait for a reply? | `handshakes.rs` |
 //! | Which inbound connections wait for a callback? | `callback.rs` |
 //! | Which peers are connected, and still answer pings? | `peers.rs` |
+//! | Which disks are slow? | `sync_times.rs` |
 //! | Which cluster version is in force? | `cluster_version.rs` |
 //!
 //! Its handlers are in three files: outbound connections in `dialer.rs`, inbound ones in
@@ -24,6 +25,7 @@ mod handshakes;
 mod membership;
 mod neighbours;
 mod peers;
+mod sync_times;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -33,7 +35,7 @@ use synod_protocol::advice::Deployment;
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::random::Random;
 use synod_protocol::role::ProtocolViolation;
-use synod_protocol::transport::handshake::{Greeting, Hello, Members, NodeIdentity};
+use synod_protocol::transport::handshake::{Greeting, Members, NodeIdentity};
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{
     ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, Halt, HaltCause, NodeId, Placement,
@@ -48,10 +50,11 @@ use adoption::{Adoption, EARLY_SESSION};
 use callback::Callbacks;
 use cluster_version::{KnownVersion, Reaction};
 use dialer::{Dial, HEAD_START, HELLO_ROUND_TRIPS};
-use handshakes::{Handshake, Handshakes, Purpose, Reply, failure_reason};
+use handshakes::{Handshakes, Purpose, Reply, failure_reason};
 use membership::Membership;
 use neighbours::Neighbours;
 use peers::Peers;
+use sync_times::SyncTimes;
 
 /// Something that the role must learn of.
 #[derive(Debug)]
@@ -70,7 +73,7 @@ pub(crate) enum Notification {
     Caller(ClientId, CallerId),
     /// Sites or priorities have changed.
     Placement(Placement),
-    /// Round trips have changed.
+    /// Round trips or syncs have changed.
     Timeouts(Timeouts),
     /// The process must end, for this reason.
     Halt(Halt),
@@ -99,6 +102,9 @@ pub struct Network {
     neighbours: Neighbours,
     membership: Membership,
     peers: Peers,
+    sync_times: SyncTimes,
+    /// The role's timeouts.
+    times: Timeouts,
     /// The nodes to which this process keeps a connection.
     dials: BTreeMap<NodeId, Dial>,
     handshakes: Handshakes,
@@ -130,6 +136,7 @@ impl Network {
         seed: u128,
         now: Duration,
     ) -> Network {
+        let times = Timeouts::new(file.tuning.election_timeout_ms, RoundTrips::default());
         let mut network = Network {
             node,
             complaints: ErrorCounters::default(),
@@ -141,6 +148,8 @@ impl Network {
             durable_identity: identity,
             adoption: Adoption::default(),
             peers: Peers::default(),
+            sync_times: SyncTimes::new(Duration::from_millis(times.slow_sync_ms())),
+            times,
             dials: BTreeMap::new(),
             handshakes: Handshakes::new(seed),
             callbacks: Callbacks::default(),
@@ -235,6 +244,9 @@ impl Network {
     pub(crate) fn wake(&mut self, now: Duration, positions: Option<&DiskPositions>) {
         if self.peers.poll_at() <= now {
             self.poll_keepalives(now);
+            if self.sync_times.expire(now) {
+                self.report_sync_time();
+            }
         }
         if self.handshakes_due_at <= now {
             // Each of these steps calls `wake_by` with the time at which it is due again.
@@ -249,87 +261,6 @@ impl Network {
     /// A handshake must start or time out at this moment.
     fn wake_by(&mut self, at: Duration) {
         self.handshakes_due_at = self.handshakes_due_at.min(at);
-    }
-}
-
-/// This process's own handshakes.
-impl Network {
-    /// How this process introduces itself to `to`.
-    fn hello(&self, to: NodeId) -> Hello {
-        let known = self.membership.rosters().in_force().version();
-        Hello { standing: self.identity(), known, ..Hello::new(self.node, to, &self.file) }
-    }
-
-    /// The hello for a new dial attempt. This process confirms the attempt if `to` calls back.
-    pub fn outbound_hello(&mut self, to: NodeId) -> Hello {
-        let mut hello = Hello { call: self.handshakes.new_dial_number(to), ..self.hello(to) };
-        // Otherwise a stranger with the same certificates would take this caller for its member.
-        hello.standing.cluster = hello.standing.cluster.or(self.neighbours.of_server());
-        hello
-    }
-
-    fn hello_timeout(&self) -> Duration {
-        Duration::from_millis(self.file.tuning.hello_timeout_ms)
-    }
-
-    /// Has the host connect to `address` and send `greeting`.
-    fn greet(&mut self, now: Duration, to: NodeId, address: String, greeting: Greeting, purpose: Purpose) {
-        let timeout = match purpose {
-            // The callers that wait for a callback must get their reply within their own timeout.
-            Purpose::Callback(_) => self.hello_timeout() / 2,
-            Purpose::Link(_) | Purpose::Stop | Purpose::Members => self.hello_timeout(),
-        };
-
-        let connection =
-            self.handshakes.start(Handshake { to, address: address.clone(), purpose }, now, timeout);
-        self.commands.push_back(HostCommand::Call { connection, to, address, greeting: greeting.into() });
-        self.wake_by(now + timeout);
-    }
-
-    /// A handshake has got its reply, or has failed.
-    pub(crate) fn on_reply(&mut self, now: Duration, connection: ConnectionId, reply: Reply) {
-        let Some((Handshake { to, address, purpose }, started_at)) = self.handshakes.finish(connection)
-        else {
-            return;
-        };
-
-        match &reply {
-            Ok(Greeting::Hello(hello)) => {
-                self.neighbours.record(to, &address, hello.standing.cluster.map(Profile::new))
-            }
-            Ok(Greeting::Rosters(members)) => self.neighbours.record(to, &address, Profile::of(members)),
-            Err(_) => self.neighbours.record(to, &address, None),
-            // Only an introduction says whose refusal this is.
-            Ok(_) => {}
-        }
-
-        match purpose {
-            Purpose::Link(known) => {
-                self.on_hello_reply(now, to, connection, known, reply);
-                return self.try_adopt(now, self.chosen_cluster());
-            }
-            Purpose::Stop => self.back_off(now, to),
-            Purpose::Members => {
-                self.on_members_reply(now, to, address, reply, now.saturating_sub(started_at))
-            }
-            Purpose::Callback(callers) => self.on_callback_reply(now, (to, address), callers, reply),
-        }
-        self.close(connection);
-    }
-
-    fn expire_handshakes(&mut self, now: Duration) {
-        for (connection, started_at, timeout) in self.handshakes.timeouts() {
-            if now < started_at + timeout {
-                self.wake_by(started_at + timeout);
-            } else {
-                self.on_reply(now, connection, Err(format!("no hello within {timeout:?}")));
-            }
-        }
-    }
-
-    /// Closes a connection that isn't open.
-    fn close(&mut self, connection: ConnectionId) {
-        self.commands.push_back(HostCommand::Close { connection });
     }
 }
 
@@ -395,6 +326,9 @@ impl Network {
         self.commands.push_back(HostCommand::Open { connection, node });
         self.send_cluster_version(node);
         self.send_placement(node);
+        if !self.sync_times.own().is_zero() {
+            self.send_sync_time(node);
+        }
         self.notifications.push_back(Notification::Link(node, true));
     }
 
@@ -422,6 +356,7 @@ impl Network {
 
         debug!(%peer, %why, "connection closed");
         self.adoption.on_disconnect(peer);
+        self.sync_times.on_disconnect(peer);
         self.commands.push_back(HostCommand::HangUp(peer));
         self.notifications
             .extend(self.peers.end_transfer(peer).then_some(Notification::Transfer(peer, false)));
@@ -496,13 +431,64 @@ impl Network {
         }
     }
 
-    /// If round trips have changed, passes new timeouts to the role.
+    /// Passes new timeouts to the role, if they have changed.
     fn update_timeouts(&mut self) {
-        if let Some(trips) = self.peers.update_round_trips(self.node, self.membership.all()) {
-            debug!(?trips, "round trips have changed");
-            let timeouts = Timeouts::new(self.file.tuning.election_timeout_ms, trips);
-            self.notifications.push_back(Notification::Timeouts(timeouts));
+        let mut trips = self.peers.update_round_trips(self.node, self.membership.all());
+        // Pongs that have waited for this acceptor's own disk say nothing about the leader.
+        trips.farthest_ms = trips.farthest_ms.saturating_sub(self.sync_times.own().as_millis() as u64);
+
+        let mut syncs = RoundTrips::default();
+        if self.sync_times.has_reports() {
+            let sync_of = |peer| self.is_connected(peer).then(|| self.sync_times.of(peer));
+            syncs = RoundTrips::of(self.node, self.membership.all(), sync_of);
         }
+
+        let times = Timeouts::on_disks(self.file.tuning.election_timeout_ms, trips, syncs);
+        if times != self.times {
+            debug!(?trips, ?syncs, "round trips have changed");
+            self.times = times;
+            self.notifications.push_back(Notification::Timeouts(times));
+        }
+    }
+}
+
+/// Slow disks: see `sync_times.rs`.
+impl Network {
+    /// What slow disks add to a quorum's votes. The host tells each client with its pongs.
+    #[doc(hidden)]
+    pub fn disk_delay(&self) -> Duration {
+        Duration::from_millis(self.times.disk_delay_ms())
+    }
+
+    /// What this acceptor's latest sync took; zero unless it was slow.
+    #[doc(hidden)]
+    #[inline]
+    pub fn slow_sync(&self) -> Duration {
+        self.sync_times.latest()
+    }
+
+    #[inline]
+    pub(crate) fn on_sync(&mut self, now: Duration, took: Duration) {
+        if self.sync_times.on_sync(now, took) {
+            self.report_sync_time();
+        }
+    }
+
+    #[cold]
+    fn report_sync_time(&mut self) {
+        let peers: Vec<NodeId> = self.peers.nodes().collect();
+        peers.into_iter().for_each(|peer| self.send_sync_time(peer));
+    }
+
+    fn send_sync_time(&mut self, to: NodeId) {
+        if !matches!(to, NodeId::Client(_)) {
+            self.controls.push((to, Control::SyncTime(self.sync_times.own().as_millis() as u64)));
+        }
+    }
+
+    pub(crate) fn on_sync_time(&mut self, from: NodeId, sync: Duration) {
+        self.sync_times.on_report(from, sync);
+        self.update_timeouts();
     }
 }
 

@@ -27,9 +27,9 @@ use tracing::{Level, debug, error, info, warn};
 
 use super::adoption::EARLY_SESSION;
 use super::adoption::Verdict;
-use super::handshakes::{Purpose, Reply, failure_reason};
+use super::handshakes::{Handshake, Purpose, Reply, failure_reason};
 use super::{Network, Notification};
-use crate::host::ConnectionId;
+use crate::host::{ConnectionId, HostCommand};
 
 /// Minimum time for a hello, if the node answers another request.
 pub(super) const HEAD_START: Duration = Duration::from_millis(250);
@@ -109,6 +109,94 @@ enum DialError {
     Refused(String),
     /// Logged as an error: an operator must act at once.
     Severe(String),
+}
+
+/// This process's own handshakes.
+impl Network {
+    /// How this process introduces itself to `to`.
+    pub(super) fn hello(&self, to: NodeId) -> Hello {
+        let known = self.membership.rosters().in_force().version();
+        Hello { standing: self.identity(), known, ..Hello::new(self.node, to, &self.file) }
+    }
+
+    /// The hello for a new dial attempt. This process confirms the attempt if `to` calls back.
+    pub fn outbound_hello(&mut self, to: NodeId) -> Hello {
+        let mut hello = Hello { call: self.handshakes.new_dial_number(to), ..self.hello(to) };
+        // Otherwise a stranger with the same certificates would take this caller for its member.
+        hello.standing.cluster = hello.standing.cluster.or(self.neighbours.of_server());
+        hello
+    }
+
+    pub(super) fn hello_timeout(&self) -> Duration {
+        Duration::from_millis(self.file.tuning.hello_timeout_ms)
+    }
+
+    /// Has the host connect to `address` and send `greeting`.
+    pub(super) fn greet(
+        &mut self,
+        now: Duration,
+        to: NodeId,
+        address: String,
+        greeting: Greeting,
+        purpose: Purpose,
+    ) {
+        let timeout = match purpose {
+            // The callers that wait for a callback must get their reply within their own timeout.
+            Purpose::Callback(_) => self.hello_timeout() / 2,
+            Purpose::Link(_) | Purpose::Stop | Purpose::Members => self.hello_timeout(),
+        };
+
+        let connection =
+            self.handshakes.start(Handshake { to, address: address.clone(), purpose }, now, timeout);
+        self.commands.push_back(HostCommand::Call { connection, to, address, greeting: greeting.into() });
+        self.wake_by(now + timeout);
+    }
+
+    /// A handshake has got its reply, or has failed.
+    pub(crate) fn on_reply(&mut self, now: Duration, connection: ConnectionId, reply: Reply) {
+        let Some((Handshake { to, address, purpose }, started_at)) = self.handshakes.finish(connection)
+        else {
+            return;
+        };
+
+        match &reply {
+            Ok(Greeting::Hello(hello)) => {
+                self.neighbours.record(to, &address, hello.standing.cluster.map(Profile::new))
+            }
+            Ok(Greeting::Rosters(members)) => self.neighbours.record(to, &address, Profile::of(members)),
+            Err(_) => self.neighbours.record(to, &address, None),
+            // Only an introduction says whose refusal this is.
+            Ok(_) => {}
+        }
+
+        match purpose {
+            Purpose::Link(known) => {
+                self.on_hello_reply(now, to, connection, known, reply);
+                return self.try_adopt(now, self.chosen_cluster());
+            }
+            Purpose::Stop => self.back_off(now, to),
+            Purpose::Members => {
+                self.on_members_reply(now, to, address, reply, now.saturating_sub(started_at))
+            }
+            Purpose::Callback(callers) => self.on_callback_reply(now, (to, address), callers, reply),
+        }
+        self.close(connection);
+    }
+
+    pub(super) fn expire_handshakes(&mut self, now: Duration) {
+        for (connection, started_at, timeout) in self.handshakes.timeouts() {
+            if now < started_at + timeout {
+                self.wake_by(started_at + timeout);
+            } else {
+                self.on_reply(now, connection, Err(format!("no hello within {timeout:?}")));
+            }
+        }
+    }
+
+    /// Closes a connection that isn't open.
+    pub(super) fn close(&mut self, connection: ConnectionId) {
+        self.commands.push_back(HostCommand::Close { connection });
+    }
 }
 
 impl Network {

@@ -236,14 +236,14 @@ impl Peers {
         self.round_trips
     }
 
-    /// Computes the round trips to the members of `rosters`. Returns them if they have changed.
+    /// Computes the round trips to the members of `rosters`.
     pub(super) fn update_round_trips<'a>(
         &mut self,
         own: NodeId,
         rosters: impl Iterator<Item = &'a Arc<Roster>>,
-    ) -> Option<RoundTrips> {
-        let trips = RoundTrips::of(own, rosters, |peer| self.round_trip_time(peer));
-        (std::mem::replace(&mut self.round_trips, trips) != trips).then_some(trips)
+    ) -> RoundTrips {
+        self.round_trips = RoundTrips::of(own, rosters, |peer| self.round_trip_time(peer));
+        self.round_trips
     }
 }
 

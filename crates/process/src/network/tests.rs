@@ -1,6 +1,7 @@
 //! Tests of connection management, driven by hand. The daemon's tests run it with sockets, and the
 //! simulator in whole clusters.
 
+use synod_protocol::transport::handshake::Hello;
 use synod_protocol::transport::handshake::{HandshakeRefusal, MAX_CALLBACK_DIALS};
 use synod_protocol::{AcceptorId, DiskId, LearnerId, ProposerId};
 

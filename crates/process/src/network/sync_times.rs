@@ -1,0 +1,101 @@
+//! Slow syncs. An acceptor answers nobody while it syncs, and pings notice that only under steady
+//! writes, and late. So it measures its syncs and reports the slow ones, before the votes that
+//! have waited for them. A disk that hangs reports nothing, and gets no more patience.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use synod_protocol::NodeId;
+use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
+
+/// How long a slow sync counts after quicker ones: throttled disks are slow in bursts.
+const MEMORY: Duration = Duration::from_secs(5);
+
+/// An acceptor's own syncs, or what the acceptors have reported.
+#[derive(Debug, Default)]
+pub(super) struct SyncTimes {
+    /// Shorter syncs count as zero, and longer ones as a multiple of this.
+    unit: Duration,
+    /// The latest sync. It stays the best guess while nothing is written.
+    latest: Duration,
+    /// The longest recent sync, and when it ended.
+    peak: Duration,
+    peak_at: Duration,
+    reported: BTreeMap<NodeId, Duration>,
+}
+
+impl SyncTimes {
+    pub(super) fn new(unit: Duration) -> SyncTimes {
+        SyncTimes { unit, ..SyncTimes::default() }
+    }
+
+    /// A sync has ended. Returns whether [`SyncTimes::own`] has changed.
+    #[inline]
+    pub(super) fn on_sync(&mut self, now: Duration, took: Duration) -> bool {
+        if took < self.unit {
+            self.latest = Duration::ZERO;
+            return false;
+        }
+
+        let before = self.peak;
+        let units = took.min(MAX_DISK_DELAY / 2).as_millis().div_ceil(self.unit.as_millis().max(1));
+        self.latest = self.unit * units as u32;
+        if self.latest >= self.peak {
+            self.peak = self.latest;
+            self.peak_at = now;
+        }
+        self.peak != before
+    }
+
+    /// Forgets an old peak. Returns whether [`SyncTimes::own`] has changed.
+    pub(super) fn expire(&mut self, now: Duration) -> bool {
+        let is_outdated = self.latest < self.peak && now >= self.peak_at + MEMORY;
+        if is_outdated {
+            self.peak = self.latest;
+            self.peak_at = now;
+        }
+        is_outdated
+    }
+
+    /// What this acceptor reports.
+    pub(super) fn own(&self) -> Duration {
+        self.peak
+    }
+
+    #[inline]
+    pub(super) fn latest(&self) -> Duration {
+        self.latest
+    }
+
+    pub(super) fn on_report(&mut self, from: NodeId, sync: Duration) {
+        self.reported.insert(from, sync);
+    }
+
+    pub(super) fn on_disconnect(&mut self, peer: NodeId) {
+        self.reported.remove(&peer);
+    }
+
+    pub(super) fn has_reports(&self) -> bool {
+        !self.reported.is_empty()
+    }
+
+    pub(super) fn of(&self, peer: NodeId) -> Duration {
+        self.reported.get(&peer).copied().unwrap_or_default()
+    }
+}
+
+#[test]
+fn a_slow_sync_counts_until_quick_ones_have_followed_for_a_while() {
+    let ms = Duration::from_millis;
+    let mut syncs = SyncTimes::new(ms(100));
+    assert!(!syncs.on_sync(ms(0), ms(99)));
+    assert!(syncs.on_sync(ms(1_000), ms(950)));
+    assert!(!syncs.expire(ms(60_000)), "an idle disk has become no quicker");
+    assert!(!syncs.on_sync(ms(61_000), ms(990)), "the report is the same");
+
+    syncs.on_sync(ms(61_001), ms(1));
+    assert!(!syncs.expire(ms(62_000)));
+    assert_eq!(syncs.own(), ms(1_000));
+    assert!(syncs.expire(ms(61_000) + MEMORY));
+    assert_eq!(syncs.own(), ms(0));
+}
