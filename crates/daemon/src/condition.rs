@@ -11,14 +11,12 @@ use synod_protocol::TroubleKind::{Corrupt, NoSpace, NotReady, Unreliable};
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::role::Role;
 use synod_protocol::transport::handshake::HandshakeRefusal;
+use synod_protocol::transport::timeouts::HEALTH_GRACE;
 use synod_protocol::{ClusterId, HaltCause, Introduction, NodeId, Rosters, Trouble, TroubleKind};
 
 /// How many chosen slots a ready learner may have left to apply. Under load, every learner lags a
 /// little.
 const MAX_LAG_SLOTS: u64 = 1_000;
-/// How long an acceptor may be without a leader, or behind: an election is no trouble.
-const MIN_GRACE: Duration = Duration::from_secs(3);
-const GRACE_ELECTION_TIMEOUTS: u64 = 8;
 
 /// What a role says of itself.
 #[derive(Clone, Debug)]
@@ -27,6 +25,9 @@ pub struct RoleReport {
     pub status: Status,
     /// The members that it knows.
     pub rosters: Rosters,
+    /// What slow disks add to a quorum's votes, as a proposer or learner knows it.
+    #[doc(hidden)]
+    pub disk_delay: Duration,
     /// The trouble that lies in the role or its disk.
     own: Option<Trouble>,
     is_cut_off: bool,
@@ -82,9 +83,7 @@ impl Examiner {
             Err(why) => why,
         };
 
-        let elections =
-            Duration::from_millis(GRACE_ELECTION_TIMEOUTS * network.cluster().tuning.election_timeout_ms);
-        self.counted_at.is_none_or(|at| now > at + MIN_GRACE.max(elections)).then_some(why)
+        self.counted_at.is_none_or(|at| now > at + HEALTH_GRACE).then_some(why)
     }
 
     /// The report of a role with this status.
@@ -123,6 +122,7 @@ impl Examiner {
         RoleReport {
             status,
             rosters: role.rosters().clone(),
+            disk_delay: network.disk_delay(),
             own,
             is_cut_off,
             is_out_of_quota: role.is_out_of_quota(),
@@ -139,12 +139,14 @@ pub struct Condition {
     has_vote: bool,
     /// The newest members that a role knows.
     rosters: Rosters,
+    disk_delay: Duration,
 }
 
 impl Condition {
     /// Adds a role's report. That of an acceptor must come first.
     pub(crate) fn add_report(&mut self, node: NodeId, mut report: RoleReport) {
         self.rosters.merge(&report.rosters);
+        self.disk_delay = self.disk_delay.max(report.disk_delay);
         self.has_vote |= matches!(node, NodeId::Acceptor(_)) && report.troubles().is_empty();
 
         // The leader's host relays the calls of a server whose vote counts.
@@ -162,6 +164,12 @@ impl Condition {
 
     pub(crate) fn add(&mut self, node: NodeId, Trouble { kind, reason }: Trouble) {
         self.troubles.push((node, kind.because(format!("{node} isn't ready: {reason}"))));
+    }
+
+    /// What slow disks add to a quorum's votes.
+    #[doc(hidden)]
+    pub fn disk_delay(&self) -> Duration {
+        self.disk_delay
     }
 
     /// Whether a role has a trouble of this kind.

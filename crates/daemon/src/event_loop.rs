@@ -14,13 +14,15 @@
 //! Upholds S3: a disk error ends the process, with nothing sent. All decisions are left to
 //! [`Process`].
 
+mod slow_disk;
+
 use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use synod_link::host;
+use synod_link::host::{self, Host};
 use synod_link::{Affiliation, Outbox};
-use synod_process::{HostCommand, HostEvent, Maintenance, Process, StepOutput};
+use synod_process::{Batch, HostCommand, HostEvent, Maintenance, Process, StepOutput};
 use synod_protocol::message::{Message, Status, ToClient};
 use synod_protocol::role::{Effects, Role};
 use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
@@ -42,7 +44,7 @@ use crate::health::HealthMonitor;
 use crate::health::watchdog::Watchdog;
 use crate::inbox::{Chore, InboxSender, Input};
 use crate::metrics::{MetricsSnapshot, PeerStatus};
-use crate::readiness::ReadinessRead;
+use crate::readiness::{ReadinessRead, read_timeout};
 use crate::transport::Transport;
 use crate::transport::listener::Listener;
 
@@ -89,6 +91,10 @@ pub(crate) struct EventLoop<R: Role, D> {
     server: Option<Arc<Affiliation>>,
     /// Whether the role's data named a cluster at the start.
     had_cluster: bool,
+    /// When the latest step began.
+    stepped_at: Duration,
+    /// Its host, if it is a virtual acceptor.
+    virtual_host: Option<Host>,
 }
 
 impl<R, D> EventLoop<R, D>
@@ -105,6 +111,8 @@ where
             process,
             server: None,
             had_cluster,
+            stepped_at: Duration::ZERO,
+            virtual_host: (matches!(node, NodeId::Acceptor(_)) && host::is_virtual()).then(Host::current),
             disk,
             transport: Transport::new(node, Arc::new(cluster), InboxSender::new(inputs)),
             inbox,
@@ -244,25 +252,32 @@ where
             // Keep a timer that fires early enough, so that deadlines which keep moving out cost
             // nothing.
             let wake_at = self.process.wake_at();
-            if wake_at < timer_at || timer.is_elapsed() {
-                if self.process.has_due_timer(self.recorder.start().elapsed()) {
-                    // The role has work left, and the runtime's timer would round up to the next
-                    // millisecond. Yielding lets the readers run first.
-                    tokio::task::yield_now().await;
-                    let first = self.inbox.try_recv().ok();
-                    self.step(first)?;
-                    continue;
+            let is_outdated = wake_at < timer_at || timer.is_elapsed();
+            let first = if is_outdated && self.process.has_due_timer(self.recorder.start().elapsed()) {
+                // The role has work left, and the runtime's timer would round up to the next
+                // millisecond. Yielding lets the readers run first.
+                tokio::task::yield_now().await;
+                self.inbox.try_recv().ok()
+            } else {
+                if is_outdated {
+                    timer_at = wake_at;
+                    timer.as_mut().reset(self.recorder.start() + wake_at);
                 }
-                timer_at = wake_at;
-                timer.as_mut().reset(self.recorder.start() + wake_at);
-            }
-
-            let first = tokio::select! {
-                biased;
-                input = self.inbox.recv() => input,
-                () = timer.as_mut() => None,
+                tokio::select! {
+                    biased;
+                    input = self.inbox.recv() => input,
+                    () = timer.as_mut() => None,
+                }
             };
-            self.step(first)?;
+
+            if self.virtual_sync_time().is_zero() {
+                self.step(first)?;
+            } else {
+                Box::pin(self.step_slowly(first)).await?;
+            }
+            if !self.process.network.slow_sync().is_zero() {
+                Box::pin(self.pause_after_sync()).await?;
+            }
         }
 
         drop((listener, std::mem::take(&mut self.watchdog)));
@@ -279,9 +294,12 @@ where
     pub(crate) fn step(&mut self, first: Option<Input<R::Message>>) -> Result<(), Halt> {
         let start = self.recorder.start();
         let mut now = start.elapsed();
+        self.stepped_at = now;
         if first.is_some() {
+            let batch = self.gather(now, first, BATCH_EVENTS);
             let done = self
-                .run_batch(now, first)
+                .process
+                .release(batch, &mut self.disk, || start.elapsed())
                 .map_err(|error| self.storage_failure("make its records durable", &error))?;
             now = done.at;
             self.send(done)?;
@@ -308,27 +326,29 @@ where
         }
 
         if !self.chores.is_empty() {
-            std::mem::take(&mut self.chores).into_iter().try_for_each(|chore| self.run_chore(now, chore))?;
-            self.transport.flush();
+            self.run_chores(now)?;
         }
         Ok(())
     }
 
-    /// Passes one batch of inputs to the process, and makes its records durable.
-    fn run_batch(
-        &mut self,
-        now: Duration,
-        mut first: Option<Input<R::Message>>,
-    ) -> Result<StepOutput, D::Error> {
+    /// Runs the chores that wait, and writes to the peers.
+    fn run_chores(&mut self, now: Duration) -> Result<(), Halt> {
+        std::mem::take(&mut self.chores).into_iter().try_for_each(|chore| self.run_chore(now, chore))?;
+        self.transport.flush();
+        Ok(())
+    }
+
+    /// Passes up to so many inputs to the process, as one batch.
+    #[inline]
+    fn gather(&mut self, now: Duration, mut first: Option<Input<R::Message>>, max_inputs: usize) -> Batch<R> {
         self.recorder.begin(now);
         if self.process.role.gives_way() {
             (self.yield_core)();
         }
         self.process.role.on_clock(&|| host::unix_time().as_micros() as u64);
 
-        let start = self.recorder.start();
         let mut batch = Effects::default();
-        for _ in 0..BATCH_EVENTS {
+        for _ in 0..max_inputs {
             let Some(input) = first.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             let event = match input {
                 Input::Message { from: (node, connection), message, bytes, credit } => {
@@ -363,8 +383,8 @@ where
                     continue;
                 }
                 Input::Ping(peer) => {
-                    if matches!(peer.0, NodeId::Client(_)) && self.process.network.delays_clients() {
-                        self.send_control(peer.0, &Control::Delayed);
+                    if matches!(peer.0, NodeId::Client(_)) {
+                        self.explain_delays(peer.0);
                     }
                     self.transport.write(peer, Outbox::push_pong);
                     continue;
@@ -387,7 +407,19 @@ where
         }
 
         self.process.role.end_of_batch(&mut batch);
-        self.process.release(batch, &mut self.disk, || start.elapsed())
+        batch
+    }
+
+    /// Tells a client why replies are late, so that it doesn't repeat its requests.
+    fn explain_delays(&mut self, client: NodeId) {
+        if self.process.network.delays_clients() {
+            self.send_control(client, &Control::Delayed);
+        }
+
+        let delay = self.process.network.disk_delay();
+        if !delay.is_zero() {
+            self.send_control(client, &Control::DiskDelay(delay.as_millis() as u64));
+        }
     }
 
     /// Sends the output of a batch whose records are durable.
@@ -498,6 +530,7 @@ where
                 let mut report = HealthReport::default();
                 report.troubles = self.examine(now)?.troubles();
                 report.claimed_by = self.examiner.claimed_by(now, &self.process.network);
+                report.disk_delay_ms = self.process.network.disk_delay().as_millis() as u64;
                 report.are_edits_durable = self.keep_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);
@@ -527,7 +560,8 @@ where
             Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),
             Chore::Examine(reply) => drop(reply.send(self.examine(now)?)),
             Chore::TryRead(probe) => {
-                if let Some((client, request)) = self.readiness.on_probe(now, probe) {
+                let timeout = read_timeout(self.process.network.disk_delay());
+                if let Some((client, request)) = self.readiness.on_probe(now, timeout, probe) {
                     self.read_as(client, &request)?;
                 }
             }

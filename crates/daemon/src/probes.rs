@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use synod_console::MetricsPage;
+use synod_protocol::transport::timeouts::HEALTH_GRACE;
 use synod_protocol::{NodeId, ProposerId, Trouble, TroubleKind};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Duration, Instant, timeout};
@@ -16,10 +17,7 @@ use crate::condition::{Condition, RoleReport, Silence};
 use crate::data_dir::open::disk_waits;
 use crate::inbox::{Chore, InboxHandle};
 use crate::metrics;
-use crate::readiness::{NO_READ, READ_TIMEOUT};
-
-/// How long a server waits for one role's event loop.
-const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::readiness::{NO_READ, read_timeout};
 
 type GatewayMetrics = Box<dyn Fn() -> BoxFuture<'static, MetricsPage> + Send + Sync>;
 
@@ -110,7 +108,8 @@ impl Probes {
         let mut condition = self.condition().await;
         if condition.reasons(counts).is_empty() {
             for learner in self.roles.iter().filter(|role| matches!(role.node(), NodeId::Learner(_))) {
-                let read = timeout(READ_TIMEOUT, self.ask(learner, Chore::TryRead)).await;
+                let read =
+                    timeout(read_timeout(condition.disk_delay()), self.ask(learner, Chore::TryRead)).await;
                 if let Err(why) = read.ok().and_then(Result::ok).unwrap_or(Err(NO_READ)) {
                     condition.add(learner.node(), TroubleKind::NotReady.because(why));
                 }
@@ -162,7 +161,7 @@ impl Probes {
 
         let (sender, receiver) = oneshot::channel();
         role.chore(chore(sender));
-        let reply = timeout(if self.is_server { ROLE_TIMEOUT } else { Duration::MAX }, receiver).await;
+        let reply = timeout(if self.is_server { HEALTH_GRACE } else { Duration::MAX }, receiver).await;
         // Without an event loop the chore is dropped, and the sender with it.
         reply.map_err(|_| Silence::Busy)?.map_err(|_| Silence::Loading)
     }

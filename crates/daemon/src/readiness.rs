@@ -11,8 +11,10 @@ use synod_protocol::message::{Message, QueryResult, RangeQuery, ToClient, ToLear
 use synod_protocol::{ClientId, NodeId};
 use tokio::sync::oneshot;
 
-/// How long a probe waits for the read.
-pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a probe waits for the read, which may wait for a round and then for a write.
+pub(crate) fn read_timeout(disk_delay: Duration) -> Duration {
+    Duration::from_secs(1) + 2 * disk_delay
+}
 
 pub(crate) const NO_READ: &str = "it can't serve a linearizable read within a second";
 const LOADING: &str = "a backup is being restored into its cluster; `synod status` says what to do";
@@ -38,11 +40,12 @@ impl ReadinessRead {
     pub(crate) fn on_probe(
         &mut self,
         now: Duration,
+        timeout: Duration,
         probe: oneshot::Sender<Readiness>,
     ) -> Option<(NodeId, Message)> {
         self.probes.retain(|probe| !probe.is_closed());
         self.probes.push(probe);
-        if self.began_at.is_some_and(|at| now < at + READ_TIMEOUT) {
+        if self.began_at.is_some_and(|at| now < at + timeout) {
             return None;
         }
 

@@ -42,6 +42,8 @@ struct World {
     hosts: u32,
     /// The hosts that are cut off from those that are added.
     isolated: BTreeMap<IpAddr, Host>,
+    /// What a sync takes on the hosts with a slow disk.
+    sync_times: BTreeMap<IpAddr, Duration>,
     /// The host whose code runs at the moment.
     current: Host,
 }
@@ -83,6 +85,7 @@ pub fn virtualize(seed: u64) {
         random,
         hosts: 1,
         isolated: BTreeMap::new(),
+        sync_times: BTreeMap::new(),
         current,
     }));
 
@@ -275,6 +278,18 @@ impl Host {
     /// Stops running its tasks, as SIGSTOP does, or runs them again.
     pub fn set_paused(&self, is_paused: bool) {
         self.tasks.set_paused(is_paused);
+    }
+
+    /// Lets each sync of its acceptor take this long, also one that is under way.
+    #[doc(hidden)]
+    pub fn set_sync_time(&self, time: Duration) {
+        with_world(|world| world.sync_times.insert(self.address, time)).expect(NOT_VIRTUAL);
+    }
+
+    /// What a sync of its acceptor takes.
+    #[doc(hidden)]
+    pub fn sync_time(&self) -> Duration {
+        with_world(|world| world.sync_times.get(&self.address).copied()).flatten().unwrap_or_default()
     }
 
     /// Whether one of its tasks has panicked.
