@@ -33,7 +33,7 @@ use crate::election::pre_vote::Precedence;
 use crate::timer::Out;
 pub(crate) use bottleneck::Backlog;
 use link_probe::{LinkProbe, Targets};
-use succession::{Reason, Succession, tick_ms};
+use succession::{Reason, Succession};
 
 /// Every proposer measures its delay, and the leader reviews the candidates.
 pub(crate) const TICK: NamedTimer = NamedTimer::new("succession");
@@ -148,7 +148,7 @@ impl Handover {
         match self.handicap(of_learners) as u64 {
             _ if self.abstain_ticks > 0 => u64::MAX,
             0 => 0,
-            degree => 1 + degree * (2 * times.election_jitter_ms).div_ceil(tick_ms(times)),
+            degree => 1 + degree * (2 * times.election_jitter_ms).div_ceil(times.succession_tick_ms()),
         }
     }
 
@@ -189,7 +189,10 @@ impl Handover {
     /// Sets the timer of the next tick. Its length is random, because a fixed one could keep step
     /// with a CPU quota, and never be late.
     pub(crate) fn set_tick(times: Timeouts, effects: &mut Out) {
-        effects.set_named_timer(TICK, Delay::between(tick_ms(times) / 2, 3 * tick_ms(times) / 2));
+        effects.set_named_timer(
+            TICK,
+            Delay::between(times.succession_tick_ms() / 2, 3 * times.succession_tick_ms() / 2),
+        );
     }
 
     pub(crate) fn on_tick(&mut self, now: &Situation, effects: &mut Out) -> Action {
@@ -220,7 +223,8 @@ impl Handover {
             Reason::Bottleneck(bytes_per_s) => {
                 warn!(%to, bytes_per_s, "its links are the bottleneck: steps down for a proposer with wider ones");
                 self.link_probe.on_bottleneck(bytes_per_s);
-                self.abstain_ticks = ABSTAIN_TICKS + 6 * self.distance_ms(to, now) / tick_ms(now.times);
+                self.abstain_ticks =
+                    ABSTAIN_TICKS + 6 * self.distance_ms(to, now) / now.times.succession_tick_ms();
                 return Action::Abdicate;
             }
         }
@@ -239,7 +243,7 @@ impl Handover {
             with_leader: now.acceptors_with_leader,
             quorum: quorums.phase2(),
         };
-        let tick_ms = tick_ms(now.times);
+        let tick_ms = now.times.succession_tick_ms();
         let distance_ticks = 2 * link_probe::ROUND_TRIPS * self.succession.usual_ms() / tick_ms;
         if let Some(bytes_per_s) = self.link_probe.on_tick(&targets, tick_ms, distance_ticks, effects)
             && let Some(leader) = now.other_leader()
@@ -341,13 +345,14 @@ impl Handover {
     }
 
     fn await_successor(&self, to: ProposerId, now: &Situation, effects: &mut Out) {
-        let timeout_ms = now.times.election_timeout_ms + 2 * self.distance_ms(to, now);
+        // Its note and its Prepare each wait for the disks.
+        let timeout_ms = now.times.patience_ms() + now.times.disk_delay_ms() + 2 * self.distance_ms(to, now);
         effects.set_named_timer(TIMEOUT, Delay::exactly(timeout_ms));
     }
 
     /// The usual round trip of a candidate to its quorum, as far as it is credible.
     fn distance_ms(&self, candidate: ProposerId, now: &Situation) -> u64 {
-        self.succession.round_trip_ms(candidate).min(10 * now.times.election_timeout_ms)
+        self.succession.round_trip_ms(candidate).min(10 * now.times.patience_ms())
     }
 
     /// The successor has refused, or is silent. The leader serves again, and asks the next one.
@@ -428,7 +433,7 @@ impl Handover {
         if self.step == Step::Idle {
             self.step = Step::Holding(Vec::new(), 0);
         }
-        effects.set_named_timer(TIMEOUT, Delay::exactly(now.times.election_timeout_ms));
+        effects.set_named_timer(TIMEOUT, Delay::exactly(now.times.patience_ms()));
     }
 
     /// [`TIMEOUT`] has fired. Nobody cancels it, so the handover may be over.

@@ -96,6 +96,15 @@ impl Leader {
         info!(ballot = %self.ballot, chosen = %self.pipeline.chosen(), "leads");
     }
 
+    /// Goes on after a suspension, which has ended its timers.
+    pub(crate) fn resume(&mut self, tuning: &Tuning, effects: &mut Out) {
+        info!(ballot = %self.ballot, "its quorum answers again: resumes");
+        self.progress.restart_periods();
+        self.quorum_check = QuorumCheck::default();
+        self.is_flush_timer_set = false;
+        self.set_flush_timer(tuning, effects);
+    }
+
     /// The rosters in which votes count.
     #[inline]
     pub(crate) fn rosters(&self) -> &Rosters {
@@ -374,8 +383,8 @@ impl Leader {
         }
     }
 
-    /// Ends a period of the quorum check. `has_learner`: a member learner is subscribed, or the
-    /// caller has another way to end a leadership without one.
+    /// [`Timer::Check`] has fired, which may end a period of the quorum check. `has_learner`: a
+    /// member learner is subscribed, or the caller has another way to end a leadership without one.
     ///
     /// # Errors
     /// If the leader should step down.
@@ -385,6 +394,10 @@ impl Leader {
         tuning: &Tuning,
         effects: &mut Out,
     ) -> Result<(), StepDownReason> {
+        if self.quorum_check.continue_period(effects) {
+            return Ok(());
+        }
+
         let rosters = self.reconfig.rosters();
         let mut voters = self.progress.end_period();
         // An acceptor's first reply may wait behind its promise.
@@ -543,7 +556,8 @@ impl Leader {
 
     /// Runs the timeouts of a reconfiguration, once for each quorum check.
     pub(crate) fn tick_reconfig(&mut self, tuning: &Tuning, effects: &mut Out) {
-        if let Some(transition) = self.reconfig.tick() {
+        self.reconfig.check_progress(&self.progress, self.pipeline.last_opened());
+        if let Some(transition) = self.reconfig.tick(self.quorum_check.check_ms(), tuning.times) {
             self.on_transition(transition, tuning, effects);
         }
     }

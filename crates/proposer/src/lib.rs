@@ -10,10 +10,11 @@
 //! | `election` | ballots, pre-vote, Phase 1, [`safe_value`] | S4, S5, M5, M7 |
 //! | `leader` | Phase 2, the chosen stream, healing, the quorum check | S6 |
 //! | `handover` | passing the lead to a fitter, quicker or preferred proposer | I26 |
+//! | `suspension` | keeping a ballot while all acceptors are slow | I15 |
 //! | `progress` | the leader's record of each acceptor | S12, M1 |
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
 //! | `truncation` | log truncation | S11, M9 |
-//! | `fair_queue`, `backpressure` | which proposals wait, and which are refused | A8, I14 |
+//! | `intake`, `fair_queue`, `renewals` | which proposals wait, or are refused | A8, I14, D24 |
 //! | [`subscribers`], `cluster_version` | what learners want and allow | S7 |
 
 mod backpressure;
@@ -23,23 +24,25 @@ mod config;
 mod election;
 mod fair_queue;
 mod handover;
+mod intake;
 mod leader;
 mod phases;
 mod progress;
 mod reconfig;
+mod renewals;
 pub mod subscribers;
+mod suspension;
 mod timer;
 mod truncation;
 
 use std::sync::Arc;
 
-use synod_protocol::command::count as count_commands;
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::message::{
-    Accepted, Fetched, PhaseName, Promise, Propose, ProposeRefusal, ProposerStatus, ReconfigReply,
-    ReconfigRequest, Status, StreamMode, Subscribe, ToClient, ToLearner, ToProposer,
+    Accepted, Fetched, Promise, Propose, ProposeRefusal, ReconfigReply, ReconfigRequest, Status, StreamMode,
+    Subscribe, ToClient, ToLearner, ToProposer,
 };
 use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
@@ -66,10 +69,11 @@ pub use truncation::reports::LearnerReports;
 use backpressure::{busy, refuse};
 use cluster_version::HeaderVersion;
 use election::Election;
-use fair_queue::{Admission, FairQueue};
 use handover::{Action, Handover, Situation};
+use intake::Intake;
 use phases::{Phase, is_full};
 use subscribers::Subscribers;
+use suspension::Suspension;
 use timer::Out;
 
 /// A proposer.
@@ -81,7 +85,9 @@ pub struct Proposer {
     handover: Handover,
     subscribers: Subscribers,
     version: HeaderVersion,
-    fair_queue: FairQueue,
+    intake: Intake,
+    /// During a pre-vote: the leadership that may still resume.
+    suspension: Option<Suspension>,
     reports: LearnerReports,
     /// The rosters that the pre-vote uses. Phase 1 and the leader have their own.
     rosters: Rosters,
@@ -101,7 +107,8 @@ impl Proposer {
             handover: Handover::default(),
             subscribers: Subscribers::default(),
             version: HeaderVersion::default(),
-            fair_queue: FairQueue::new(&config.tuning),
+            intake: Intake::new(&config.tuning),
+            suspension: None,
             reports: LearnerReports::default(),
             rosters: Rosters::default(),
             positions: DiskPositions::default(),
@@ -149,6 +156,7 @@ impl Proposer {
         effects: &mut Out,
     ) {
         self.election.observe(promised);
+        self.resume_with(voter, effects);
         if let Phase::Leading(leader) = &mut self.phase
             && leader.record_presence(voter, probe, promised)
         {
@@ -179,6 +187,7 @@ impl Proposer {
 
     /// Begins Phase 1 of a new ballot. `floor` is the highest floor that acceptors have reported.
     fn campaign(&mut self, floor: Slot, effects: &mut Out) {
+        self.suspension = None;
         let ballot = self.election.next_ballot(&self.config);
         let times = self.config.tuning.times;
         let phase1 = Phase1::new(ballot, &self.rosters, self.positions.clone(), floor);
@@ -256,6 +265,10 @@ impl Proposer {
         }
         let leader = Box::new(Leader::new(ballot, result, &self.config.tuning));
         leader.log_elected();
+        self.lead(leader, effects);
+    }
+
+    fn lead(&mut self, leader: Box<Leader>, effects: &mut Out) {
         self.phase = Phase::Leading(leader);
         let times = self.config.tuning.times;
         effects.cancel_timer(Timer::PrepareTimeout);
@@ -270,22 +283,38 @@ impl Proposer {
     /// Gives up the ballot, and returns to the pre-vote. Queued proposals are refused. Those in
     /// flight aren't, because they may still be chosen (S9).
     fn step_down(&mut self, effects: &mut Out) {
+        self.leave_phase(effects);
+    }
+
+    /// Steps down, and returns the phase that has ended.
+    fn leave_phase(&mut self, effects: &mut Out) -> Phase {
         use Timer::{Check, Heal, Heartbeat, PrepareTimeout, Resend, Thrifty};
         self.election.on_ballot_ended(self.phase.rosters(&self.rosters));
         self.rosters = self.rosters().in_force();
-        let old = std::mem::replace(&mut self.phase, Phase::PreVote(self.election.next_pre_vote()));
+        let mut old = std::mem::replace(&mut self.phase, Phase::PreVote(self.election.next_pre_vote()));
         let timers = [Resend, PrepareTimeout, Heartbeat, Heal, Check, Thrifty];
         timers.into_iter().for_each(|timer| effects.cancel_timer(timer));
-        if let Phase::Leading(mut leader) = old {
+        if let Phase::Leading(leader) = &mut old {
             self.election.on_step_down(leader.ballot);
             self.positions.merge(leader.collect_positions());
             let reason = ProposeRefusal::NotLeader { leader: self.election.other_leader(self.config.id) };
-            for (from, tag) in leader.pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
-                refuse(from, tag, reason, effects);
-            }
+            self.intake.refuse_all(&mut leader.pipeline, reason, effects);
         }
         self.handover.on_step_down(self.election.other_leader(self.config.id), effects);
         self.probe(effects);
+        old
+    }
+
+    /// This disk has answered. A suspended leadership resumes once a quorum has.
+    fn resume_with(&mut self, voter: Voter, effects: &mut Out) {
+        self.suspension.take_if(|it| it.is_overtaken(self.election.highest_ballot(), &self.rosters));
+        let Some(suspension) = self.suspension.take_if(|it| it.record_presence(voter)) else { return };
+
+        let (mut leader, votes) = suspension.end();
+        [Timer::Probe, Timer::Stand].into_iter().for_each(|timer| effects.cancel_timer(timer));
+        leader.resume(&self.config.tuning, effects);
+        self.lead(leader, effects);
+        votes.iter().for_each(|(from, accepted)| self.on_accepted(*from, accepted, effects));
     }
 
     // Handover.
@@ -305,9 +334,8 @@ impl Proposer {
     fn act(&mut self, action: Action, effects: &mut Out) {
         match (action, &mut self.phase) {
             (Action::Redirect(to), Phase::Leading(leader)) => {
-                for (from, tag) in leader.pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
-                    refuse(from, tag, ProposeRefusal::NotLeader { leader: Some(to) }, effects);
-                }
+                let reason = ProposeRefusal::NotLeader { leader: Some(to) };
+                self.intake.refuse_all(&mut leader.pipeline, reason, effects);
                 // The more the acceptors know to be chosen, the less the successor proposes again.
                 self.heartbeat(effects);
             }
@@ -345,34 +373,7 @@ impl Proposer {
         if is_full(leader, &self.subscribers) {
             return Err(busy(tuning));
         }
-        let count = count_commands(&propose.commands).ok_or(ProposeRefusal::Malformed)?;
-        match self.fair_queue.admit(from, propose, count, leader.pipeline.free_space(tuning), tuning) {
-            Admission::Immediate => {
-                leader.pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
-            }
-            Admission::Queued => Ok(()),
-            Admission::QueueFull => Err(busy(tuning)),
-        }
-    }
-
-    /// Passes on the proposals that the fair queue releases.
-    #[cold]
-    fn dispatch_fair_queue(&mut self, effects: &mut Out) {
-        let Phase::Leading(leader) = &mut self.phase else { return };
-        let tuning = &self.config.tuning;
-        let is_full = is_full(leader, &self.subscribers);
-        let pipeline = &mut leader.pipeline;
-        let (free, next_slot) = (pipeline.free_space(tuning), pipeline.last_opened().next());
-        self.fair_queue.dispatch(free, next_slot, &self.config, |from, propose, count| {
-            let queued = if is_full {
-                Err(busy(tuning))
-            } else {
-                pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
-            };
-            if let Err(reason) = queued {
-                refuse(from, propose.tag, reason, effects);
-            }
-        });
+        self.intake.enqueue(from, propose, &mut leader.pipeline, tuning)
     }
 
     /// A reader waits for `slot`, on which some acceptor voted under an earlier leader.
@@ -393,7 +394,11 @@ impl Proposer {
                 leader.advance_reconfig(&self.reports, &self.subscribers, &self.config.tuning, effects);
             }
             Phase::PreVote(_) | Phase::Preparing(_) | Phase::Leading(_) => {
-                ignore_stale(from, "votes of another ballot (S6: they never count)");
+                let Some(suspension) = &mut self.suspension else {
+                    return ignore_stale(from, "votes of another ballot (S6: they never count)");
+                };
+                suspension.on_accepted(from, accepted);
+                self.resume_with((from, accepted.disk.id), effects);
             }
         }
     }
@@ -467,7 +472,9 @@ impl Proposer {
         // Without a learner it leads on, until a fitter proposer can take over.
         if let Err(reason) = leader.check_quorum(true, &self.config.tuning, effects) {
             info!(ballot = %leader.ballot, chosen = %leader.pipeline.chosen(), ?reason, "steps down");
-            self.step_down(effects);
+            if let Phase::Leading(leader) = self.leave_phase(effects) {
+                self.suspension = Suspension::of(leader);
+            }
         }
     }
 
@@ -492,31 +499,8 @@ impl Proposer {
     }
 
     fn on_status(&self, from: ClientId, request: u64, effects: &mut Out) {
-        let learners = self.subscribers.all().collect();
-        let not_leading = |phase, learners| ProposerStatus {
-            phase,
-            ballot: self.election.highest_ballot(),
-            chosen: Slot::ZERO,
-            floor: Slot::FIRST,
-            in_flight: 0,
-            queued_bytes: 0,
-            retained_bytes: 0,
-            learners,
-            held: Vec::new(),
-            full: Vec::new(),
-            heir: None,
-        };
-        let status = match &self.phase {
-            Phase::PreVote(_) => not_leading(PhaseName::Probing, learners),
-            Phase::Preparing(_) => not_leading(PhaseName::Preparing, learners),
-            Phase::Leading(leader) => {
-                let status = leader.status(learners);
-                ProposerStatus {
-                    queued_bytes: status.queued_bytes + self.fair_queue.queued_bytes(),
-                    ..status
-                }
-            }
-        };
+        let status =
+            self.phase.status(&self.subscribers, &self.election, self.intake.fair_queue.queued_bytes());
         effects.send(from, ToClient::Status { request, status: Status::Proposer(status) });
     }
 }
@@ -596,7 +580,7 @@ impl Role for Proposer {
     ) -> Result<(), ProtocolViolation> {
         match (control, from) {
             (Control::TxnCosts(applied, costs), NodeId::Learner(_)) if self.leadership().is_some() => {
-                self.fair_queue.on_txn_costs(applied, &costs, &self.config.tuning);
+                self.intake.fair_queue.on_txn_costs(applied, &costs, &self.config.tuning);
             }
             (Control::Relay(from, note), NodeId::Acceptor(via)) => self.on_note((from, via), note, effects),
             (Control::Handicap(handicap), NodeId::Learner(from)) => {
@@ -620,7 +604,7 @@ impl Role for Proposer {
             return self.handover.on_timeout(&self.situation(), effects);
         }
         if let Phase::PreVote(pre_vote) = &mut self.phase {
-            pre_vote.on_tick(&self.rosters);
+            pre_vote.on_tick(&self.rosters, self.config.tuning.times);
         }
         let action = self.handover.on_tick(&self.situation(), effects);
         self.act(action, effects);
@@ -670,7 +654,7 @@ impl Role for Proposer {
                 Phase::Preparing(phase1) => phase1.send_prepares(self.config.tuning.times, effects),
                 Phase::Leading(leader) => {
                     leader.resend(effects);
-                    self.fair_queue.on_resend_round();
+                    self.intake.on_resend_round();
                     effects.set_timer(Timer::Resend, Delay::exactly(self.config.tuning.times.resend_ms));
                 }
             },
@@ -707,9 +691,13 @@ impl Role for Proposer {
                 self.subscribers.remove(learner);
                 self.reports.unpin(learner);
             }
-            (NodeId::Client(client), false) => self.fair_queue.on_disconnect(client),
+            (NodeId::Client(client), false) => self.intake.fair_queue.on_disconnect(client),
             (NodeId::Acceptor(acceptor), up) => match &mut self.phase {
-                Phase::PreVote(pre_vote) => pre_vote.on_link(acceptor, up),
+                Phase::PreVote(pre_vote) => {
+                    // More has happened than a slow sync, and the acceptor may have restarted.
+                    self.suspension = None;
+                    pre_vote.on_link(acceptor, up);
+                }
                 Phase::Preparing(phase1) => {
                     if let Some(after) = phase1.next_chunk_after(acceptor).filter(|_| up) {
                         phase1.send_prepare(acceptor, after, effects);
@@ -734,7 +722,10 @@ impl Role for Proposer {
             (NodeId::Acceptor(acceptor), Phase::Leading(leader)) => {
                 leader.on_transfer(acceptor, is_under_way)
             }
-            (NodeId::Acceptor(_), Phase::PreVote(_)) | (NodeId::Proposer(_) | NodeId::Client(_), _) => {}
+            (NodeId::Acceptor(acceptor), Phase::PreVote(_)) => {
+                self.suspension.iter_mut().for_each(|it| it.on_transfer(acceptor, is_under_way));
+            }
+            (NodeId::Proposer(_) | NodeId::Client(_), _) => {}
         }
     }
 
@@ -753,14 +744,15 @@ impl Role for Proposer {
     }
 
     fn on_caller(&mut self, client: ClientId, address: CallerId) {
-        self.fair_queue.on_caller(client, address);
+        self.intake.fair_queue.on_caller(client, address);
     }
 
     fn end_of_batch(&mut self, effects: &mut Out) {
-        if !self.fair_queue.is_idle() {
-            self.dispatch_fair_queue(effects);
-        }
         if let Phase::Leading(leader) = &mut self.phase {
+            if !self.intake.fair_queue.is_idle() {
+                let is_full = is_full(leader, &self.subscribers);
+                self.intake.dispatch(&mut leader.pipeline, is_full, &self.config, effects);
+            }
             leader.pipeline.set_header(self.time_us, self.version.header());
             leader.send_ready(&mut self.subscribers, &self.config.tuning, effects);
         }

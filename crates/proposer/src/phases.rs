@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use synod_protocol::{Handicap, Roster, Rosters};
+use synod_protocol::message::{PhaseName, ProposerStatus};
+use synod_protocol::{Handicap, Roster, Rosters, Slot};
 
 use crate::config::Config;
 use crate::election::Election;
@@ -55,6 +56,38 @@ impl Phase {
             (Phase::PreVote(_), Timer::Probe) | (Phase::Leading(_), Timer::Heartbeat) => true,
             (Phase::Leading(leader), Timer::Heal) => leader.is_at_rest(),
             _ => false,
+        }
+    }
+
+    /// The proposer's status, with so many bytes in its fair queue.
+    pub(crate) fn status(
+        &self,
+        subscribers: &Subscribers,
+        election: &Election,
+        waiting_bytes: u64,
+    ) -> ProposerStatus {
+        let learners = subscribers.all().collect();
+        let not_leading = |phase, learners| ProposerStatus {
+            phase,
+            ballot: election.highest_ballot(),
+            chosen: Slot::ZERO,
+            floor: Slot::FIRST,
+            in_flight: 0,
+            queued_bytes: 0,
+            retained_bytes: 0,
+            learners,
+            held: Vec::new(),
+            full: Vec::new(),
+            heir: None,
+        };
+
+        match self {
+            Phase::PreVote(_) => not_leading(PhaseName::Probing, learners),
+            Phase::Preparing(_) => not_leading(PhaseName::Preparing, learners),
+            Phase::Leading(leader) => {
+                let status = leader.status(learners);
+                ProposerStatus { queued_bytes: status.queued_bytes + waiting_bytes, ..status }
+            }
         }
     }
 

@@ -253,6 +253,12 @@ impl ProgressTracker {
         self.is_first_period
     }
 
+    /// Gives all acceptors a first period again.
+    pub(crate) fn restart_periods(&mut self) {
+        self.is_first_period = true;
+        self.acceptors.values_mut().for_each(|progress| progress.replied_last_period = false);
+    }
+
     /// Ends a period of the quorum check. Returns the disks that replied in it.
     pub(crate) fn end_period(&mut self) -> Vec<Voter> {
         let mut voters = Vec::new();

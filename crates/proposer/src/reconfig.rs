@@ -34,6 +34,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use synod_protocol::message::{ReconfigProgress, ReconfigReply, ReconfigRequest};
+use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{AcceptorId, Ballot, Roster, Rosters, Slot, Voter, wire};
 use tracing::{info, warn};
 
@@ -41,11 +42,11 @@ use crate::progress::ProgressTracker;
 use crate::truncation::reports::LearnerReports;
 use roll_call::RollCall;
 
-/// Quorum checks after which the leader aborts a reconfiguration that the operator has stopped
-/// requesting, or stops announcing a new roster to the acceptors of the old one.
-pub(crate) const TIMEOUT_CHECKS: u64 = 5;
-/// Quorum checks after which the leader leaves the joint step, if the next roster doesn't keep up.
-const JOINT_TIMEOUT_CHECKS: u64 = 2;
+/// After this many times `patience_ms`, the leader stops announcing a new roster to the acceptors
+/// of the old one.
+const ANNOUNCE_TIMEOUTS: u64 = 5;
+/// After this many, it leaves the joint step if the next roster's acceptors don't keep up.
+const JOINT_TIMEOUTS: u64 = 2;
 
 /// The goal of a reconfiguration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -54,8 +55,8 @@ struct Target {
     roster: Arc<Roster>,
     /// Its acceptors that need not have caught up before the joint step.
     exempt: BTreeSet<AcceptorId>,
-    /// Quorum checks since the operator last requested this roster.
-    checks_since_request: u64,
+    /// Milliseconds since the operator last requested this roster.
+    unrequested_ms: u64,
 }
 
 /// The steps of a reconfiguration. The head of this file explains them.
@@ -72,8 +73,8 @@ enum Step {
         barrier: Slot,
         /// Whether Phase 1 found votes for the next roster. Then there is no way back (M6).
         is_inherited: bool,
-        /// Quorum checks since this step, or its roll call, began.
-        checks: u64,
+        /// Milliseconds since this step, or its roll call, began.
+        waited_ms: u64,
         /// It begins when nothing else is missing for step 3.
         roll_call: Option<RollCall>,
     },
@@ -83,8 +84,8 @@ enum Step {
     Announce {
         /// The roster that was in force before. The leader stays connected to its acceptors.
         previous: Arc<Roster>,
-        /// Quorum checks since this step began.
-        checks: u64,
+        /// Milliseconds since this step began.
+        waited_ms: u64,
     },
 }
 
@@ -164,6 +165,8 @@ pub(crate) struct Reconfiguration {
     initial_prefix: Slot,
     /// The number of roll calls since the last vote was opened.
     roll_calls: u64,
+    /// The slot that the next roster must hold to be seen keeping up again in step 2.
+    next_mark: Slot,
 }
 
 impl Reconfiguration {
@@ -172,8 +175,8 @@ impl Reconfiguration {
     pub(crate) fn new(ballot: Ballot, found: Rosters, chosen: Slot, last_found: Slot) -> Reconfiguration {
         let step = found.heir.as_ref().map_or(Step::Idle, |(_, next)| {
             let exempt = next.quorums.acceptors().collect();
-            let target = Target { roster: Arc::clone(next), exempt, checks_since_request: 0 };
-            Step::Joint { target, barrier: last_found, is_inherited: true, checks: 0, roll_call: None }
+            let target = Target { roster: Arc::clone(next), exempt, unrequested_ms: 0 };
+            Step::Joint { target, barrier: last_found, is_inherited: true, waited_ms: 0, roll_call: None }
         });
         let rosters = Rosters { heir: found.heir.map(|(_, next)| (ballot, next)), ..found };
         Reconfiguration {
@@ -183,6 +186,7 @@ impl Reconfiguration {
             is_removal_pending: false,
             initial_prefix: chosen,
             roll_calls: 0,
+            next_mark: Slot::ZERO,
         }
     }
 
@@ -254,7 +258,7 @@ impl Reconfiguration {
         }
         let transition = match self.step.target_mut() {
             Some(target) if *target.roster == request.heir => {
-                (target.checks_since_request, target.exempt) = (0, request.without);
+                (target.unrequested_ms, target.exempt) = (0, request.without);
                 None
             }
             _ if request.heir.number != self.rosters.now.number + 1 => {
@@ -280,9 +284,7 @@ impl Reconfiguration {
 
     fn start(&mut self, next: Roster, exempt: BTreeSet<AcceptorId>) -> Transition {
         info!(ballot = %self.ballot, number = next.number, "brings new members up to date");
-        self.enter(Step::CatchUp {
-            target: Target { roster: Arc::new(next), exempt, checks_since_request: 0 },
-        });
+        self.enter(Step::CatchUp { target: Target { roster: Arc::new(next), exempt, unrequested_ms: 0 } });
         Transition::Started
     }
 
@@ -319,7 +321,7 @@ impl Reconfiguration {
                     target: target.clone(),
                     barrier,
                     is_inherited: false,
-                    checks: 0,
+                    waited_ms: 0,
                     roll_call: None,
                 });
                 Some(Transition::EnteredJoint)
@@ -353,7 +355,7 @@ impl Reconfiguration {
                 info!(%ballot, number = target.roster.number, "new members are in force");
                 let previous = std::mem::replace(&mut self.rosters.now, Arc::clone(&target.roster));
                 self.rosters.since = ballot;
-                self.enter(Step::Announce { previous, checks: 0 });
+                self.enter(Step::Announce { previous, waited_ms: 0 });
                 self.is_removal_pending = !self.removed_acceptors(input.progress).is_empty();
                 Some(Transition::InForce)
             }
@@ -364,7 +366,7 @@ impl Reconfiguration {
         self.roll_calls += 1;
         let probe = wire::hash_of(&(self.ballot, target.roster.number, self.roll_calls)) as u64;
         let roll_call = Some(RollCall::new(probe));
-        self.enter(Step::Joint { target, barrier, is_inherited: false, checks: 0, roll_call });
+        self.enter(Step::Joint { target, barrier, is_inherited: false, waited_ms: 0, roll_call });
         Transition::RollCallOpened
     }
 
@@ -448,30 +450,44 @@ impl Reconfiguration {
         Some(self.start(next, exempt))
     }
 
+    /// Gives step 2 more time while it holds up no write. Learners' checkpoints may take long, and
+    /// each new beginning would ask for newer ones.
+    pub(crate) fn check_progress(&mut self, progress: &ProgressTracker, last_opened: Slot) {
+        if let Step::Joint { target, barrier, waited_ms, roll_call: None, .. } = &mut self.step
+            && progress.held_by_quorum(&target.roster) >= self.next_mark.max(*barrier)
+        {
+            self.next_mark = last_opened;
+            *waited_ms = 0;
+        }
+    }
+
     /// Runs the timeouts, once for each quorum check. Steps 1 and 2 end if the operator has stopped
     /// requesting the roster, and step 2 if the next roster doesn't keep up; neither is possible
     /// once acceptors may have voted. Step 4 ends if some acceptor never records the new roster.
-    pub(crate) fn tick(&mut self) -> Option<Transition> {
-        if let Step::Joint { checks, .. } | Step::Announce { checks, .. } = &mut self.step {
-            *checks += 1;
+    pub(crate) fn tick(&mut self, elapsed_ms: u64, times: Timeouts) -> Option<Transition> {
+        if let Step::Joint { waited_ms, .. } | Step::Announce { waited_ms, .. } = &mut self.step {
+            *waited_ms += elapsed_ms;
         }
         if let Some(target) = self.step.target_mut() {
-            target.checks_since_request += 1;
+            target.unrequested_ms += elapsed_ms;
         }
         let ballot = self.ballot;
+        let patience_ms = times.patience_ms().min(times.step_down_ms);
         let (step, transition) = match &self.step {
             step if step.is_irrevocable() => return None,
             Step::CatchUp { target } | Step::Joint { target, .. }
-                if target.checks_since_request > TIMEOUT_CHECKS =>
+                if target.unrequested_ms > times.unrequested_ms() =>
             {
                 warn!(%ballot, number = target.roster.number, "the next roster is no longer requested: aborts the reconfiguration");
                 (Step::Idle, Transition::Reverted)
             }
-            Step::Joint { target, checks, .. } if *checks > JOINT_TIMEOUT_CHECKS => {
+            Step::Joint { target, waited_ms, .. } if *waited_ms > JOINT_TIMEOUTS * patience_ms => {
                 warn!(%ballot, number = target.roster.number, "the next roster doesn't keep up: counts votes without it until it has caught up");
                 (Step::CatchUp { target: target.clone() }, Transition::Reverted)
             }
-            Step::Announce { checks, .. } if *checks > TIMEOUT_CHECKS => (Step::Idle, Transition::Finished),
+            Step::Announce { waited_ms, .. } if *waited_ms > ANNOUNCE_TIMEOUTS * patience_ms => {
+                (Step::Idle, Transition::Finished)
+            }
             Step::Idle
             | Step::CatchUp { .. }
             | Step::Joint { .. }

@@ -23,6 +23,7 @@ mod leader;
 mod positions;
 mod pre_vote;
 mod reconfig;
+mod suspension;
 mod thrifty;
 mod truncation;
 

@@ -334,6 +334,11 @@ impl ProposerCell {
                 PhaseName::Leading => self.on_timer(Timer::Check, sends),
             }
         }
+
+        // A new connection ends the suspension. The model has a leader that resumes as a slow one.
+        if self.status().phase == PhaseName::Probing {
+            self.role.on_link(AcceptorId(1).into(), true, &mut Out::default());
+        }
     }
 
     pub(crate) fn step_down(mut self) -> Outcome {

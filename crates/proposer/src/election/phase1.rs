@@ -145,7 +145,7 @@ impl Phase1 {
     /// timer that does so again. A near one would otherwise call this candidate silent before a far
     /// one has replied, and let a rival in each time (I26).
     pub(crate) fn heartbeat(&self, times: Timeouts, effects: &mut Out) {
-        if times.round_trip_ms < FAR_HEARTBEATS * times.heartbeat_ms {
+        if times.round_trip_ms + times.disk_delay_ms() < FAR_HEARTBEATS * times.heartbeat_ms {
             return;
         }
         for (acceptor, partial) in self.promises.iter().filter(|(_, partial)| partial.complete) {

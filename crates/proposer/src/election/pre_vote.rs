@@ -38,6 +38,8 @@ pub struct PreVote {
     replies: BTreeMap<AcceptorId, (DiskId, Ballot, bool)>,
     /// For each of those replies, the ticks of the succession since it came.
     ages: BTreeMap<AcceptorId, u64>,
+    /// The ticks that slow disks add to the time between two replies.
+    disk_ticks: u64,
     /// The ticks for which this proposer could have campaigned.
     silent_ticks: u64,
     /// The stage of the pre-vote.
@@ -61,7 +63,14 @@ impl PreVote {
     /// A new pre-vote, whose first probe has the number after `probe`.
     pub fn after(probe: u64) -> PreVote {
         let (replies, ages) = Default::default();
-        PreVote { probe: probe + 1, replies, ages, silent_ticks: 0, resolve: PreVoteStage::Watching }
+        PreVote {
+            probe: probe + 1,
+            replies,
+            ages,
+            disk_ticks: 0,
+            silent_ticks: 0,
+            resolve: PreVoteStage::Watching,
+        }
     }
 
     /// Begins another probe, for which earlier replies don't count.
@@ -98,7 +107,8 @@ impl PreVote {
     }
 
     /// One tick of the succession has passed.
-    pub(crate) fn on_tick(&mut self, rosters: &Rosters) {
+    pub(crate) fn on_tick(&mut self, rosters: &Rosters, times: Timeouts) {
+        self.disk_ticks = times.disk_delay_ms() / times.succession_tick_ms().max(1);
         self.ages.values_mut().for_each(|age| *age += 1);
         self.silent_ticks = if self.may_campaign(rosters) { self.silent_ticks + 1 } else { 0 };
     }
@@ -111,7 +121,10 @@ impl PreVote {
     /// How many acceptors have replied lately, if they are enough to elect this proposer and to
     /// choose values.
     pub(crate) fn acceptors_in_reach(&self, rosters: &Rosters) -> Option<usize> {
-        let recent = self.replies.iter().filter(|(acceptor, _)| self.ages[*acceptor] <= MAX_REPLY_AGE);
+        let recent = self
+            .replies
+            .iter()
+            .filter(|(acceptor, _)| self.ages[*acceptor] <= MAX_REPLY_AGE + self.disk_ticks);
         let voters: Vec<Voter> = recent.map(|(acceptor, (disk, ..))| (*acceptor, *disk)).collect();
         let is_enough = rosters.now.is_known() && rosters.is_phase1(&voters) && rosters.is_phase2(&voters);
         is_enough.then_some(voters.len())
@@ -120,7 +133,7 @@ impl PreVote {
     /// How many acceptors have said lately that they hear a leader.
     pub(crate) fn acceptors_with_leader(&self) -> usize {
         let hearing = self.replies.iter().filter(|(_, (.., silent))| !silent);
-        hearing.filter(|(acceptor, _)| self.ages[*acceptor] <= MAX_REPLY_AGE).count()
+        hearing.filter(|(acceptor, _)| self.ages[*acceptor] <= MAX_REPLY_AGE + self.disk_ticks).count()
     }
 
     /// The highest ballot whose leader some acceptor hears.
@@ -178,7 +191,7 @@ impl PreVote {
             PreVoteStage::Waiting(_) => {
                 self.resolve = PreVoteStage::Confirming;
                 self.next_probe();
-                effects.set_timer(Timer::Stand, Delay::exactly(times.election_timeout_ms));
+                effects.set_timer(Timer::Stand, Delay::exactly(times.patience_ms()));
                 true
             }
             PreVoteStage::Watching | PreVoteStage::Confirming => {

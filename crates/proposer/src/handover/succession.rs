@@ -44,11 +44,6 @@ const CALM_TICKS: u64 = 600;
 /// round trips.
 const BULK_BYTES: u64 = 16 << 10;
 
-/// The mean length of a tick.
-pub(super) fn tick_ms(times: Timeouts) -> u64 {
-    2 * times.probe_ms
-}
-
 /// Differences of delay below this are noise: 30 ms with the default election timeout.
 fn margin_ms(times: Timeouts) -> u64 {
     (3 * times.probe_ms / 5).max(10)
@@ -132,6 +127,8 @@ impl Succession {
     pub(super) fn measure(&mut self, in_flight_bytes: u64, times: Timeouts) {
         // The usual round trip is the shortest one, so jitter comes on top of it.
         let network_ms = times.round_trip_ms.saturating_sub(3 * self.pace.usual_round_trip_ms / 2);
+        // Slow disks would delay any other leader as much, however pings happen to meet the syncs.
+        let network_ms = network_ms.saturating_sub(times.disk_delay_ms());
         self.network_delays.push_front((in_flight_bytes <= BULK_BYTES).then_some(network_ms));
         self.network_delays.truncate(HEALTHY_TICKS as usize);
         let bulk_ticks = self.network_delays.iter().filter(|delay| delay.is_none()).count() as u64;
@@ -249,11 +246,14 @@ impl Succession {
         self.was_quick |= self.relief_ticks >= SLOW_TICKS;
         self.led_ticks = NEWS_TICKS.min(self.led_ticks + 1);
         // A starved leader has fewer ticks. The cap keeps one long pause from counting as many.
-        let elapsed_ticks = 1 + ((self.pace.lag_ms + tick_ms(times) / 2) / tick_ms(times).max(1)).min(2);
+        let elapsed_ticks = 1
+            + ((self.pace.lag_ms + times.succession_tick_ms() / 2) / times.succession_tick_ms().max(1))
+                .min(2);
         if self.relief_ticks >= RELIEF_TICKS {
             self.inherit(0);
         }
-        self.candidates.retain(|_, candidate| candidate.silent_ticks < EXPIRY_TICKS);
+        let disk_ticks = times.disk_delay_ms() / times.succession_tick_ms().max(1);
+        self.candidates.retain(|_, candidate| candidate.silent_ticks < EXPIRY_TICKS + disk_ticks);
         for candidate in self.candidates.values_mut() {
             let other = candidate.fitness;
             let is_quicker = is_far_slower(own.delay_ms, other.delay_ms, times)
@@ -271,8 +271,9 @@ impl Succession {
         let slow_ticks = SLOW_TICKS << self.slow_damping.doublings;
         // A leader that answers nobody loses nothing if the lead flaps.
         let unfit_ticks = if handicap == Handicap::NoLearner { NEWS_TICKS } else { slow_ticks };
-        let overdue_ticks = (times.step_down_ms + 4 * own.usual_ms).div_ceil(tick_ms(times)) as usize;
-        let carried = self.bottleneck.measure(backlog, tick_ms(times), overdue_ticks, slow_ticks);
+        let overdue_ms = times.step_down_ms.min(times.patience_ms()) + 4 * own.usual_ms;
+        let overdue_ticks = overdue_ms.div_ceil(times.succession_tick_ms()) as usize;
+        let carried = self.bottleneck.measure(backlog, times.succession_tick_ms(), overdue_ticks, slow_ticks);
         let ranking = self.ranking(times).into_iter();
         ranking.filter(|id| self.handicap_of(*id) <= handicap).find_map(|id| {
             let Candidate { fitness, fitter_ticks, healthy_ticks, quicker_ticks, .. } = self.candidates[&id];

@@ -4,7 +4,8 @@
 //! it step down after several periods without a learner.
 //!
 //! The first period lasts an election timeout, and each later one `step_down_ms`. The progress
-//! tracker records which acceptors have replied.
+//! tracker records which acceptors have replied. A long period has several checks, because those
+//! are also the clock of a reconfiguration.
 
 use synod_protocol::role::Delay;
 use synod_protocol::transport::timeouts::Timeouts;
@@ -31,13 +32,29 @@ pub(super) struct QuorumCheck {
     checks_without_learner: u64,
     /// The length of the current period, in milliseconds. 0 before the first.
     period_ms: u64,
+    /// The checks before the one that ends it.
+    checks_left: u64,
 }
 
 impl QuorumCheck {
     /// Starts a period, at whose end [`Timer::Check`] fires.
     pub(super) fn start_period(&mut self, progress: &ProgressTracker, times: Timeouts, effects: &mut Out) {
         self.period_ms = period_ms(progress, times);
-        effects.set_timer(Timer::Check, Delay::exactly(self.period_ms));
+        self.checks_left = Timeouts::checks_in(self.period_ms);
+        self.continue_period(effects);
+    }
+
+    /// Sets the timer of the period's next check. False if it has none left.
+    pub(super) fn continue_period(&mut self, effects: &mut Out) -> bool {
+        let Some(left) = self.checks_left.checked_sub(1) else { return false };
+        self.checks_left = left;
+        effects.set_timer(Timer::Check, Delay::exactly(self.check_ms()));
+        true
+    }
+
+    /// The time between two checks.
+    pub(super) fn check_ms(&self) -> u64 {
+        self.period_ms.div_ceil(Timeouts::checks_in(self.period_ms))
     }
 
     /// Starts the first period. Restarts the current one if its timer was set while the network

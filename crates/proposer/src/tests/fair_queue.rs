@@ -1,6 +1,7 @@
 //! A8: the leader fills its window by deficit round robin over callers.
 
-use synod_protocol::command::{Call, Operation, SessionId, count, sign_batch};
+use synod_protocol::LeaseId;
+use synod_protocol::command::{Call, Operation, SessionId, commands, count, encode_lease_ids, sign_batch};
 use synod_protocol::rights::Actor;
 
 use super::*;
@@ -44,7 +45,7 @@ fn choose<T>(world: &mut World, ballot: Ballot, slots: u64, of: impl Fn(Call<'_>
     let mut found = Vec::new();
     for (slot, id) in (1..=slots).flat_map(|slot| [(slot, 1), (slot, 2)]) {
         for value in values(&world.message(acceptor(id), accepted(ballot, &[slot], 0))) {
-            for command in synod_protocol::command::commands(value.bytes()) {
+            for command in commands(value.bytes()) {
                 let Command::Call(call) = command.unwrap().unsigned().unwrap().1 else { panic!("no call") };
                 found.push(of(call));
             }
@@ -123,7 +124,7 @@ fn a8_expensive_transactions_follow_the_learners_reports() {
     report(world, 4, u64::MAX);
     assert_eq!(taken(calls(world, NOISY, TXN, 9)), 2);
     (0..3).for_each(|_| drop(world.timer(Timer::Resend)));
-    assert_eq!(world.proposer.fair_queue.queued_bytes(), 0, "A8: the learner is gone");
+    assert_eq!(world.proposer.intake.fair_queue.queued_bytes(), 0, "A8: the learner is gone");
 }
 
 #[test]
@@ -169,4 +170,31 @@ fn s9_a_drained_pipeline_names_only_proposals_without_a_slot() {
     }
     assert_eq!(pipeline.open_slots(&tuning, u64::MAX).len(), 1);
     assert_eq!(pipeline.drain_queue(), [(C7, 2)], "S9: proposal 1 is begun");
+}
+
+#[test]
+fn d24_an_expiry_overtakes_no_renewal_and_other_leases_end() {
+    let (mut world, ballot) = leader(1);
+    let [held, dead] = [1, 2].map(|id| LeaseId(id.try_into().unwrap()));
+    let expire = |world: &mut World| {
+        let mut batch = BatchBuilder::default();
+        [held, dead].into_iter().for_each(|lease| batch.push(&Command::Lapse { lease, renewed: Slot(1) }));
+        world.message(L1, ToProposer::Propose(Propose { tag: 1, commands: batch.finish().0 }))
+    };
+    let expired = |sent: Sent| {
+        let lease =
+            |it: Option<Command<'_>>| if let Command::Lapse { lease, .. } = it? { Some(lease) } else { None };
+        Vec::from_iter(values(&sent).flat_map(|it| Vec::from_iter(commands(it.bytes()).filter_map(lease))))
+    };
+
+    calls(&mut world, NOISY, DELETE, 20);
+    calls(&mut world, NOISY, Operation::Renew { leases: &encode_lease_ids(&[held]) }, 1);
+    let mut sent = expire(&mut world);
+    for (slot, id) in (1..=9).flat_map(|slot| [(slot, 1), (slot, 2)]) {
+        sent.extend(world.message(acceptor(id), accepted(ballot, &[slot], 0)));
+    }
+    assert_eq!(expired(sent), [dead], "D24: a lease ends while its renewal waits");
+
+    world.timer(Timer::Resend);
+    assert_eq!(expired(expire(&mut world)), [held, dead]);
 }

@@ -147,7 +147,7 @@ fn a_leader_notices_soon_that_it_is_cut_off_though_others_seemed_far_away() {
     let first = check_after(&mut world, near, Timer::Heartbeat);
     assert_eq!(first, Some(Delay::exactly(250)), "a new leader's quorum may include the far one");
     answer(&mut world);
-    assert_eq!(check_after(&mut world, far, Timer::Check), Some(Delay::exactly(4_250)));
+    assert_eq!(check_after(&mut world, far, Timer::Check), Some(Delay::exactly(473)), "a ninth of 4,250 ms");
     assert_eq!(check_after(&mut world, far, Timer::Heartbeat), None);
     assert_eq!(check_after(&mut world, one_far, Timer::Heartbeat), Some(Delay::exactly(250)));
     assert_eq!(check_after(&mut world, one_far, Timer::Heartbeat), None, "every heartbeat would put it off");

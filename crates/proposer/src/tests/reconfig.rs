@@ -5,7 +5,9 @@ use std::sync::Arc;
 use synod_protocol::message::{ReconfigProgress, ReconfigReply};
 
 use super::*;
-use crate::reconfig::TIMEOUT_CHECKS;
+
+/// With the default election timeout, a reconfiguration's timeouts outlast this many checks.
+const TIMEOUT_CHECKS: u64 = 5;
 
 const A4: AcceptorId = AcceptorId(4);
 
@@ -482,4 +484,18 @@ fn the_pre_vote_learns_of_a_new_roster_from_acceptors() {
     };
     world.message(acceptor(1), ToProposer::ProbeReply { probe, promised, silent, disk, news });
     assert_eq!(world.proposer.rosters().now.number, 2);
+}
+
+#[test]
+fn a_change_that_nobody_requests_ends_as_soon_at_a_long_election_timeout() {
+    let times = Timeouts::new(10_000, Default::default());
+    let (mut world, _) = proposer_with(Tuning { times, ..tuning() }, 3).leading_with(&[]);
+    ask(&mut world);
+
+    let half_seconds = (1..=6).find(|_| {
+        world.timer(Timer::Check);
+        world.proposer.others().is_none()
+    });
+    assert_eq!(half_seconds, Some(3));
+    assert!(world.proposer.leadership().is_some(), "its quorum has the whole timeout to reply");
 }

@@ -1,0 +1,100 @@
+//! The way of a proposal into the leader's pipeline: past backpressure, and through the fair queue.
+
+use synod_protocol::NodeId;
+use synod_protocol::command;
+use synod_protocol::message::{Propose, ProposeRefusal};
+use synod_protocol::tuning::Tuning;
+
+use crate::backpressure::{busy, refuse};
+use crate::config::Config;
+use crate::fair_queue::{Admission, FairQueue};
+use crate::leader::phase2::Pipeline;
+use crate::renewals::DelayedRenewals;
+use crate::timer::Out;
+
+/// The proposals that aren't in the pipeline yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Intake {
+    pub(crate) fair_queue: FairQueue,
+    renewals: DelayedRenewals,
+}
+
+impl Intake {
+    pub(crate) fn new(tuning: &Tuning) -> Intake {
+        Intake { fair_queue: FairQueue::new(tuning), renewals: DelayedRenewals::default() }
+    }
+
+    /// Queues a proposal's commands for a slot, or says why not.
+    #[inline]
+    pub(crate) fn enqueue(
+        &mut self,
+        from: NodeId,
+        propose: &Propose,
+        pipeline: &mut Pipeline,
+        tuning: &Tuning,
+    ) -> Result<(), ProposeRefusal> {
+        let mut count = command::count(&propose.commands).ok_or(ProposeRefusal::Malformed)?;
+        let mut propose = propose;
+        let rest;
+        if !self.renewals.is_empty()
+            && matches!(from, NodeId::Learner(_))
+            && let Some(commands) = self.renewals.without_expiries(&propose.commands)
+        {
+            let Some(left @ 1..) = command::count(&commands) else { return Ok(()) };
+            count = left;
+            rest = Propose { tag: propose.tag, commands };
+            propose = &rest;
+        }
+
+        let queued = match self.fair_queue.admit(from, propose, count, pipeline.free_space(tuning), tuning) {
+            Admission::Immediate => {
+                pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
+            }
+            Admission::Queued => {
+                self.renewals.on_queued(&propose.commands);
+                Ok(())
+            }
+            Admission::QueueFull => Err(busy(tuning)),
+        };
+        queued.inspect_err(|_| self.renewals.on_refused(&propose.commands))
+    }
+
+    /// Passes on the proposals that the fair queue releases. A full cluster refuses them.
+    #[cold]
+    pub(crate) fn dispatch(
+        &mut self,
+        pipeline: &mut Pipeline,
+        is_full: bool,
+        config: &Config,
+        effects: &mut Out,
+    ) {
+        let tuning = &config.tuning;
+        let next_slot = pipeline.last_opened().next();
+        self.fair_queue.dispatch(pipeline.free_space(tuning), next_slot, config, |from, propose, count| {
+            self.renewals.on_released(&propose.commands);
+            let queued = if is_full {
+                Err(busy(tuning))
+            } else {
+                pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
+            };
+
+            if let Err(reason) = queued {
+                self.renewals.on_refused(&propose.commands);
+                refuse(from, propose.tag, reason, effects);
+            }
+        });
+    }
+
+    pub(crate) fn on_resend_round(&mut self) {
+        self.fair_queue.on_resend_round();
+        self.renewals.on_resend_round();
+    }
+
+    /// Refuses all proposals of which no command has a slot.
+    pub(crate) fn refuse_all(&mut self, pipeline: &mut Pipeline, reason: ProposeRefusal, effects: &mut Out) {
+        self.renewals = DelayedRenewals::default();
+        for (from, tag) in pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
+            refuse(from, tag, reason, effects);
+        }
+    }
+}
