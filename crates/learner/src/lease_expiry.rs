@@ -11,8 +11,8 @@
 //! acknowledged renewal was sent, if the learner's clock is at most a sixteenth too fast.
 //!
 //! Nobody can renew a lease while no leader takes commands, so that time doesn't count. After an
-//! [`Outage`], each lease has its whole time again. A quick change of leaders is no outage:
-//! otherwise frequent elections would keep the leases of dead holders for ever.
+//! [`Outage`], each lease has its whole time again. A quick change of leaders is no outage, nor is
+//! a pause that slow disks explain: frequent ones would keep the leases of dead holders for ever.
 //!
 //! A learner that was restarted, paused or cut off has missed ticks although leases could be
 //! renewed. It takes them over from its peers (see [`Ages`]), so only an outage that all learners
@@ -21,6 +21,7 @@
 use synod_protocol::command::Command;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::role::Delay;
+use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
 use synod_protocol::{Control, LearnerId, Slot};
 use synod_store::{Lease, Storage};
 
@@ -73,7 +74,8 @@ impl LeaseExpiry {
         effects: &mut Out,
     ) {
         self.is_timer_set = false;
-        if !self.outage.tick_counts(state.leader().is_some(), &mut self.ages) {
+        let disk_delay_ms = state.config.tuning.times.disk_delay_ms();
+        if !self.outage.tick_counts(state.leader().is_some(), disk_delay_ms, &mut self.ages) {
             return;
         }
         let expired = self.ages.count_tick(state.machine.applied(), state.machine.leases().iter_after(None));
@@ -120,7 +122,9 @@ impl LeaseExpiry {
         let has_ages = !self.ages.is_empty();
         match control {
             // Without a leader an outage may have begun, which makes the ages void.
-            Control::AskLeaseAges(request) if has_ages && self.outage.is_over(state.leader().is_some()) => {
+            Control::AskLeaseAges(request)
+                if has_ages && self.outage.is_over(state.leader().is_some()) && !self.outage.is_pending() =>
+            {
                 effects.send_control(from, Control::LeaseAges(request, self.ages.to_send()));
             }
             Control::LeaseAges(request, marks)
@@ -172,11 +176,21 @@ impl Outage {
         has_leader && self.silent_subscriptions < 2
     }
 
-    /// Whether this tick counts. In an outage, forgets what earlier ticks have counted.
-    fn tick_counts(&mut self, has_leader: bool, ages: &mut Ages) -> bool {
+    /// Whether the next tick may find that the pause before it was an outage.
+    fn is_pending(&self) -> bool {
+        self.missed_ticks >= OUTAGE_TICKS
+    }
+
+    /// Whether this tick counts. After an outage, forgets what earlier ticks have counted.
+    fn tick_counts(&mut self, has_leader: bool, disk_delay_ms: u64, ages: &mut Ages) -> bool {
         let counts = self.is_over(has_leader);
+
+        // Acceptors tell of a slow sync only after it. An election waits for their disks twice.
+        let explained_ms = 2 * if counts { disk_delay_ms } else { MAX_DISK_DELAY.as_millis() as u64 };
+        let is_outage = u64::from(self.missed_ticks) >= u64::from(OUTAGE_TICKS) + explained_ms / TICK_MS;
         self.missed_ticks = if counts { 0 } else { self.missed_ticks.saturating_add(1) };
-        if self.missed_ticks >= OUTAGE_TICKS {
+
+        if is_outage {
             ages.marks.clear();
             self.resets += 1;
         }

@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 
 use synod_protocol::command::encode_lease_ids;
 use synod_protocol::message::{KeyRange, QueryKind, QueryReply, QueryResult, RangeQuery};
+use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::txn::{Action, Txn};
 use synod_protocol::{Control, LeaseId, Revision};
 
@@ -187,4 +188,18 @@ fn d24_a_peers_ages_count_neither_for_a_later_renewal_nor_across_an_outage() {
     late.link(ProposerId(2), true);
     receive_ages(&mut late, 2, ages);
     assert_eq!(ticks_left(late), Some(5), "D24: ages from before an outage");
+}
+
+#[test]
+fn d24_a_pause_that_slow_disks_explain_stops_the_count_and_a_longer_one_restarts_it() {
+    for (ticks, left) in [(8, 1), (19, 5)] {
+        let mut driver = after_ticks(4);
+        driver.link(ProposerId(2), false);
+        (0..ticks).for_each(|_| drop(driver.fire(Timer::Lapse)));
+
+        let syncs = RoundTrips { quorum_ms: 1_000, farthest_ms: 1_000 };
+        driver.learner.on_times(Timeouts::on_disks(250, RoundTrips::default(), syncs));
+        driver.link(ProposerId(2), true);
+        assert_eq!(ticks_left(driver), Some(left), "D24: after a pause of {ticks} ticks");
+    }
 }
