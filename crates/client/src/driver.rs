@@ -270,6 +270,7 @@ impl Driver {
             }
             Event::PeerProgress => self.session.on_transfer(node, now),
             Event::Delayed => self.session.on_delayed(node, now),
+            Event::DiskDelay(ms) => self.session.on_disk_delay(Duration::from_millis(ms), now),
             Event::Writable => connection.outbox.iter_mut().for_each(Outbox::unblock),
             Event::Mismatch(why) => self.session.on_mismatch(node, why),
             Event::Down(why) => self.on_down(node, why, now),

@@ -79,6 +79,9 @@ pub struct Session<T> {
     /// The latest compaction that each learner has reported. It holds for one connection, since the
     /// next may lead to a restored cluster.
     compactions: BTreeMap<NodeId, Revision>,
+    /// What slow disks add to a write, and when a peer has last said so.
+    disk_delay: Duration,
+    disk_delay_at: Duration,
     limits: Limits,
     /// The user whose permissions apply. Without one, the client may do everything.
     actor: Option<Actor>,
@@ -99,6 +102,8 @@ impl<T> Session<T> {
             reads: Reads::new(),
             queries: Queries::new(),
             compactions: BTreeMap::new(),
+            disk_delay: Duration::ZERO,
+            disk_delay_at: Duration::ZERO,
             limits: cluster.limits,
             actor: None,
             random,
@@ -333,7 +338,9 @@ impl<T> Session<T> {
     /// How long a reply may take before it counts as late.
     fn reply_timeout(&self) -> Duration {
         let estimate = self.writes.reply_timeout().max(self.reads.reply_timeout());
-        writes::cap_timeout(estimate, || self.router.max_round_trip())
+        let timeout = writes::cap_timeout(estimate, || self.router.max_round_trip());
+        // A read may wait for the acceptors, and then for the write that they report.
+        if self.disk_delay.is_zero() { timeout } else { timeout + 2 * self.disk_delay }
     }
 
     /// When the client gives up on its attached learner, unless a reply comes first.
@@ -455,7 +462,8 @@ impl<T> Session<T> {
             return;
         }
         let Some(node) = self.router.route_proposal(now, &mut self.effects) else { return };
-        let to = Destination { node, max_round_trip: self.router.max_round_trip() };
+        let to =
+            Destination { node, max_round_trip: self.router.max_round_trip(), disk_delay: self.disk_delay };
         let (actor, random, effects) = (self.actor.as_ref(), &mut self.random, &mut self.effects);
         match session {
             Some(session) => {

@@ -133,7 +133,8 @@ impl CallContext {
 
     /// The current revision, if a quorum answers soon, and the caller may read `keys`.
     pub(crate) async fn current_revision_soon(&self, keys: KeyRange) -> Result<Revision, EtcdError> {
-        let mut list = self.client.with_deadline(QUORUM_TIMEOUT).list(keys).limit(0);
+        let timeout = self.membership.poller().read_timeout(QUORUM_TIMEOUT);
+        let mut list = self.client.with_deadline(timeout).list(keys).limit(0);
         self.membership.poller().while_has_leader(async { Ok(list.next().await?) }).await?;
         Ok(list.revision().unwrap_or_default())
     }
@@ -277,7 +278,7 @@ pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
 /// Whether a quorum soon confirms that the cluster has reached `revision`. Then the high-water mark
 /// rises to it.
 pub(crate) async fn confirm_revision(client: &Client, poller: &ClusterPoller, revision: Revision) -> bool {
-    let client = client.with_deadline(QUORUM_TIMEOUT);
+    let client = client.with_deadline(poller.read_timeout(QUORUM_TIMEOUT));
     let current = async { Ok(current_revision(&client, Consistency::Linearizable).await?) };
     let is_reached = poller.while_has_leader(current).await.is_ok_and(|current| current >= revision);
     if is_reached {

@@ -32,6 +32,8 @@ pub(super) enum Event {
     PeerProgress,
     /// The peer waits for a transfer between servers.
     Delayed,
+    /// Slow disks add so many milliseconds to a write.
+    DiskDelay(u64),
     /// The receipt of a write, whose reply follows.
     Receipt(Box<Receipt>),
     /// The history before this revision is compacted at every learner.
@@ -154,6 +156,7 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
             Ok(Received::Control(control, _)) => match *control {
                 Control::Receiving => Event::PeerProgress,
                 Control::Delayed => Event::Delayed,
+                Control::DiskDelay(ms) => Event::DiskDelay(ms),
                 Control::Receipt(receipt) => Event::Receipt(Box::new(receipt)),
                 Control::Compacted(revision) => Event::Compacted(revision),
                 Control::Members(members) => Event::Members(members),

@@ -519,8 +519,7 @@ impl Ticket {
                 Ok(Some(revision)) => return Ok(Ok(revision)),
                 Ok(None) => {}
                 Err(RecipeError::Call(error))
-                    if error.is_transient()
-                        && self.queue.client.background().affiliation().lasting_refusal().is_none() =>
+                    if error.is_transient() && self.queue.client.lasting_refusal().is_none() =>
                 {
                     self.queue.client.background().pause_before_retry().await
                 }

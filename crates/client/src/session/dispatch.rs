@@ -8,6 +8,7 @@ use std::time::Duration;
 use synod_protocol::command::{Opened, Outcome, Reply, SessionId};
 use synod_protocol::message::{AttachState, ProposeRefusal, QueryReply, ToClient};
 use synod_protocol::transport::LINGER;
+use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
 use synod_protocol::{Cluster, LearnerId, NodeId, Revision};
 use tracing::{debug, trace, warn};
 
@@ -28,6 +29,16 @@ impl<T> Session<T> {
     /// Reports the peer's reply to the keepalive of an [`Effect::Ask`](super::Effect::Ask).
     pub fn on_keepalive_reply(&mut self, node: NodeId, now: Duration) {
         self.router.on_keepalive_reply(node, now);
+        if now > self.disk_delay_at + LINGER {
+            self.disk_delay = Duration::ZERO;
+        }
+    }
+
+    /// Reports what slow disks add to a write. Peers say so before each reply to a keepalive.
+    #[doc(hidden)]
+    pub fn on_disk_delay(&mut self, delay: Duration, now: Duration) {
+        self.disk_delay = delay.min(MAX_DISK_DELAY);
+        self.disk_delay_at = now;
     }
 
     /// Reports that a [transfer](synod_protocol::transport#transfers) to or from `node` has made

@@ -56,6 +56,8 @@ pub(super) struct Destination {
     pub(super) node: NodeId,
     /// The round-trip time of the slowest connected peer.
     pub(super) max_round_trip: Duration,
+    /// What slow disks add to a write.
+    pub(super) disk_delay: Duration,
 }
 
 /// What the reply to a write means for the session.
@@ -296,7 +298,7 @@ impl<T> Writes<T> {
     /// The timeout of a proposal after `timeouts` earlier ones: exponential backoff with jitter.
     fn backoff(&self, timeouts: u32, to: Destination, random: &mut Random) -> Duration {
         let min = MIN_TIMEOUT.max(self.latency.timeout());
-        Backoff::new(min, max_timeout(to.max_round_trip)).jittered(timeouts, random)
+        Backoff::new(min, max_timeout(to.max_round_trip)).jittered(timeouts, random) + to.disk_delay
     }
 
     /// Finds the next proposal that has timed out, and queues its writes for a retry. Returns its

@@ -99,6 +99,8 @@ struct LearnerReports {
     clusters: BTreeMap<NodeId, ClusterId>,
     /// The troubles of each connected learner.
     troubles: BTreeMap<NodeId, Vec<Trouble>>,
+    /// What slow disks add to a write, by the latest reply.
+    disk_delay: Duration,
     /// The cluster that has replied last.
     last_cluster: Option<ClusterId>,
     /// Whether a learner has told its stage.
@@ -470,6 +472,16 @@ impl ClusterPoller {
         );
     }
 
+    /// What slow disks add to a write.
+    pub(crate) fn disk_delay(&self) -> Duration {
+        self.reports.borrow().disk_delay
+    }
+
+    /// How long a linearizable read may take that is late after `usual` on quick disks.
+    pub(crate) fn read_timeout(&self, usual: Duration) -> Duration {
+        usual + self.disk_delay()
+    }
+
     /// Keeps `has_leader`, the term and the high-water mark up to date.
     async fn probe(&self, cluster: &ScopedCluster) {
         let client =
@@ -480,6 +492,7 @@ impl ClusterPoller {
             self.extra_polls.store(0, Ordering::Relaxed);
             let round = *rounds.borrow_and_update();
             let mark = self.high_water.get();
+            let client = client.with_deadline(self.read_timeout(POLL_TIMEOUT));
 
             // A read needs a quorum, but no leader. If no proposer reports that it leads, perhaps
             // only learners can reach the leader: an empty transaction finds out.
@@ -571,6 +584,7 @@ impl Polls<'_> {
                     }
                 }
 
+                reports.disk_delay = Duration::from_millis(health.as_ref().map_or(0, |it| it.disk_delay_ms));
                 health.iter().for_each(|health| _ = reports.edits.merge(&health.edits));
                 reports.troubles.insert(node, health.map(|health| health.troubles).unwrap_or_default());
                 poller.on_leader(learner.leader);
