@@ -1,18 +1,21 @@
 //! etcd's Lease service. The gateway keeps no lease state: lease expiry is decided by the cluster
 //! (D22, D24).
 
+use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{OptionFuture, join4};
+use futures::future::{BoxFuture, OptionFuture, join4};
+use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use synod_client::{Consistency, KeyRange, LeaseId, LeaseInfo};
 use synod_link::host;
 use synod_protocol::command::{Operation, encode_lease_ids};
 use synod_protocol::metamorphic::Cap;
 use tokio::task::coop::unconstrained;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::{
@@ -31,6 +34,9 @@ use crate::settings::RETRY_PAUSE;
 const TTL_SECONDS: std::ops::RangeInclusive<i64> = 2..=9_000_000_000;
 /// Maximum number of renewals in one batch. So many fit a command, whatever the limit of values.
 const RENEWAL_BATCH: Cap<usize> = Cap::size(8_192, 1..=3);
+/// How long a stream's renewals wait for its earlier ones, and how many batches may overlap.
+const OVERLAP_AFTER: Duration = Duration::from_millis(250);
+const MAX_OVERLAP: usize = 16;
 /// Memory that a renewal takes until its response is written.
 const RENEWAL_BYTES: usize = 160;
 /// Maximum number of leases that are looked up at once.
@@ -139,64 +145,109 @@ impl CallContext {
     }
 }
 
-/// A LeaseKeepAlive stream. The requests that arrive while one batch is renewed form the next.
+/// The renewals of one command.
+struct Batch {
+    leases: Vec<i64>,
+    memory: Reservation,
+}
+
+impl Batch {
+    /// Whether it may grow. A few renewals need no memory beside the call's own.
+    fn make_space(&mut self) -> bool {
+        let count = self.leases.len();
+        count < RENEWAL_BATCH.get()
+            && (count * RENEWAL_BYTES < SMALL_MESSAGE_BYTES || self.memory.grow_for_response(RENEWAL_BYTES))
+    }
+}
+
+/// A LeaseKeepAlive stream. The requests that arrive while one batch is renewed form the next. On
+/// slow disks batches overlap, so that no lease ends while its renewal waits here.
 struct Renewals {
     ctx: Arc<CallContext>,
     requests: Requests<LeaseKeepAliveRequest>,
     /// What followed the last batch: the end of the requests, or their error.
     end: Option<Result<(), Status>>,
-    /// Covers the last batch until its responses are written.
-    reservation: Reservation,
+    /// The unanswered batches, and the attempt of each.
+    batches: VecDeque<Batch>,
+    attempts: FuturesOrdered<BoxFuture<'static, Result<Vec<LeaseKeepAliveResponse>, EtcdError>>>,
+    /// The last answered batch, whose memory covers its responses until they are written.
+    answered: Option<Batch>,
 }
 
 impl Renewals {
     async fn next(&mut self) -> Result<Option<Vec<LeaseKeepAliveResponse>>, Status> {
-        self.reservation.release_bytes();
-        let mut batch = Vec::new();
+        self.answered = None;
         loop {
-            self.fill(&mut batch).await;
-            if batch.is_empty() {
-                return self.end.take().transpose().map(|_| None);
+            if self.batches.len() < MAX_OVERLAP {
+                self.begin_batch().await;
             }
 
-            // A renewal may be repeated. A client whose requests have ended waits for an answer as
-            // in a unary call, and a stream that asks for a leader is ended by its guard.
-            match self.ctx.renew(&batch).await {
-                Err(error) if error.is_outage() => {
-                    self.fill(&mut batch).await;
-                    if self.end.is_some() {
-                        return Err(error.into());
-                    }
+            match timeout(OVERLAP_AFTER, self.attempts.next()).await {
+                Err(_) => {}
+                Ok(None) => return self.end.take().transpose().map(|_| None),
+                // A renewal may be repeated. A client whose requests have ended waits for an answer
+                // as in a unary call, and a stream that asks for a leader is ended by its guard.
+                Ok(Some(Err(error))) if error.is_outage() && self.end.is_none() => {
                     sleep(RETRY_PAUSE).await;
+                    self.repeat_batches();
                 }
-                renewed => return Ok(Some(renewed?)),
+                Ok(Some(renewed)) => {
+                    self.answered = self.batches.pop_front();
+                    return Ok(Some(renewed?));
+                }
             }
         }
     }
 
-    /// Adds the requests that have arrived. Waits only for the first of a batch.
-    async fn fill(&mut self, batch: &mut Vec<i64>) {
-        while self.end.is_none() && self.has_space(batch.len()) {
-            let next = if batch.is_empty() {
-                self.requests.next().await
-            } else {
-                // The runtime's budget would end each batch after about a hundred requests.
-                let Some(next) = unconstrained(self.requests.next()).now_or_never() else { break };
-                next
-            };
-            match next {
-                Some(Ok(request)) => batch.push(request.id),
-                Some(Err(status)) => self.end = Some(Err(status)),
-                None => self.end = Some(Ok(())),
-            }
+    /// Renews the leases whose requests have arrived. Waits for one only if there is nothing else.
+    async fn begin_batch(&mut self) {
+        let mut batch = Batch { leases: Vec::new(), memory: self.ctx.limiter.empty_reservation() };
+        if self.batches.is_empty() && self.end.is_none() {
+            let first = self.requests.next().await;
+            self.add(first, &mut batch);
+        }
+
+        self.fill(&mut batch);
+        if !batch.leases.is_empty() {
+            self.attempt(batch);
         }
     }
 
-    /// Whether a batch of `count` renewals may grow. A few need no memory beside the call's own.
-    fn has_space(&mut self, count: usize) -> bool {
-        count < RENEWAL_BATCH.get()
-            && (count * RENEWAL_BYTES < SMALL_MESSAGE_BYTES
-                || self.reservation.grow_for_response(RENEWAL_BYTES))
+    /// Tries all batches again. The last one takes the requests that have found no place.
+    fn repeat_batches(&mut self) {
+        let mut batches = std::mem::take(&mut self.batches);
+        if let Some(last) = batches.back_mut() {
+            self.fill(last);
+        }
+
+        self.attempts = FuturesOrdered::new();
+        batches.into_iter().for_each(|batch| self.attempt(batch));
+    }
+
+    fn attempt(&mut self, batch: Batch) {
+        let ctx = Arc::clone(&self.ctx);
+        let leases = batch.leases.clone();
+        self.attempts.push_back(async move { ctx.renew(&leases).await }.boxed());
+        self.batches.push_back(batch);
+    }
+
+    /// Adds the requests that have arrived.
+    fn fill(&mut self, batch: &mut Batch) {
+        // The runtime's budget would end each batch after about a hundred requests.
+        while self.end.is_none()
+            && batch.make_space()
+            && let Some(next) = unconstrained(self.requests.next()).now_or_never()
+        {
+            self.add(next, batch);
+        }
+    }
+
+    fn add(&mut self, next: Option<Result<LeaseKeepAliveRequest, Status>>, batch: &mut Batch) {
+        match next {
+            Some(Ok(request)) => batch.leases.push(request.id),
+            Some(Err(status)) => self.end = Some(Err(status)),
+            None => self.end = Some(Ok(())),
+        }
     }
 }
 
@@ -205,8 +256,15 @@ pub(crate) fn keep_alive(
     ctx: Arc<CallContext>,
     requests: Requests<LeaseKeepAliveRequest>,
 ) -> impl Stream<Item = Result<Vec<LeaseKeepAliveResponse>, Status>> {
-    let reservation = ctx.limiter.empty_reservation();
-    stream::try_unfold(Renewals { ctx, requests, end: None, reservation }, |mut renewals| async {
+    let renewals = Renewals {
+        ctx,
+        requests,
+        end: None,
+        batches: VecDeque::new(),
+        attempts: FuturesOrdered::new(),
+        answered: None,
+    };
+    stream::try_unfold(renewals, |mut renewals| async {
         Ok(renewals.next().await?.map(|responses| (responses, renewals)))
     })
 }
