@@ -266,7 +266,7 @@ table! {
     Refused ["ca-file peer-ca-file"]
         "Whom it keeps out would be let in: use `--trusted-ca-file` or `--peer-trusted-ca-file` instead.";
     Warned ["heartbeat-interval"]
-        "A heartbeat is sent six times in each election timeout.";
+        "A heartbeat is sent six times a second, or in each shorter election timeout.";
     Warned ["raft-read-timeout raft-write-timeout"]
         "Members ping each other, and derive their timeouts from the round trips.";
     Warned ["grpc-keepalive-min-time"]
