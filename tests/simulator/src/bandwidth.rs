@@ -121,13 +121,17 @@ impl<T: Tracer> World<T> {
         }
     }
 
-    /// A server answers a client's ping. Like the daemon, it says if a transfer delays its replies.
+    /// A server answers a client's ping. Like the daemon, it says what delays its replies.
     pub(crate) fn report_delay(&mut self, server: usize, client: usize) {
         let (from, to) = (self.nodes[server].id, self.nodes[client].id);
-        if matches!(to, NodeId::Client(_))
-            && self.nodes[server].network().is_some_and(|own| own.delays_clients())
-        {
+        let (NodeId::Client(_), Some(network)) = (to, self.nodes[server].network()) else { return };
+
+        let disk_delay_ms = network.disk_delay().as_millis() as u64;
+        if network.delays_clients() {
             self.send_control(from, to, Control::Delayed);
+        }
+        if disk_delay_ms > 0 {
+            self.send_control(from, to, Control::DiskDelay(disk_delay_ms));
         }
     }
 }

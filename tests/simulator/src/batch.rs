@@ -1,5 +1,6 @@
 //! Runs many seeds on all cores, and sums up the results.
 
+use std::fmt;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,6 +11,56 @@ use crate::trial::{MIN_EVENTS, Outcome, run};
 
 /// Failures that are kept in full. More are only counted.
 const KEPT: usize = 20;
+
+/// From this many runs on, a batch should have taken every rare path.
+const REPRESENTATIVE: u64 = 500;
+
+/// What a batch has shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// No run has failed.
+    Kept,
+    /// A run has failed.
+    Broken,
+    /// No run has failed, but the batch shows less than it should.
+    Incomplete {
+        /// Number of rare paths that no run took.
+        unreached: usize,
+        /// Number of runs with too few events.
+        short: u64,
+    },
+}
+
+impl Verdict {
+    /// The exit status of `synod-sim`.
+    pub fn status(self) -> u8 {
+        match self {
+            Verdict::Kept => 0,
+            Verdict::Broken => 1,
+            Verdict::Incomplete { .. } => 3,
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Verdict::Kept => write!(f, "every promise was kept"),
+            Verdict::Broken => write!(f, "NOT every promise was kept"),
+            Verdict::Incomplete { unreached, short } => {
+                write!(f, "no seed failed")?;
+                if short > 0 {
+                    write!(f, "; {short} of the runs had fewer than {MIN_EVENTS} events")?;
+                }
+                if unreached > 0 {
+                    write!(f, "; the runs missed {unreached} of the rare paths: try more seeds")?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
 
 /// The summary of many runs.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +84,23 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// The rare paths that so many runs should have taken, and haven't.
+    pub fn unreached(&self) -> Vec<&'static str> {
+        if self.runs >= REPRESENTATIVE { self.coverage.unseen() } else { Vec::new() }
+    }
+
+    /// What the runs have shown.
+    pub fn verdict(&self) -> Verdict {
+        let unreached = self.unreached().len();
+        if self.failed > 0 {
+            Verdict::Broken
+        } else if unreached > 0 || self.short > 0 {
+            Verdict::Incomplete { unreached, short: self.short }
+        } else {
+            Verdict::Kept
+        }
+    }
+
     fn add(&mut self, plan: &Plan, outcome: Outcome) {
         self.runs += 1;
         self.events += outcome.events;

@@ -121,6 +121,16 @@ impl ClientProcess {
         self.probe = (!self.is_bound).then_some(Probe { left: u64::MAX, answered: 0, timeout_us, wanted });
     }
 
+    /// It makes so many calls, which must succeed. A client that may be denied doesn't.
+    pub(crate) fn begin_probe(&mut self, calls: u64, timeout_us: Us) {
+        self.probe = (!self.is_bound).then_some(Probe { left: calls, answered: 0, timeout_us, wanted: None });
+    }
+
+    /// The lease that it was granted, however long ago.
+    pub(crate) fn granted_lease(&self) -> Option<LeaseId> {
+        self.lease.map(|held| held.lease)
+    }
+
     /// The lease that it can be sure to hold.
     pub(crate) fn lease(&self, now: Us) -> Option<LeaseId> {
         self.lease.filter(|held| held.is_sure(now)).map(|held| held.lease)
@@ -149,6 +159,7 @@ impl<T: Tracer> World<T> {
         let probe = is_probe.then(|| {
             let held_us = self.held_until.saturating_sub(self.now);
             let timeout_us = 3 * self.timeout_us() + held_us + self.learning_us() + self.checkpoints_us();
+            let timeout_us = timeout_us + self.sessions_us();
             Probe { left: PROBES, answered: 0, timeout_us, wanted: None }
         });
         let mut client = ClientProcess {
@@ -194,6 +205,7 @@ impl<T: Tracer> World<T> {
                 Input::Control { from, control, .. } => match *control {
                     Control::Receiving => client.session.on_transfer(from, now),
                     Control::Delayed => client.session.on_delayed(from, now),
+                    Control::DiskDelay(ms) => client.session.on_disk_delay(Duration::from_millis(ms), now),
                     // The others are for the driver above the session, such as receipts and
                     // reports of a compaction. The tests in virtual time run it.
                     _ => {}

@@ -7,7 +7,7 @@
 
 use synod_protocol::{Control, HandoverNote, NodeId};
 
-use crate::coverage::Happening;
+use crate::coverage::{Happening, Slowness};
 use crate::node::Input;
 use crate::story::Tracer;
 use crate::world::{Event, World};
@@ -36,6 +36,7 @@ impl<T: Tracer> World<T> {
                 | Control::HearsLeader
                 | Control::Receiving
                 | Control::Delayed
+                | Control::DiskDelay(_)
                 | Control::Settle(_)
         );
         if self.network.is_cut(index, target) {
@@ -44,6 +45,14 @@ impl<T: Tracer> World<T> {
             }
         } else if is_loose || self.choked.contains_key(&pair) {
             self.send_timed(pair, end.connection, control);
+        } else if let Control::SyncTime(_) = control {
+            // Nobody knows of a sync before it has ended. Nor may the report overtake a hello.
+            let sent_at = self.now.max(self.nodes[index].busy_until);
+            let us = self.network.in_order(index, target, sent_at) - self.now;
+            self.after(
+                us,
+                Event::Note { from, index: target, connection: end.connection, control: control.into() },
+            );
         } else {
             self.hand_in(pair, end.connection, control);
         }
@@ -59,6 +68,8 @@ impl<T: Tracer> World<T> {
             }
             (NodeId::Acceptor(_), Control::Settle(_)) => Happening::SettledByAcceptor,
             (_, Control::TxnCosts(..)) => Happening::CallersReported,
+            (_, Control::SyncTime(1..)) => return self.coverage.note(Slowness::SyncReported),
+            (_, Control::DiskDelay(_)) => return self.coverage.note(Slowness::DelayReported),
             _ => return,
         });
     }
@@ -76,6 +87,8 @@ impl<T: Tracer> World<T> {
             return;
         }
         let Some(left_at) = self.transmit_control(pair, connection, &control) else { return };
+        let sender = &self.nodes[index];
+        let left_at = if sender.slow_sync_us.is_some() { left_at.max(sender.busy_until) } else { left_at };
         for _ in 0..=u8::from(!is_ordered && self.random.network.happens(self.weather.repeated)) {
             let late_us =
                 if self.random.network.happens(self.weather.late) { self.weather.late_us } else { 0 };

@@ -1,29 +1,32 @@
 //! Counts faults and rare paths over all runs. A batch that never took one of the rare paths proves
-//! less than it seems, so it says so and fails.
+//! less than it seems, so it says so.
 
 use std::fmt;
 
 macro_rules! counters {
-    ($($name:ident: $text:literal;)+) => {
-        /// Something that is counted.
+    ($(#[$doc:meta])* $visible:vis enum $kind:ident; $($name:ident: $text:literal;)+) => {
+        $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Happening {
+        $visible enum $kind {
             $(#[doc = $text] $name,)+
         }
 
-        impl Happening {
+        impl $kind {
             /// Every counter.
-            pub const ALL: &'static [Happening] = &[$(Happening::$name,)+];
+            $visible const ALL: &'static [$kind] = &[$($kind::$name,)+];
 
             /// The counter's name in reports.
-            pub fn text(self) -> &'static str {
-                match self { $(Happening::$name => $text,)+ }
+            $visible fn text(self) -> &'static str {
+                match self { $($kind::$name => $text,)+ }
             }
         }
     };
 }
 
 counters! {
+    /// Something that is counted.
+    pub enum Happening;
+
     AcceptorCrash: "acceptors crashed";
     ProposerCrash: "proposers crashed";
     LearnerCrash: "learners crashed";
@@ -194,6 +197,27 @@ counters! {
     Healthy: "status answers within their limits";
 }
 
+counters! {
+    /// What is counted of long timeouts and slow disks. [`Happening`] is released, and can't grow.
+    pub(crate) enum Slowness;
+
+    LongTimeout: "runs in which the lead moved at an election timeout of 2 s and more";
+    SyncReported: "reports of a slow sync";
+    DelayReported: "reports to clients that disks delay their calls";
+    ProposersWaited: "steps in which an acceptor let proposers wait after a slow sync";
+    Minority: "runs in which a ballot outlasts slow disks that no quorum needs";
+    Quorum: "runs in which a ballot outlasts a quorum's syncs, longer than the election timeout";
+    SuddenQuorum: "runs in which a ballot outlasts the onset of such syncs";
+    LeaseKept: "renewed leases that lived on slow disks";
+    LeaseEnded: "abandoned leases that ended on slow disks";
+    Hung: "runs in which calls are served while disks hang";
+}
+
+/// The names of all counters, in the order of their counts.
+fn texts() -> impl Iterator<Item = &'static str> {
+    Happening::ALL.iter().map(|seen| seen.text()).chain(Slowness::ALL.iter().map(|seen| seen.text()))
+}
+
 /// Another name of [`Happening`].
 pub type Seen = Happening;
 
@@ -205,7 +229,7 @@ pub struct Coverage {
 
 impl Default for Coverage {
     fn default() -> Coverage {
-        Coverage { counts: vec![0; Happening::ALL.len()] }
+        Coverage { counts: vec![0; texts().count()] }
     }
 }
 
@@ -213,6 +237,11 @@ impl Coverage {
     /// Counts one occurrence.
     pub fn see(&mut self, seen: Happening) {
         self.add(seen, 1);
+    }
+
+    /// Like [`Coverage::see`].
+    pub(crate) fn note(&mut self, seen: Slowness) {
+        self.counts[Happening::ALL.len() + seen as usize] += 1;
     }
 
     /// Counts several occurrences.
@@ -243,7 +272,12 @@ impl Coverage {
         }
     }
 
-    /// The counters that are still 0.
+    /// The names of all counters that are still 0.
+    pub fn unseen(&self) -> Vec<&'static str> {
+        texts().zip(&self.counts).filter(|(_, count)| **count == 0).map(|(text, _)| text).collect()
+    }
+
+    /// The happenings among them.
     pub fn missing(&self) -> Vec<Happening> {
         Happening::ALL.iter().copied().filter(|seen| self.count(*seen) == 0).collect()
     }
@@ -251,8 +285,8 @@ impl Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for seen in Happening::ALL {
-            writeln!(f, "{:>14}  {}", self.count(*seen), seen.text())?;
+        for (text, count) in texts().zip(&self.counts) {
+            writeln!(f, "{count:>14}  {text}")?;
         }
         Ok(())
     }

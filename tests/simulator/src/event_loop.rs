@@ -13,14 +13,19 @@ use synod_proposer::Proposer;
 use synod_protocol::NodeId;
 use synod_protocol::role::{Effects, Never, NothingToPersist, Role};
 
-use crate::coverage::Happening;
+use crate::coverage::{Happening, Slowness};
 use crate::node::{Driven, Input, Recorder, Running, Timer, Votes};
+use crate::plan::Us;
 use crate::story::Tracer;
 use crate::violation::{Check, Violation};
 use crate::world::{Event, World};
 
 /// Events from which a batch counts as large.
 const LARGE: usize = 100;
+/// As in the daemon: a slow sync is this many times as long as the pause after it.
+const SYNC_PER_PAUSE: u64 = 16;
+/// How often such a pause looks for what is due in the network.
+const PAUSE_TICK_US: Us = 10_000;
 
 /// Whether the process still runs.
 pub(crate) type GoesOn = Result<bool, Violation>;
@@ -135,6 +140,14 @@ impl<T: Tracer> World<T> {
         inputs: &mut Vec<Input>,
     ) -> GoesOn {
         let NodeId::Acceptor(id) = self.nodes[index].id else { return Ok(true) };
+
+        // After a slow sync, everybody but the proposers is served for a moment.
+        let pause_us = self.nodes[index].defers_until.saturating_sub(self.now);
+        let must_wait = |input: &mut Input| {
+            pause_us > 0 && matches!(input, Input::Message { from: NodeId::Proposer(_), .. })
+        };
+        let deferred = Vec::from_iter(inputs.extract_if(.., must_wait));
+
         let messages = inputs.iter().filter(|input| matches!(input, Input::Message { .. })).count();
         let mut batch = Effects::default();
         inputs.drain(..).try_for_each(|input| self.take_in(index, process, input, &mut batch))?;
@@ -144,6 +157,17 @@ impl<T: Tracer> World<T> {
         };
         let Some(has_written) = self.persist(index, process, votes, release)? else { return Ok(false) };
         self.coverage.add(Happening::GroupSync, u64::from(has_written && messages > 1));
+
+        if pause_us > 0 {
+            if messages > 0 && !deferred.is_empty() {
+                self.coverage.note(Slowness::ProposersWaited);
+            }
+            *inputs = deferred;
+            process.wake_network(self.clock(index));
+            self.set_timer(index, Timer::Alarm, pause_us.min(PAUSE_TICK_US));
+            return self.carry_out(index, process, None);
+        }
+
         // A timer may cast votes that had to wait for space.
         let (now, silent) = self.before_wake(index, process);
         let woken =
@@ -153,11 +177,26 @@ impl<T: Tracer> World<T> {
         if let Err(error) = process.maintain(self.clock(index), votes) {
             return self.end_by_disk(index, &error.to_string()).map(|()| false);
         }
+        self.plan_pause(index, process);
         if has_written {
             self.audit(index, id)?;
         }
         self.set_alarm(index, process);
         Ok(true)
+    }
+
+    /// If an acceptor's step has waited for a slow disk, a pause follows it.
+    fn plan_pause(&mut self, index: usize, process: &Process<Acceptor>) {
+        let node = &mut self.nodes[index];
+        // A quick disk's maintenance is added to its next batch.
+        if node.slow_sync_us.is_some() {
+            node.busy_until += node.disk_time(self.plan.disks.sync_us);
+        }
+
+        let sync_us = node.clock.really(process.network.slow_sync().as_micros() as Us);
+        if node.busy_until >= self.now + sync_us / 2 {
+            node.defers_until = node.busy_until + sync_us / SYNC_PER_PAUSE;
+        }
     }
 
     /// Lets an acceptor `release` a batch, shows its records to the ledger, and carries out its
@@ -298,6 +337,8 @@ impl<T: Tracer> World<T> {
         let node = &mut self.nodes[index];
         let (id, at) = (node.id, self.now.max(node.busy_until));
         node.longest_trip_ms = node.longest_trip_ms.max(process.network.round_trips().quorum_ms);
+        node.longest_disk_delay_ms =
+            node.longest_disk_delay_ms.max(process.network.disk_delay().as_millis() as u64);
         process.commands().try_for_each(|order| self.obey(index, order, at))?;
         for (to, control) in process.controls().unwrap_or_default() {
             self.send_control(id, to, control);

@@ -313,7 +313,8 @@ fn set_calling<T: Tracer>(world: &mut World<T>, is_calling: bool) {
     }
 }
 
-fn clients<T: Tracer>(world: &World<T>) -> Vec<usize> {
+/// The clients that run.
+pub(crate) fn clients<T: Tracer>(world: &World<T>) -> Vec<usize> {
     (0..world.nodes.len())
         .filter(|index| matches!(world.nodes[*index].process, Some(Running::Client(_))))
         .collect()

@@ -41,6 +41,7 @@ mod records;
 mod recovered;
 pub mod reduce;
 mod restored;
+mod slow_disks;
 mod steps;
 mod story;
 mod surroundings;

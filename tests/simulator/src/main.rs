@@ -8,20 +8,18 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use synod_console::{eprintln, println};
-use synod_simulator::batch::{self, Summary};
+use synod_simulator::batch::{self, Summary, Verdict};
 use synod_simulator::explore::explore;
 use synod_simulator::reduce::{self, Reduction};
 use synod_simulator::{Outcome, Plan, run};
-
-/// From this many runs on, a batch must have taken every rare path.
-const REPRESENTATIVE: u64 = 500;
 
 #[derive(Debug, Parser)]
 #[command(
     name = "synod-sim",
     version,
     about = "Runs whole Synod clusters in virtual time, with faults; a seed decides every choice",
-    after_help = "Exit status: 0 all promises were kept, 1 one was broken (or a rare path was never taken), 2 wrong arguments."
+    after_help = "Exit status: 0 all promises were kept, 1 one was broken, 2 wrong arguments, \
+                  3 no seed failed, but a rare path was never taken or a run was short."
 )]
 struct Flags {
     /// Repeat the run of this seed
@@ -81,7 +79,7 @@ fn main() -> ExitCode {
                 return ExitCode::from(2);
             }
         },
-        (None, None) => run_batch(&flags),
+        (None, None) => return run_batch(&flags).status().into(),
     };
     if kept { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -148,6 +146,10 @@ fn print_plan(plan: &Plan) {
         plan.longest_trip_us() as f64 / 1e3,
         plan.weather
     ));
+    print(&format!("election timeout: {} ms", plan.cluster.tuning.election_timeout_ms));
+    if let Some(disks) = plan.slow_disks() {
+        print(&disks);
+    }
     if let Some(small) = plan.caps {
         print(&format!("caps: {small:?}"));
     }
@@ -170,7 +172,7 @@ fn print_reduced(outcome: &Outcome, plan: &Plan) {
     print(&format!("replay with: synod-sim --seed {}{reduction} --story", outcome.seed));
 }
 
-fn run_batch(flags: &Flags) -> bool {
+fn run_batch(flags: &Flags) -> Verdict {
     let end = flags.from + flags.seeds;
     let began = Instant::now();
     let printed_at = Mutex::new(began);
@@ -191,9 +193,8 @@ fn run_batch(flags: &Flags) -> bool {
         }
     });
     print_summary(&summary, began.elapsed());
-    let missing = if summary.runs >= REPRESENTATIVE { summary.coverage.missing() } else { Vec::new() };
-    for seen in &missing {
-        print(&format!("NEVER Seen in {} runs: {}", summary.runs, seen.text()));
+    for path in summary.unreached() {
+        print(&format!("never seen in {} runs: {path}", summary.runs));
     }
     for failure in &summary.failures {
         if let Some(violation) = &failure.violation {
@@ -203,9 +204,9 @@ fn run_batch(flags: &Flags) -> bool {
     if let Some(first) = summary.failures.first() {
         print_reduced(first, &Plan::draw(first.seed));
     }
-    let kept = summary.failed == 0 && missing.is_empty() && summary.short == 0;
-    print(if kept { "every promise was kept" } else { "NOT every promise was kept" });
-    kept
+    let verdict = summary.verdict();
+    print(&verdict.to_string());
+    verdict
 }
 
 fn print_summary(summary: &Summary, took: Duration) {

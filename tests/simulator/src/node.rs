@@ -17,7 +17,7 @@ use crate::folder::Folder;
 use crate::learner::Learner;
 use crate::plan::Us;
 
-/// Longest time that one batch keeps a disk busy, however slow the disk is.
+/// Longest time that one batch keeps a disk busy, unless the disk is slow for good.
 const MAX_DISK_US: Us = 500_000;
 
 /// Why the world wakes a process.
@@ -83,6 +83,8 @@ pub(crate) struct Node {
     pub(crate) disk_bytes: Option<u64>,
     /// How many times slower than usual the disk is.
     pub(crate) slowness: u64,
+    /// How long a sync takes, if the disk has turned slow for good.
+    pub(crate) slow_sync_us: Option<Us>,
     /// Whether others have filled its disk.
     pub(crate) is_full: bool,
     /// Whether a fault is planted in its disk, and may strike.
@@ -118,6 +120,8 @@ pub(crate) struct Node {
     pub(crate) wake_at: Option<Us>,
     /// Until when its disk keeps it busy.
     pub(crate) busy_until: Us,
+    /// Until when an acceptor lets the messages of proposers wait, after a slow sync.
+    pub(crate) defers_until: Us,
     pub(crate) paused_until: Us,
     /// Until when it gets too little CPU.
     pub(crate) starved_until: Us,
@@ -127,6 +131,8 @@ pub(crate) struct Node {
     pub(crate) timers: BTreeMap<Timer, (u64, Us)>,
     /// The longest round trip to a quorum that it has measured, in milliseconds.
     pub(crate) longest_trip_ms: u64,
+    /// The most that slow disks have added to the votes of its quorum, in milliseconds.
+    pub(crate) longest_disk_delay_ms: u64,
     pub(crate) clock: Clock,
 }
 
@@ -139,6 +145,7 @@ impl Node {
             folder: None,
             disk_bytes,
             slowness: 1,
+            slow_sync_us: None,
             is_full: false,
             is_failing: false,
             is_rotten: false,
@@ -157,11 +164,13 @@ impl Node {
             inbox: Vec::new(),
             wake_at: None,
             busy_until: 0,
+            defers_until: 0,
             paused_until: 0,
             starved_until: 0,
             stops_for: None,
             timers: BTreeMap::new(),
             longest_trip_ms: 0,
+            longest_disk_delay_ms: 0,
             clock: Clock { since_us: 0, local_us: 0, per_mille: 1000 },
         }
     }
@@ -184,7 +193,11 @@ impl Node {
     pub(crate) fn disk_time(&self, sync_us: Us) -> Us {
         let cost = self.disk.as_ref().map(|disk| disk.take_cost()).unwrap_or_default();
         // Besides the syncs, about 200 MB/s.
-        ((cost.syncs * sync_us + cost.bytes / 200) * self.slowness).min(MAX_DISK_US)
+        let write_us = cost.bytes / 200;
+        match self.slow_sync_us {
+            Some(slow_us) => cost.syncs * slow_us + write_us,
+            None => ((cost.syncs * sync_us + write_us) * self.slowness).min(MAX_DISK_US),
+        }
     }
 
     /// Whether an acceptor's disk is lost: for good, by rot, since it is an old copy, or replaced
@@ -221,6 +234,8 @@ impl Node {
         self.inbox.clear();
         self.timers.clear();
         self.longest_trip_ms = 0;
+        self.longest_disk_delay_ms = 0;
+        self.defers_until = 0;
         self.stops_for = None;
         (self.wake_at, self.busy_until, self.paused_until) = (None, 0, 0);
     }

@@ -9,6 +9,7 @@ mod cluster;
 mod fair_scheduling;
 mod hosts;
 mod sites;
+mod slowness;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use crate::random::Random;
 pub use hosts::{Bandwidth, Hosts, Way};
 pub use sites::Lasting;
 pub(crate) use sites::{BACKLOG_VALUES, BULK_BYTES};
+pub(crate) use slowness::SlowDisks;
 pub use stores::Stores;
 pub(crate) use stores::spare_learners;
 
@@ -55,6 +57,8 @@ pub(crate) mod stream {
     pub(crate) const SHIFTS: u64 = 60;
     pub(crate) const SITES: u64 = 72;
     pub(crate) const TOPOLOGY: u64 = 73;
+    pub(crate) const SLOWNESS: u64 = 104;
+    pub(crate) const SLOW_CHECKS: u64 = 105;
     pub(crate) const CAPS: u64 = 2_487;
     pub(crate) const FIRES: u64 = 42;
 }
@@ -243,8 +247,9 @@ impl Plan {
             lasting: None,
         };
         stores::draw(&mut Random::new(seed, stream::STORES), &mut plan);
-        hosts::stretch(&mut plan);
         fair_scheduling::draw(seed, &mut plan);
+        slowness::draw(seed, &mut plan);
+        hosts::stretch(&mut plan);
         sites::draw(seed, &mut plan);
         plan.faults = fault::draw(&mut Random::new(seed, stream::FAULTS), &plan);
         if plan.stores.checkpoints {
@@ -260,6 +265,11 @@ impl Plan {
         plan.faults.extend(fault::draw_fires(&mut Random::new(seed, stream::FIRES), &plan));
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
+    }
+
+    /// The disks that turn slow for good, in words, if there are any.
+    pub fn slow_disks(&self) -> Option<String> {
+        self.hosts.slow_disks.as_ref().map(SlowDisks::to_string)
     }
 
     /// Acceptors, proposers and configured learners.

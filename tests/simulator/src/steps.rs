@@ -175,6 +175,7 @@ impl Steps {
                 let trips = RoundTrips { quorum_ms: from.longest_trip_ms, farthest_ms: 0 };
                 let Timeouts { resend_ms, heartbeat_ms, .. } =
                     Timeouts::new(tuning.election_timeout_ms, trips);
+                let resend_ms = resend_ms + from.longest_disk_delay_ms;
                 // Two rounds of resending. Each may send one more empty Accept, as may a change.
                 check(beats <= 2 * resend_ms.div_ceil(heartbeat_ms) + 4, "I15", || {
                     format!(

@@ -9,11 +9,12 @@ use synod_checker::{Rejected, certificate, search};
 use synod_protocol::{LearnerId, NodeId, Slot};
 
 use crate::client::{PROBES, Probe};
-use crate::coverage::{Coverage, Happening};
+use crate::coverage::{Coverage, Happening, Slowness};
 use crate::disaster;
 use crate::lasting;
 use crate::node::{Node, Running, Timer};
 use crate::plan::{Plan, Us, Weather};
+use crate::slow_disks;
 use crate::story::{Story, Tracer};
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
@@ -101,6 +102,9 @@ fn phases<T: Tracer>(world: &mut World<T>) -> Check {
     // A plan with few events runs longer, until enough has happened.
     world.run(20 * faulty_us, |world| world.events >= MIN_EVENTS)?;
     end_faults(world)?;
+    if world.plan.cluster.tuning.election_timeout_ms >= 2_000 && world.ballots.len() > 1 {
+        world.coverage.note(Slowness::LongTimeout);
+    }
     let target = world.ledger.prefix();
     resume(world)?;
     go_round(world)?;
@@ -110,6 +114,7 @@ fn phases<T: Tracer>(world: &mut World<T>) -> Check {
     relearn(world, target)?;
     world.restore_archive()?;
     lasting::run(world)?;
+    slow_disks::run(world)?;
     check_history(world)
 }
 
@@ -238,7 +243,8 @@ fn hear<T: Tracer>(world: &mut World<T>) -> Check {
 /// Learners and acceptors catch up with what they missed.
 fn catch_up<T: Tracer>(world: &mut World<T>, target: Slot) -> Check {
     // Healing is limited to a rate: with the smallest chunks, one slot takes several rounds.
-    let healing_us = target.0 * ROUNDS_OF_A_SLOT * world.plan.times().heal_ms * 1_000;
+    let round_us = world.plan.times().heal_ms * 1_000 + world.slow_sync_us();
+    let healing_us = target.0 * ROUNDS_OF_A_SLOT * round_us;
     let end = world.now + SLACK * world.timeout_us() + healing_us;
     let lacking = |world: &World<T>| -> Option<(NodeId, Slot)> {
         let cut: Vec<NodeId> = world.plan.ending.cut.iter().flat_map(|(from, to)| [*from, *to]).collect();

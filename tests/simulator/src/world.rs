@@ -89,6 +89,8 @@ pub(crate) enum Event {
     Crash { node: NodeId, down_us: Us },
     /// A slow disk has its usual speed again.
     Speed { index: usize },
+    /// Disks turn slow for good.
+    SlowDown,
     /// The operator asks a process for its status.
     Ask,
 }
@@ -219,6 +221,9 @@ impl<T: Tracer> World<T> {
             let at = world.plan.faults[fault].0;
             world.after(at, Event::Fault(fault));
         }
+        if let Some(at) = world.plan.hosts.slow_disks.as_ref().and_then(|disks| disks.onset) {
+            world.after(at, Event::SlowDown);
+        }
         world.after(100_000, Event::Ask);
         let latecomer = world.index_of(world.plan.latecomer().into());
         world.nodes[latecomer].gone = true;
@@ -324,6 +329,7 @@ impl<T: Tracer> World<T> {
             }
             Event::FreeSpace { index } => self.nodes[index].free_space(),
             Event::Speed { index } => self.nodes[index].slowness = 1,
+            Event::SlowDown => self.slow_down(),
             Event::Operate => self.operate(),
             Event::SwapDisk { index, number, old } => {
                 if !self.is_calm && self.nodes[index].replacements == number {
@@ -358,7 +364,9 @@ impl<T: Tracer> World<T> {
     /// Ten election timeouts: within them, commands must be chosen after the faults (I15).
     pub(crate) fn timeout_us(&self) -> Us {
         // At least 150 ms: shorter timeouts don't make connections come back faster.
-        let elections_us = self.plan.times().election_timeout_ms.max(150) * 10 * 1000;
+        let election_us = self.plan.times().election_timeout_ms.max(150) * 1000;
+        // Each of the two phases takes a sync.
+        let elections_us = 10 * (election_us + 2 * self.slow_sync_us());
         // On links that stay narrow, a value crosses four of them, and may wait behind another.
         let narrow = self.plan.hosts.bandwidth.filter(|bandwidth| bandwidth.is_lasting);
         elections_us
@@ -375,7 +383,7 @@ impl<T: Tracer> World<T> {
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let lacking_bytes = self.ledger.log_bytes(processes.map(applied).max().unwrap_or_default());
         let chunks = lacking_bytes.div_ceil(self.plan.cluster.tuning.chunk_bytes);
-        chunks * self.plan.longest_trip_us()
+        chunks * (self.plan.longest_trip_us() + self.slow_sync_us())
     }
 
     /// How long acceptors whose small disks are full may have to wait: for the learners' next
@@ -386,6 +394,16 @@ impl<T: Tracer> World<T> {
             return 0;
         }
         2 * self.ledger.steps_of_checkpoint(stores.chunk_bytes) * (stores.step_us.1 + disks.sync_us)
+    }
+
+    /// How long a client may wait for a session, where those are scarce and made to outlast slow
+    /// disks: until one that a crashed client has left expires.
+    pub(crate) fn sessions_us(&self) -> Us {
+        let Plan { cluster, hosts, .. } = &self.plan;
+        if hosts.slow_disks.is_none() || cluster.limits.sessions > CLIENT_POSITIONS {
+            return 0;
+        }
+        2 * cluster.tuning.session_ttl_ms * 1_000
     }
 
     /// Counts something that was seen.

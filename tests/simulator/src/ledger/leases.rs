@@ -24,6 +24,11 @@ impl Ledger {
         *known = until.max(*known);
     }
 
+    /// Whether a lease exists after the chosen slots.
+    pub(crate) fn has_lease(&self, lease: LeaseId) -> bool {
+        self.records.has_lease(lease)
+    }
+
     /// Checks the leases that have just expired. Returns how many there were.
     pub(crate) fn check_expired(&mut self, now: Us) -> Result<u64, crate::violation::Violation> {
         let expired = std::mem::take(&mut self.held.expired);

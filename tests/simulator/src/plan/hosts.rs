@@ -1,7 +1,7 @@
 //! Which processes share a host, and how far apart hosts are. A message and its answer take from a
 //! tenth of a millisecond to more than a second.
 
-use super::{CLIENT_POSITIONS, Plan, Us};
+use super::{CLIENT_POSITIONS, Plan, SlowDisks, Us};
 use crate::random::Random;
 
 /// Plans whose hosts may be far apart, per thousand.
@@ -59,6 +59,8 @@ pub struct Hosts {
     pub load_us: Us,
     /// Absent if a message takes no time beside its delay.
     pub bandwidth: Option<Bandwidth>,
+    /// The disks that turn slow for good.
+    pub(crate) slow_disks: Option<SlowDisks>,
 }
 
 impl Hosts {
@@ -77,7 +79,8 @@ impl Hosts {
         let used = 1 + random.below(count);
         let load_us = if random.happens(300) { random.magnitude(100, 10_000) } else { 0 };
         let of = (0..CLIENT_POSITIONS).map(|_| random.below(used)).collect();
-        Hosts { of, ways, load_us, bandwidth: random.happens(NARROW).then(|| Bandwidth::draw(random)) }
+        let bandwidth = random.happens(NARROW).then(|| Bandwidth::draw(random));
+        Hosts { of, ways, load_us, bandwidth, slow_disks: None }
     }
 
     /// The delay between two processes, by their node indexes.

@@ -34,8 +34,9 @@ pub enum Lasting {
 
 pub(super) fn draw(seed: u64, plan: &mut Plan) {
     let random = &mut Random::new(seed, stream::SITES);
-    // The promise assumes room on the disks.
-    if plan.cluster.proposers.len() < 2 || !plan.disks.small.is_empty() || !random.happens(SHARE) {
+    // The promise assumes room on the disks. Slow ones have an ending of their own.
+    let has_good_disks = plan.disks.small.is_empty() && plan.hosts.slow_disks.is_none();
+    if plan.cluster.proposers.len() < 2 || !has_good_disks || !random.happens(SHARE) {
         return;
     }
     let is_quick = plan.longest_trip_us() < 20_000 && plan.cluster.tuning.election_timeout_ms >= 150;

@@ -22,6 +22,10 @@ impl Records {
         self.leases.renewed.insert(lease, slot);
     }
 
+    pub(crate) fn has_lease(&self, lease: LeaseId) -> bool {
+        self.leases.renewed.contains_key(&lease)
+    }
+
     /// Renews leases. Returns how many there are no more.
     pub(super) fn renew(&mut self, slot: Slot, leases: &[u8]) -> u64 {
         let last = |lease| self.leases.renewed.get_mut(&lease).map(|last| *last = slot);

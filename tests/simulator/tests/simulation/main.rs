@@ -8,6 +8,7 @@
 mod narrow_links;
 mod search;
 mod sent_once;
+mod verdict;
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ fn s1_to_s12_every_promise_is_kept_whatever_the_seed() {
     assert_eq!(summary.failed, 0, "of {seeds} seeds from {from}");
     assert_eq!(summary.short, 0, "runs that were too short to show much");
     if seeds >= MANY_SEEDS {
-        let missing: Vec<_> = summary.coverage.missing().into_iter().map(|seen| seen.text()).collect();
+        let missing = summary.coverage.unseen();
         assert!(missing.is_empty(), "never seen in {seeds} seeds: {missing:?}");
     }
 }

@@ -11,7 +11,8 @@ fn narrow(seed: u64) -> Option<Plan> {
     let mut plan = Plan::draw(seed);
     let is_usual = plan.cluster.quorums.failures_survived() > 0
         && plan.cluster.learners.len() > 1
-        && !plan.stores.checkpoints;
+        && !plan.stores.checkpoints
+        && plan.slow_disks().is_none();
     plan.ending.dead.clear();
     plan.ending.cut.clear();
     plan.lasting = None;

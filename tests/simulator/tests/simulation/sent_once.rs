@@ -19,7 +19,7 @@ fn far_and_calm(seed: u64) -> Option<Plan> {
     plan.journal.segment_bytes = plan.journal.segment_bytes.max(1 << 20);
     plan.cluster.tuning = Tuning::default();
     let acceptors = plan.cluster.quorums.count();
-    (plan.hosts.longest_us(acceptors) >= LONG_US).then_some(plan)
+    (plan.hosts.longest_us(acceptors) >= LONG_US && plan.slow_disks().is_none()).then_some(plan)
 }
 
 /// The acceptor, slots and ballot of a request for votes, if this line of a story describes one.
