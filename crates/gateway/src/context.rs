@@ -15,6 +15,7 @@ use synod_client::rights::{Actor, ROOT, Rights};
 use synod_client::{At, CallError, Client, Consistency, Failure, KeyRange, Outcome, Refusal};
 use synod_protocol::command::Operation;
 use synod_protocol::{Receipt, Revision};
+use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::ResponseHeader;
 use crate::authentication::Logins;
@@ -155,6 +156,16 @@ impl CallContext {
         } else {
             Ok(is_required)
         }
+    }
+
+    /// Adds to an outage why this gateway refuses the cluster that answers, if it does (S13).
+    pub(crate) fn with_refusal(&self, status: Status) -> Status {
+        if status.code() == Code::Unavailable
+            && let Some(why) = self.client.firm_refusal()
+        {
+            return Status::unavailable(format!("{}; its gateway says: {why}", status.message()));
+        }
+        status
     }
 
     /// Whether permissions may hide some keys from this caller, as far as its learner knows.

@@ -256,7 +256,16 @@ impl Connection {
         let recorder = RpcRecorder::start(method, request.headers());
         let origin = Origin::new(&self.peer, recorder.method());
 
-        let ctx = match self.pool.context_for(&mut request, identity, &self.anonymous).await {
+        // Few callers would wait for the reason until this gateway's own deadline.
+        let is_hopeless = !self.anonymous.membership.poller().has_leader()
+            && self.anonymous.client.firm_refusal().is_some();
+        let found = if is_hopeless {
+            Err(EtcdError::NoLeader)
+        } else {
+            self.pool.context_for(&mut request, identity, &self.anonymous).await
+        };
+
+        let ctx = match found {
             Ok(ctx) => ctx,
             Err(error @ EtcdError::BadToken) if is_watch => {
                 origin.log_denial(&claimed_user(identity, request.headers()), &error.into());
@@ -266,7 +275,7 @@ impl Connection {
             Err(error) => {
                 let mut status = Status::from(error);
                 if !router::compares_errors(&request) {
-                    status = router::with_refusal(&self.anonymous, status);
+                    status = self.anonymous.with_refusal(status);
                 }
                 origin.log_denial(&claimed_user(identity, request.headers()), &status);
                 recorder.finish(status.code());

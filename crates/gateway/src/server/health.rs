@@ -108,7 +108,7 @@ async fn failure(ctx: &CallContext, condition: &Condition, check: &str) -> Optio
             .while_has_leader(ctx.current_revision())
             .await
             .err()
-            .map(|error| error.message()),
+            .map(|error| ctx.with_refusal(error.into()).message().into()),
         "non_learner" => ctx.membership.is_learner().then(|| "not supported for learner".into()),
         ROLES => ctx.membership.probes()?.readiness().await.err(),
         _ => known_failure(condition, check),

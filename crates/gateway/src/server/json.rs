@@ -139,7 +139,7 @@ pub(crate) async fn transcode_call(
                 recorder.finish(Code::Ok);
                 Ok(response)
             }
-            Err(status) => fail(recorder, status),
+            Err(status) => fail(recorder, ctx.with_refusal(status)),
         };
     }
 

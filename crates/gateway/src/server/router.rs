@@ -44,7 +44,7 @@ pub(crate) async fn dispatch(
     let is_compared = compares_errors(&request);
     respond(&ctx, request, origin).await.unwrap_or_else(|status| {
         origin.log_denial(ctx.user(), &status);
-        if is_compared { status } else { with_refusal(&ctx, status) }.into_http()
+        if is_compared { status } else { ctx.with_refusal(status) }.into_http()
     })
 }
 
@@ -52,16 +52,6 @@ pub(crate) async fn dispatch(
 /// text than etcd's for a broken connection, and would try again in silence.
 pub(super) fn compares_errors<B>(request: &Request<B>) -> bool {
     is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive"]) && requires_leader(request.headers())
-}
-
-/// Adds to an outage why this gateway refuses the cluster that answers, if it does (S13).
-pub(super) fn with_refusal(ctx: &CallContext, status: Status) -> Status {
-    if status.code() == tonic::Code::Unavailable
-        && let Some(why) = ctx.client.firm_refusal()
-    {
-        return Status::unavailable(format!("{}; its gateway says: {why}", status.message()));
-    }
-    status
 }
 
 async fn respond(
@@ -146,7 +136,7 @@ fn streaming_response<A: Framed>(
     });
     grpc::streaming(guarded.map_err(move |status| {
         origin.log_denial(ctx.user(), &status);
-        if is_compared { status } else { with_refusal(&ctx, status) }
+        if is_compared { status } else { ctx.with_refusal(status) }
     }))
 }
 

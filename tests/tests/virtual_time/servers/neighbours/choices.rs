@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use synod_client::{Client, KeyRange, Options};
+use synod_gateway::Server;
 use synod_link::host::{self, Host};
 use synod_operator::membership::discover;
 use tokio::time::{sleep, timeout};
@@ -11,6 +12,7 @@ use super::applications::{Applications, BOUND, NEWS, endpoints_of, on, watch_new
 use super::pool::{Kind, PRODUCTION, Pool, Start};
 use super::{BRIEF, Caller, PATIENT, World};
 use crate::seeds::{for_several_seeds, log_of};
+use crate::servers::request;
 use crate::{for_seeds, seed};
 
 /// No lock expires during a test.
@@ -85,6 +87,29 @@ fn s13_a_client_that_refuses_a_cluster_names_it_in_its_errors() {
             for error in timeout(BOUND, calls).await.expect("a call hangs") {
                 assert!(error.contains(&other), "the error doesn't name {other}: {error}");
             }
+        }
+    });
+}
+
+#[test]
+fn s13_a_gateway_that_refuses_a_cluster_names_it_before_its_callers_leave() {
+    for_seeds(async || {
+        let mut world = production(Kind::Servers).await;
+        let host = Host::add();
+        let address = format!("{}:2379", host.address());
+        let file = world.file();
+        let listened = address.clone();
+        host.spawn(async move { Server::bind(&file, &listened).await.unwrap().serve().await });
+        assert!(Caller::Gateway(address.clone()).is_served_in_time(PRODUCTION).await);
+
+        world.give_all_hosts_to_staging().await;
+        let other = discover(&world.operators_file(), PATIENT).await.unwrap().id.to_string();
+        sleep(Duration::from_secs(10)).await;
+
+        for path in ["/v3/kv/range", "/v3/kv/put", "/v3/watch", "/health"] {
+            let call = request(&address, path, "", r#"{"key": "YQ=="}"#.into());
+            let (_, text) = timeout(Duration::from_secs(4), call).await.expect("etcdctl has left").unwrap();
+            assert!(text.contains(&other), "{path} doesn't name {other}: {text}");
         }
     });
 }
