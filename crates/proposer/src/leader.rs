@@ -399,7 +399,7 @@ impl Leader {
         }
 
         let rosters = self.reconfig.rosters();
-        let mut voters = self.progress.end_period();
+        let mut voters = self.progress.end_period(tuning.times);
         // An acceptor's first reply may wait behind its promise.
         for (&acceptor, &disk) in rosters.all().flat_map(|roster| &roster.disks) {
             if self.healing.has_transfer(acceptor) && !self.progress.has_replied(acceptor) {
@@ -421,7 +421,7 @@ impl Leader {
             .reconfig
             .acceptors()
             .into_iter()
-            .filter(|acceptor| self.progress.is_active(*acceptor))
+            .filter(|acceptor| self.progress.is_present(*acceptor))
             .collect();
         let full: Vec<AcceptorId> = self.full_acceptors().collect();
         let stalled_ticks = self.truncation.tick_stalled(self.pipeline.chosen());
@@ -453,7 +453,7 @@ impl Leader {
     /// Whether the ticks of healing and reconfiguration have nothing to do.
     pub(crate) fn is_at_rest(&self) -> bool {
         let chosen = self.pipeline.chosen();
-        let is_healed = |(acceptor, held)| held >= chosen || !self.progress.is_active(acceptor);
+        let is_healed = |(acceptor, held)| held >= chosen || !self.progress.is_present(acceptor);
         self.healing.held_prefixes().all(is_healed)
             && self.highest_floor() <= chosen.next()
             && !self.is_reconfiguring()

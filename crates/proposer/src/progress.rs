@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::Accepted;
+use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{AcceptorId, DiskId, Roster, Rosters, Slot, Voter};
 
 /// What one acceptor has reported in this ballot.
@@ -35,6 +36,8 @@ struct Progress {
     replied_this_period: bool,
     /// Whether it replied in the period before.
     replied_last_period: bool,
+    /// The periods for which its silence may still be a slow sync or a long way.
+    grace_periods: u64,
 }
 
 impl Progress {
@@ -98,6 +101,7 @@ impl ProgressTracker {
             free_bytes: accepted.room_bytes,
             replied_this_period: true,
             replied_last_period: false,
+            grace_periods: 0,
         };
         let progress = self.acceptors.entry(from).or_insert(reported);
         let old = *progress;
@@ -245,6 +249,12 @@ impl ProgressTracker {
         self.acceptors.get(&acceptor).is_some_and(Progress::is_active)
     }
 
+    /// Whether the acceptor is active, or only as silent as the slowest one usually is. Periods
+    /// follow the quorum, so an acceptor with a slow disk misses most of them.
+    pub(crate) fn is_present(&self, acceptor: AcceptorId) -> bool {
+        self.acceptors.get(&acceptor).is_some_and(|it| it.is_active() || it.grace_periods > 0)
+    }
+
     fn active(&self) -> impl Iterator<Item = &Progress> {
         self.acceptors.values().filter(|progress| progress.is_active())
     }
@@ -260,9 +270,16 @@ impl ProgressTracker {
     }
 
     /// Ends a period of the quorum check. Returns the disks that replied in it.
-    pub(crate) fn end_period(&mut self) -> Vec<Voter> {
+    pub(crate) fn end_period(&mut self, times: Timeouts) -> Vec<Voter> {
+        let grace_periods = (times.election_timeout_ms / times.step_down_ms.max(1)).saturating_sub(1);
+
         let mut voters = Vec::new();
         for (acceptor, progress) in &mut self.acceptors {
+            progress.grace_periods = if progress.is_active() {
+                grace_periods
+            } else {
+                progress.grace_periods.saturating_sub(1).min(grace_periods)
+            };
             progress.replied_last_period = std::mem::take(&mut progress.replied_this_period);
             if progress.replied_last_period {
                 voters.push((*acceptor, progress.disk));
