@@ -39,6 +39,17 @@ type Out = Effects<Record, Timer>;
 /// Fires after the batch in which votes didn't fit, when the vote log has preallocated space.
 const PREALLOCATED: NamedTimer = NamedTimer::new("preallocated");
 
+/// What a transfer from the proposer of the promised ballot says about its leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Lead {
+    /// It has led since it was last silent.
+    Shown,
+    /// Only a transfer has ended its silence.
+    Presumed,
+    /// That transfer has brought a probe, so it has stepped down.
+    GivenUp,
+}
+
 /// An acceptor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor {
@@ -49,6 +60,7 @@ pub struct Acceptor {
     leader_silent: bool,
     /// The leader whose messages arrive as a transfer.
     trickling: Option<ProposerId>,
+    lead: Lead,
     /// The duration to which the leader timer was last set, in milliseconds.
     timer_ms: u64,
     /// The votes of this batch: one reply reports them after one sync.
@@ -69,6 +81,7 @@ impl Acceptor {
             durable,
             leader_silent: false,
             trickling: None,
+            lead: Lead::Shown,
             timer_ms,
             reply: None,
             free_space: FreeSpace::default(),
@@ -190,6 +203,7 @@ impl Acceptor {
     }
 
     fn on_leader_message(&mut self, effects: &mut Out) {
+        self.lead = Lead::Shown;
         self.leader_silent = false;
         self.set_leader_timer(effects);
     }
@@ -200,6 +214,13 @@ impl Acceptor {
     }
 
     fn on_probe(&mut self, from: ProposerId, probe: u64, known: RosterVersion, effects: &mut Out) {
+        // On a very narrow link, a former leader's probes would keep all rivals away (I26).
+        if self.lead == Lead::Presumed && from == self.durable.head().promised.proposer {
+            self.lead = Lead::GivenUp;
+            self.leader_silent = true;
+            self.trickling = None;
+        }
+
         // The timer was set while the network seemed far slower.
         if !self.leader_silent && self.timer_ms > 2 * self.config.election_timeout_ms {
             self.set_leader_timer(effects);
@@ -509,9 +530,13 @@ impl Role for Acceptor {
     fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, effects: &mut Out) {
         let NodeId::Proposer(peer) = peer else { return };
         self.trickling.take_if(|leader| *leader == peer);
-        if is_under_way && peer == self.durable.head().promised.proposer {
+        if is_under_way && peer == self.durable.head().promised.proposer && self.lead != Lead::GivenUp {
+            if self.leader_silent {
+                self.lead = Lead::Presumed;
+            }
             self.trickling = Some(peer);
-            self.on_leader_message(effects);
+            self.leader_silent = false;
+            self.set_leader_timer(effects);
         }
     }
 

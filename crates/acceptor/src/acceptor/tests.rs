@@ -358,6 +358,25 @@ fn a_leader_whose_connection_closes_is_silent_at_once_until_its_next_word() {
 }
 
 #[test]
+fn i26_the_trickling_probes_of_a_former_leader_are_no_sign_of_life() {
+    let is_silent_after_probe = |world: &mut World, from| {
+        world.acceptor.on_transfer(P1, true, &mut Effects::default());
+        world.one(from, ToAcceptor::Probe { probe: 1, known: RosterVersion::default() });
+        world.acceptor.on_transfer(P1, true, &mut Effects::default());
+        world.acceptor.leader_silent
+    };
+
+    let mut world = World::open();
+    for _ in 0..2 {
+        world.one(P1, accept(1, 1, 0, &[]));
+        assert!(!is_silent_after_probe(&mut world, P1), "a leader probes in a roll call");
+        world.acceptor.on_link(P1, false, &mut Effects::default());
+        assert!(!is_silent_after_probe(&mut world, P2), "the transfer may be an Accept");
+        assert!(is_silent_after_probe(&mut world, P1), "I26: nobody else could be elected");
+    }
+}
+
+#[test]
 fn s12_an_acceptor_that_is_not_open_votes_on_nothing() {
     let mut world = World::empty();
     for prepared in [false, true] {
