@@ -226,7 +226,13 @@ impl<R: Role> Process<R> {
         control: Control,
         batch: &mut Batch<R>,
     ) {
-        let Some(from) = self.network.peer_of(connection) else { return ignore_closed(connection) };
+        let Some(from) = self.network.peer_of(connection) else {
+            // An acceptor says this only once, right after its hello.
+            if let Control::SyncTime(ms) = control {
+                self.network.on_early_sync_time(connection, Duration::from_millis(ms));
+            }
+            return ignore_closed(connection);
+        };
         if let Control::ClusterVersion(version) = control {
             self.network.on_cluster_version(from, version);
         } else if let Control::Receiving = control {

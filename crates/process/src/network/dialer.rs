@@ -193,6 +193,14 @@ impl Network {
         }
     }
 
+    /// Keeps a report of slow syncs that arrives on a parked connection. It counts once that opens.
+    pub(crate) fn on_early_sync_time(&mut self, connection: ConnectionId, sync: Duration) {
+        let parked = self.dials.iter().find(|(_, dial)| dial.state.parked() == Some(connection));
+        if let Some((from @ NodeId::Acceptor(_), _)) = parked {
+            self.sync_times.on_report(*from, sync);
+        }
+    }
+
     /// Closes a connection that isn't open.
     pub(super) fn close(&mut self, connection: ConnectionId) {
         self.commands.push_back(HostCommand::Close { connection });
@@ -259,6 +267,9 @@ impl Network {
         known: DiskPositions,
         reply: Reply,
     ) {
+        // An earlier connection may have brought a report, and ended while it was parked.
+        self.sync_times.on_disconnect(to);
+
         let address = self.dials[&to].address.clone();
         let stranger = self.stranger_at(to, &address);
         if let Ok(Greeting::Refused(why)) = &reply

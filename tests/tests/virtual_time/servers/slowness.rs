@@ -163,7 +163,13 @@ fn each_change_of_members_succeeds_at_any_pace() {
             let entry = json!({"peerURLs": [new.peer_url()], "isLearner": true});
             assert_eq!(second.change("add", entry).await, "", "a slow change fails");
             new.join([second]);
-            third.insist("promote", second.id_of(new).await).await;
+            let id = second.id_of(new).await;
+            // An attempt that has timed out may still take effect.
+            let done = ["", "9 can only promote a learner member"];
+            until("the promotion", async || {
+                done.contains(&third.change("promote", id.clone()).await.as_str())
+            })
+            .await;
             new.ready().await;
             assert_eq!(new.change("remove", new.id_of(third).await).await, "", "a slow change fails");
             third.wipe();
