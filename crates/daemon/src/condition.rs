@@ -11,6 +11,7 @@ use synod_protocol::TroubleKind::{Corrupt, NoSpace, NotReady, Unreliable};
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::role::Role;
 use synod_protocol::transport::handshake::HandshakeRefusal;
+use synod_protocol::transport::keepalive::STEADY_PING_INTERVAL;
 use synod_protocol::transport::timeouts::HEALTH_GRACE;
 use synod_protocol::{ClusterId, HaltCause, Introduction, NodeId, Rosters, Trouble, TroubleKind};
 
@@ -76,7 +77,12 @@ impl Examiner {
     ) -> Option<&'static str> {
         let why = match role.votes_for()? {
             Ok(leader) if network.is_connected(leader) => {
-                self.counted_at = Some(now);
+                // Across a cut in one direction it hears a leader that gets no votes. The grace
+                // then begins as for a silent leader: an election timeout after the last pong.
+                let timeout = Duration::from_millis(network.cluster().tuning.election_timeout_ms);
+                let overdue = network.unanswered_for(now, leader).checked_sub(timeout);
+                let uncounted = overdue.map_or(Duration::ZERO, |overdue| overdue + STEADY_PING_INTERVAL);
+                self.counted_at = Some(now.saturating_sub(uncounted));
                 return None;
             }
             Ok(_) => "it hears no leader",

@@ -17,7 +17,8 @@ use crate::ids::NodeId;
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between servers while their latest round trips differ by less than `STEADY_SPREAD`.
 /// Servers have many connections, and each ping wakes two processes.
-const STEADY_PING_INTERVAL: Duration = Duration::from_secs(1);
+#[doc(hidden)]
+pub const STEADY_PING_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_SPREAD: Duration = Duration::from_millis(10);
 /// A client's timeout for a server, in addition to twice the usual round trip.
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(400);

@@ -55,7 +55,8 @@ fn a_member_that_no_leader_reaches_is_alive_but_not_healthy() {
         let leader = leader(&all).await;
         let member = all.iter().find(|it| it.name != leader.name).unwrap();
         member.host.change_route(&leader.host, |route| route.is_cut = true);
-        sleep(pace::notice_time()).await;
+        // An acceptor notices nothing while it syncs.
+        sleep(pace::notice_time() + pace::syncs(2)).await;
         for path in ["/health", "/readyz"] {
             let (code, text) = page(&member.address(), path).await;
             assert!(code == 503 && text.contains("hears no leader"), "it is healthy without a vote: {text}");
