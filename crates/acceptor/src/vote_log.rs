@@ -179,9 +179,16 @@ impl<D: Disk> VoteLog<D> {
         if self.journal.prepared_bytes() >= segment_bytes && self.since_step_bytes < segment_bytes / 16 {
             return Ok(());
         }
+
+        // A first step may find a quicker way than zeros. The others share a sync, given space.
+        let mut steps = 1;
         while !self.full && self.since_step_bytes >= half_step_bytes {
-            let more = self.step()?;
-            self.since_step_bytes = if more { self.since_step_bytes - half_step_bytes } else { 0 };
+            let step = self.journal.prepare_step_of(steps * prepare_step_bytes);
+            let more = self.record_preparation(step)?;
+            self.since_step_bytes = if more { self.since_step_bytes - steps * half_step_bytes } else { 0 };
+
+            let is_roomy = self.growth_bytes > SEGMENTS * segment_bytes;
+            steps = if is_roomy { self.since_step_bytes / half_step_bytes } else { 1 };
         }
         Ok(())
     }

@@ -79,10 +79,16 @@ impl<F: DiskFile> Preallocator<F> {
         bytes: u64,
     ) -> Result<(), Error> {
         while self.recycle_oldest(disk, options, oldest)? {}
+
+        // Each step is a sync. But only small ones can use the last space of a full disk.
+        let is_roomy = disk.capacity().free_bytes / 2 > bytes;
+        let mut first_bytes = is_roomy.then_some(bytes);
         loop {
-            match self.spare.step(disk, bytes, options.prepare_step_bytes) {
+            let step_bytes = first_bytes.take().unwrap_or(options.prepare_step_bytes);
+            match self.spare.step(disk, bytes, step_bytes) {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
+                Err(Error::NoSpace { .. }) if step_bytes > options.prepare_step_bytes => {}
                 Err(error) if error.is_no_space() && self.old_segments.before(oldest) > 0 => {
                     self.remove_oldest(disk)?;
                 }

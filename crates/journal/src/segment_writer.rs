@@ -106,7 +106,7 @@ pub(crate) fn create<D: Disk>(
         // On a full disk, a shorter segment will do: its head may allow older ones to be dropped.
         Err(error) if error.is_no_space() => {
             if spare.ready_bytes() < needed_bytes {
-                reserve.find(disk, options.prepare_step_bytes)?;
+                reserve.find(disk)?;
                 if reserve.ready_bytes() < needed_bytes {
                     return Err(error);
                 }

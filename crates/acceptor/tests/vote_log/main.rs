@@ -6,4 +6,5 @@ mod faults;
 mod files;
 mod roles;
 mod scenarios;
+mod syncs;
 mod tools;

@@ -12,6 +12,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use tracing::warn;
 
@@ -20,6 +21,8 @@ use tracing::warn;
 const PAGE_BYTES: usize = 4096;
 /// Maximum size of one write call, in bytes. It bounds the buffer.
 const PIECE_BYTES: usize = 1 << 20;
+/// Each piece is a sync. After one that takes this long, the page cache and one sync are quicker.
+const SLOW_PIECE: Duration = Duration::from_millis(100);
 
 /// Whether the directory's file system can do direct writes; unset until that is known.
 #[derive(Debug, Clone, Default)]
@@ -47,6 +50,7 @@ pub(super) struct Direct {
     support: Support,
     /// Holds whole pages. The first one may begin anywhere in it.
     buffer: Vec<u8>,
+    slow_piece: Duration,
 }
 
 impl Direct {
@@ -56,13 +60,19 @@ impl Direct {
             return Ok(None);
         }
         match open(path) {
-            Ok(file) => Ok(file.map(|file| Direct { file, support: support.clone(), buffer: Vec::new() })),
+            Ok(file) => Ok(file.map(|file| Direct {
+                file,
+                support: support.clone(),
+                buffer: Vec::new(),
+                slow_piece: SLOW_PIECE,
+            })),
             Err(error) if support.refuses(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Writes all parts durably; false, without a write, if there are no direct writes here.
+    /// Writes all parts durably. False if the caller must do that through the page cache: there
+    /// are no direct writes here, or they are too slow for so many pieces.
     pub(super) fn write(&mut self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<bool> {
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
         let whole_pages = offset.is_multiple_of(PAGE_BYTES as u64) && bytes.is_multiple_of(PAGE_BYTES);
@@ -70,20 +80,21 @@ impl Direct {
             return Ok(false);
         }
         let written = match parts {
-            [part] if is_aligned(part) => self.file.write_all_at(part, offset),
-            parts => self.write_pieces(offset, parts, bytes.min(PIECE_BYTES)),
+            [part] if is_aligned(part) => self.file.write_all_at(part, offset).map(|()| true),
+            parts => self.write_pieces(offset, parts, bytes),
         };
         match written {
-            Ok(()) => {
+            Ok(is_whole) => {
                 self.support.0.get_or_init(|| true);
-                Ok(true)
+                Ok(is_whole)
             }
             Err(error) if self.support.refuses(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    fn write_pieces(&mut self, offset: u64, parts: &[IoSlice<'_>], piece_bytes: usize) -> io::Result<()> {
+    fn write_pieces(&mut self, offset: u64, parts: &[IoSlice<'_>], bytes: usize) -> io::Result<bool> {
+        let piece_bytes = bytes.min(PIECE_BYTES);
         if self.buffer.len() < piece_bytes + PAGE_BYTES {
             self.buffer = vec![0; piece_bytes.next_power_of_two() + PAGE_BYTES];
         }
@@ -97,12 +108,17 @@ impl Direct {
                 piece[filled..filled + taken.len()].copy_from_slice(taken);
                 (filled, rest) = (filled + taken.len(), left);
                 if filled == piece_bytes {
+                    let is_far_from_end = at + 2 * (piece_bytes as u64) < offset + bytes as u64;
+                    let began = is_far_from_end.then(Instant::now);
                     self.file.write_all_at(piece, at)?;
+                    if began.is_some_and(|began| began.elapsed() >= self.slow_piece) {
+                        return Ok(false);
+                    }
                     (at, filled) = (at + piece_bytes as u64, 0);
                 }
             }
         }
-        self.file.write_all_at(&piece[..filled], at)
+        self.file.write_all_at(&piece[..filled], at).map(|()| true)
     }
 }
 
@@ -190,6 +206,24 @@ mod tests {
             assert!(found == parts.concat(), "{bytes} bytes at {at}");
             assert_eq!(file.size().unwrap(), 3 << 20);
         }
+    }
+
+    #[test]
+    fn a_large_write_to_a_slow_disk_goes_through_the_page_cache() {
+        let test_directory = test_directory("slow");
+        let mut file = Directory::open(&test_directory.0).unwrap().create("file").unwrap();
+        let Some(direct) = &mut file.direct else {
+            return crate::skip::skip("no direct writes on this file system");
+        };
+        direct.slow_piece = Duration::ZERO;
+        assert!(direct.write(0, &slices(&parts(2 * PIECE_BYTES, 0))).unwrap(), "nothing would be saved");
+        assert!(!direct.write(0, &slices(&parts(3 * PIECE_BYTES, 0))).unwrap(), "each piece is synced");
+
+        let parts = parts(3 * PIECE_BYTES, 1);
+        file.write_synced_at(0, &mut slices(&parts)).unwrap();
+        let mut found = vec![0; 3 * PIECE_BYTES];
+        file.read_at(0, &mut found).unwrap();
+        assert!(found == parts.concat());
     }
 
     #[test]

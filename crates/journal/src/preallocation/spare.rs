@@ -117,7 +117,7 @@ impl<F: DiskFile> Spare<F> {
 
     /// After a restart: prepares again the file that an earlier process left under this name. The
     /// file has its space already, even on a full disk.
-    pub(crate) fn find<D: Disk<File = F>>(&mut self, disk: &mut D, step_bytes: u64) -> Result<(), Error> {
+    pub(crate) fn find<D: Disk<File = F>>(&mut self, disk: &mut D) -> Result<(), Error> {
         let name = self.name;
         let failed = |action| move |source| Error::io(action, name, source);
         if self.file.is_some() || !disk.names().map_err(failed("look for"))?.iter().any(|found| found == name)
@@ -127,8 +127,7 @@ impl<F: DiskFile> Spare<F> {
         let file = disk.open(name).map_err(failed("open"))?;
         let bytes = file.size().map_err(failed("read the size of"))?;
         self.file = Some(file);
-        while !self.step(disk, bytes, step_bytes)? {}
-        Ok(())
+        self.step(disk, bytes, bytes).map(drop)
     }
 
     /// Writes these parts to the start of the file, syncs them, and durably renames the file to its
@@ -159,13 +158,8 @@ fn rename_to_spare<D: Disk>(disk: &mut D, from: &str) -> Result<(), Error> {
 }
 
 fn write_zeros<F: DiskFile>(file: &mut F, from: u64, end: u64) -> io::Result<()> {
-    let mut at = from;
-    while at < end {
-        let bytes = (end - at).min(CHUNK_BYTES as u64);
-        file.write_synced_at(at, &mut [IoSlice::new(&ZEROS.0[..bytes as usize])])?;
-        at += bytes;
-    }
-    Ok(())
+    let chunk = |at: u64| IoSlice::new(&ZEROS.0[..(end - at).min(CHUNK_BYTES as u64) as usize]);
+    file.write_synced_at(from, &mut Vec::from_iter((from..end).step_by(CHUNK_BYTES).map(chunk)))
 }
 
 /// A full disk isn't a failed disk here: the spare isn't part of the log, and is written again from
