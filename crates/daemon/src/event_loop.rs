@@ -318,6 +318,7 @@ where
         self.process
             .maintain(now, &mut self.disk)
             .map_err(|error| self.storage_failure("keep its storage in order", &error))?;
+        self.process.time_maintenance(now, || start.elapsed());
         if self.version_retry_at.is_some_and(|at| at <= now) {
             self.keep_cluster_version(now)?;
         }

@@ -173,9 +173,32 @@ impl<R: Role> Process<R> {
     pub fn maintain<D: Maintenance<R>>(&mut self, now: Duration, disk: &mut D) -> Result<(), D::Error> {
         disk.after_batch(&mut self.role)?;
         if self.idle_at <= now {
+            self.use_idle_disk(now, disk)?;
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn use_idle_disk<D: Maintenance<R>>(&mut self, now: Duration, disk: &mut D) -> Result<(), D::Error> {
+        let rested_at = self.network.disk_rested_at();
+        if now < rested_at {
+            self.idle_at = if disk.on_pause(&mut self.role)? { now } else { rested_at };
+        } else {
             self.idle_at = if disk.on_idle(&mut self.role)? { now } else { Duration::MAX };
         }
         Ok(())
+    }
+
+    /// Follows the [`Process::maintain`] of the time `began`. If that has left work, it has synced,
+    /// and shows how slow the disk is: after a start, nothing else does.
+    #[doc(hidden)]
+    #[inline]
+    pub fn time_maintenance(&mut self, began: Duration, clock: impl Fn() -> Duration) {
+        if self.idle_at <= began && matches!(self.network.node, NodeId::Acceptor(_)) {
+            let now = clock();
+            // A step has a sync for each of two files.
+            self.network.on_sync(now, now.saturating_sub(began) / 2);
+        }
     }
 
     /// Takes what the host must do with connections, in order.

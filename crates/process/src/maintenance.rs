@@ -23,6 +23,13 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
         Ok(false)
     }
 
+    /// The same on a slow disk, where each step would hold up the next batch: does only what can't
+    /// wait for a longer rest.
+    #[doc(hidden)]
+    fn on_pause(&mut self, role: &mut R) -> Result<bool, Self::Error> {
+        self.on_idle(role)
+    }
+
     /// Moves the data to a format that releases without this cluster version refuse. False if that
     /// isn't durable yet: then the host calls it again later.
     fn keep_cluster_version(&mut self, _role: &mut R, _version: ClusterVersion) -> Result<bool, Self::Error> {

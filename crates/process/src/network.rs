@@ -467,6 +467,10 @@ impl Network {
         self.sync_times.latest()
     }
 
+    pub(crate) fn disk_rested_at(&self) -> Duration {
+        self.sync_times.rested_at()
+    }
+
     #[inline]
     pub(crate) fn on_sync(&mut self, now: Duration, took: Duration) {
         if self.sync_times.on_sync(now, took) {

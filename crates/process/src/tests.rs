@@ -108,3 +108,38 @@ fn s7_the_cluster_version_spreads_from_members_and_operators_and_never_falls() {
     assert_eq!(control(&mut node, 2, version(3)), [(P1, version(3)), (observer, version(3))]);
     assert_eq!(node.role.version, Some(ClusterVersion::V3));
 }
+
+/// A disk that always has work for idle times, and counts its steps.
+struct Unfinished(u64);
+
+impl Persist<Never> for Unfinished {
+    type Error = std::convert::Infallible;
+
+    fn persist(&mut self, _: Vec<Never>) -> Result<(), Self::Error> {
+        Ok(())
+    }
+}
+
+impl Maintenance<Echo> for Unfinished {
+    fn on_idle(&mut self, _: &mut Echo) -> Result<bool, Self::Error> {
+        self.0 += 1;
+        Ok(true)
+    }
+
+    fn on_pause(&mut self, _: &mut Echo) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+}
+
+#[test]
+fn i27_idle_work_leaves_a_slow_disk_free_most_of_the_time() {
+    for (step_ms, steps) in [(1, 30), (2_000, 2)] {
+        let mut node = echo(&[]);
+        let mut disk = Unfinished(0);
+        for now in (0..60).step_by(2).map(Duration::from_secs) {
+            let Ok(()) = node.maintain(now, &mut disk);
+            node.time_maintenance(now, || now + Duration::from_millis(step_ms));
+        }
+        assert_eq!(disk.0, steps, "I27: steps of {step_ms} ms in a minute");
+    }
+}

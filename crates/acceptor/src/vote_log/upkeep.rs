@@ -19,6 +19,15 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
         Ok(more)
     }
 
+    fn on_pause(&mut self, acceptor: &mut Acceptor) -> Result<bool, VoteLogError> {
+        // Votes wait for the space that this may find.
+        if self.full {
+            return self.on_idle(acceptor);
+        }
+        self.seal()?;
+        self.update_acceptor(acceptor).map(|()| false)
+    }
+
     fn keep_cluster_version(
         &mut self,
         acceptor: &mut Acceptor,

@@ -10,6 +10,8 @@ use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
 
 /// How long a slow sync counts after quicker ones: throttled disks are slow in bursts.
 const MEMORY: Duration = Duration::from_secs(5);
+/// Work that can wait leaves a slow disk alone for the time of this many syncs.
+const REST_SYNCS: u32 = 32;
 
 /// An acceptor's own syncs, or what the acceptors have reported.
 #[derive(Debug, Default)]
@@ -18,6 +20,8 @@ pub(super) struct SyncTimes {
     unit: Duration,
     /// The latest sync. It stays the best guess while nothing is written.
     latest: Duration,
+    /// When the latest slow one ended.
+    latest_at: Duration,
     /// The longest recent sync, and when it ended.
     peak: Duration,
     peak_at: Duration,
@@ -40,6 +44,7 @@ impl SyncTimes {
         let before = self.peak;
         let units = took.min(MAX_DISK_DELAY / 2).as_millis().div_ceil(self.unit.as_millis().max(1));
         self.latest = self.unit * units as u32;
+        self.latest_at = now;
         if self.latest >= self.peak {
             self.peak = self.latest;
             self.peak_at = now;
@@ -65,6 +70,11 @@ impl SyncTimes {
     #[inline]
     pub(super) fn latest(&self) -> Duration {
         self.latest
+    }
+
+    /// From when on the disk may do work that can wait.
+    pub(super) fn rested_at(&self) -> Duration {
+        self.latest_at + REST_SYNCS * self.latest
     }
 
     pub(super) fn on_report(&mut self, from: NodeId, sync: Duration) {
@@ -93,7 +103,9 @@ fn a_slow_sync_counts_until_quick_ones_have_followed_for_a_while() {
     assert!(!syncs.expire(ms(60_000)), "an idle disk has become no quicker");
     assert!(!syncs.on_sync(ms(61_000), ms(990)), "the report is the same");
 
+    assert_eq!(syncs.rested_at(), ms(93_000));
     syncs.on_sync(ms(61_001), ms(1));
+    assert!(syncs.rested_at() <= ms(61_001), "a quick disk needs no rest");
     assert!(!syncs.expire(ms(62_000)));
     assert_eq!(syncs.own(), ms(1_000));
     assert!(syncs.expire(ms(61_000) + MEMORY));
