@@ -81,7 +81,15 @@ impl Probes {
 
     /// The condition of all roles.
     pub async fn condition(&self) -> Condition {
-        let reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
+        let mut reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
+
+        // Where syncs are known to be slow, several in a row are no hang: a new segment takes four.
+        let delay = reports.iter().flatten().map(|report| report.disk_delay).max().unwrap_or_default();
+        for (role, report) in self.roles.iter().zip(&mut reports) {
+            if matches!(report, Err(Silence::Busy)) && !delay.is_zero() {
+                *report = self.ask_within(3 * delay / 2, role, Chore::Examine).await;
+            }
+        }
 
         let mut condition = Condition::default();
         if let Some((node, trouble)) = self.noticed.borrow().clone() {
@@ -152,6 +160,15 @@ impl Probes {
 
     /// Runs a chore in the role's event loop. Fails with why that doesn't answer.
     async fn ask<T>(&self, role: &InboxHandle, chore: fn(oneshot::Sender<T>) -> Chore) -> Result<T, Silence> {
+        self.ask_within(if self.is_server { HEALTH_GRACE } else { Duration::MAX }, role, chore).await
+    }
+
+    async fn ask_within<T>(
+        &self,
+        limit: Duration,
+        role: &InboxHandle,
+        chore: fn(oneshot::Sender<T>) -> Chore,
+    ) -> Result<T, Silence> {
         if let Some(why) = disk_waits().get(&role.node()) {
             return Err(Silence::WaitsForDisk(why.clone()));
         }
@@ -161,7 +178,7 @@ impl Probes {
 
         let (sender, receiver) = oneshot::channel();
         role.chore(chore(sender));
-        let reply = timeout(if self.is_server { HEALTH_GRACE } else { Duration::MAX }, receiver).await;
+        let reply = timeout(limit, receiver).await;
         // Without an event loop the chore is dropped, and the sender with it.
         reply.map_err(|_| Silence::Busy)?.map_err(|_| Silence::Loading)
     }
