@@ -239,7 +239,8 @@ impl PeerGate {
             return refuse(HAS_NO_KEY);
         }
 
-        match self.client.rights_of("", Consistency::Linearizable).await {
+        let client = self.client.with_deadline(QUORUM_TIMEOUT + self.registry.disk_delay().await);
+        match client.rights_of("", Consistency::Linearizable).await {
             Ok(rights) if rights.login => refuse(NEEDS_LOGIN),
             Ok(_) => Access::Full,
             Err(_) => Access::Anonymous,

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::join;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use synod_client::Client;
@@ -19,7 +20,7 @@ use synod_operator::ScopedCluster;
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{AcceptorId, ClientId, ClusterId, LearnerId, NodeId, Roster, Rosters};
+use synod_protocol::{AcceptorId, ClientId, ClusterId, LearnerId, NodeId, ProposerId, Roster, Rosters};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -100,10 +101,16 @@ impl Registry {
         Registry { probes: Some(probes), ..self }
     }
 
-    /// What slow disks add to a quorum's reply, as the own learner has measured it.
-    pub(super) async fn disk_delay(&self) -> Duration {
-        let report = async { self.probes.as_ref()?.report_of(LearnerId(self.number).into()).await };
-        timeout(HEAD_START, report).await.ok().flatten().map_or(Duration::ZERO, |report| report.disk_delay)
+    /// What slow disks add to a quorum's reply. A joiner has no proposer to ask, and a learner may
+    /// be waiting for its own disk.
+    pub(crate) async fn disk_delay(&self) -> Duration {
+        let ask = |node: NodeId| async move {
+            let report = timeout(HEAD_START, self.probes.as_ref()?.report_of(node)).await.ok()??;
+            Some(report.disk_delay)
+        };
+        let (one, other) =
+            join(ask(ProposerId(self.number).into()), ask(LearnerId(self.number).into())).await;
+        one.max(other).unwrap_or_default()
     }
 
     /// Gives `work` this `limit`, and what slow disks add to so many `replies` of a quorum.
