@@ -225,6 +225,7 @@ impl Driver {
             Request::Settle(reply_to, deadline) => self.session.settle(reply_to, now + deadline),
             Request::Diagnose(reply_to) => self.session.diagnose(reply_to),
             Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
+            Request::WaitForDisks => self.session.wait_for_disks(),
             Request::LeaveIdleSessions => self.session.leave_idle_sessions(),
             Request::AttachTo(cluster, learner) => self.attach_to(*cluster, learner, now),
             Request::Attachment(reply_to) => {

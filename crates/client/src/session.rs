@@ -82,6 +82,8 @@ pub struct Session<T> {
     /// What slow disks add to a write, and when a peer has last said so.
     disk_delay: Duration,
     disk_delay_at: Duration,
+    /// Whether that delay extends the deadlines of writes.
+    waits_for_disks: bool,
     limits: Limits,
     /// The user whose permissions apply. Without one, the client may do everything.
     actor: Option<Actor>,
@@ -104,6 +106,7 @@ impl<T> Session<T> {
             compactions: BTreeMap::new(),
             disk_delay: Duration::ZERO,
             disk_delay_at: Duration::ZERO,
+            waits_for_disks: false,
             limits: cluster.limits,
             actor: None,
             random,
@@ -209,6 +212,16 @@ impl<T> Session<T> {
         self.queries.set_delete_count_grace(longer);
     }
 
+    pub(crate) fn wait_for_disks(&mut self) {
+        self.waits_for_disks = true;
+    }
+
+    /// By how much writes may outlast their deadlines.
+    #[inline]
+    fn write_grace(&self) -> Duration {
+        if self.waits_for_disks { 3 * self.disk_delay } else { Duration::ZERO }
+    }
+
     pub(crate) fn leave_idle_sessions(&mut self) {
         self.lifecycle.leave_idle_sessions();
     }
@@ -297,8 +310,12 @@ impl<T> Session<T> {
             self.router.next_latency_probe_step(),
         ];
         let conditional = conditional.into_iter().flatten().filter(|time| *time > now).min();
-        let wakes =
-            [self.writes.next_wake(), self.reads.next_wake(), self.queries.next_wake(now), conditional];
+        let wakes = [
+            self.writes.next_wake(self.write_grace()),
+            self.reads.next_wake(),
+            self.queries.next_wake(now),
+            conditional,
+        ];
         wakes.into_iter().flatten().min()
     }
 
@@ -355,7 +372,8 @@ impl<T> Session<T> {
         let until = if is_wrong_cluster { Duration::MAX } else { now };
         let cause = || self.router.failure();
         let write_cause = || self.lifecycle.open_failure().unwrap_or_else(cause);
-        if self.writes.expire(until, write_cause, &mut self.effects) {
+        let writes_until = until.saturating_sub(self.write_grace());
+        if self.writes.expire(writes_until, write_cause, &mut self.effects) {
             self.lifecycle.fence_unknown_writes(now);
         }
         self.reads.expire(until, cause, &mut self.effects);

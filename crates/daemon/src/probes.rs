@@ -83,11 +83,11 @@ impl Probes {
     pub async fn condition(&self) -> Condition {
         let mut reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
 
-        // Where syncs are known to be slow, several in a row are no hang: a new segment takes four.
+        // Where syncs are known to be slow, several in a row are no hang: a new segment takes six.
         let delay = reports.iter().flatten().map(|report| report.disk_delay).max().unwrap_or_default();
         for (role, report) in self.roles.iter().zip(&mut reports) {
             if matches!(report, Err(Silence::Busy)) && !delay.is_zero() {
-                *report = self.ask_within(3 * delay / 2, role, Chore::Examine).await;
+                *report = self.ask_within(2 * delay, role, Chore::Examine).await;
             }
         }
 

@@ -51,6 +51,7 @@ pub(super) enum Request {
     WatchProgress(KeyRange),
     WaitForCounts(Duration),
     LeaveIdleSessions,
+    WaitForDisks,
     AttachTo(Box<Cluster>, LearnerId),
     Attachment(oneshot::Sender<Option<(Arc<Cluster>, LearnerId)>>),
     Close(ReplySender, Duration),
@@ -240,6 +241,11 @@ impl DriverHandle {
     /// See [`Client::wait_for_counts`](crate::Client::wait_for_counts).
     pub(crate) fn wait_for_counts(&self, longer: Duration) {
         let _closed = self.requests.send(Request::WaitForCounts(longer.min(FOREVER)));
+    }
+
+    pub(crate) fn wait_for_disks(&self) {
+        // A closed client has no writes.
+        let _ = self.requests.send(Request::WaitForDisks);
     }
 
     pub(crate) fn leave_idle_sessions(&self) {

@@ -201,8 +201,9 @@ impl<T> Writes<T> {
     }
 
     /// When the next deadline comes, or the next proposal times out.
-    pub(super) fn next_wake(&self) -> Option<Duration> {
-        let wake = match (self.calls.next_deadline(), self.in_flight.next_due()) {
+    pub(super) fn next_wake(&self, grace: Duration) -> Option<Duration> {
+        let deadline = self.calls.next_deadline().map(|deadline| deadline.saturating_add(grace));
+        let wake = match (deadline, self.in_flight.next_due()) {
             (Some(deadline), Some(due)) => Some(deadline.min(due)),
             (deadline, due) => deadline.or(due),
         };

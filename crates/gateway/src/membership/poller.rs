@@ -479,7 +479,8 @@ impl ClusterPoller {
 
     /// How long a linearizable read may take that is late after `usual` on quick disks.
     pub(crate) fn read_timeout(&self, usual: Duration) -> Duration {
-        usual + self.disk_delay()
+        // Under load, a new segment of a journal takes six syncs in a row.
+        usual + 3 * self.disk_delay()
     }
 
     /// Keeps `has_leader`, the term and the high-water mark up to date.

@@ -47,9 +47,11 @@ impl ClientPool {
         logins: Arc<Logins>,
     ) -> ClientPool {
         let admin_client = Client::connect(cluster.to_cluster(), options).leaving_idle_sessions();
+        admin_client.wait_for_disks();
         let client =
             Client::acting_for(Some(Actor::Nobody), cluster.to_cluster(), options).leaving_idle_sessions();
         client.wait_for_counts(DELETE_COUNT_TIMEOUT);
+        client.wait_for_disks();
         let limiter = membership.limiters().of(Caller::Address(Ipv4Addr::UNSPECIFIED.into()));
         let authenticator =
             Authenticator::new(admin_client.clone(), Arc::clone(&membership), Arc::clone(&logins));
@@ -117,6 +119,7 @@ impl ClientPool {
             let client = Client::acting_for(Some(actor.clone()), self.cluster.to_cluster(), self.options)
                 .leaving_idle_sessions();
             client.wait_for_counts(DELETE_COUNT_TIMEOUT);
+            client.wait_for_disks();
             let limiter =
                 self.base_context.membership.limiters().of(Caller::User(actor.borrowed().name().into()));
             Arc::new(CallContext {
