@@ -23,6 +23,8 @@ use crate::wait::{Wait, Waiting};
 
 /// How long the name server may take.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the own acceptor may take to show that it isn't syncing.
+const PROMPT: Duration = Duration::from_millis(250);
 
 /// Checks each URL that the list gives this member. `advertised` are those of its flags.
 pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Infallible {
@@ -53,6 +55,11 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
             let unlisted = if advertised.contains(listed) { &[] } else { advertised };
             if gate.answers_at(address(listed), unlisted.is_empty()).await {
                 confirmed.clone_from(listed);
+                continue;
+            }
+
+            // The acceptor answers at that URL, and may only be waiting for its disk.
+            if unlisted.is_empty() && timeout(PROMPT, roles.own().probes.report_of(acceptor)).await.is_err() {
                 continue;
             }
 

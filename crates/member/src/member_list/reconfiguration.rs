@@ -140,7 +140,8 @@ async fn keep_requesting(
         match ask_leader(registry, request).await {
             Some(ReconfigReply::UnderWay(progress)) if !progress.silent.is_empty() => {
                 let silence = silent_since.get_or_insert_with(Instant::now).elapsed();
-                if silence > SILENCE_TIMEOUT + registry.disk_delay().await {
+                // A new acceptor begins with several syncs, on a disk that may be like the others.
+                if silence > SILENCE_TIMEOUT + 3 * registry.disk_delay().await {
                     return not_in_sync();
                 }
             }

@@ -114,7 +114,7 @@ impl Registry {
     }
 
     /// Gives `work` this `limit`, and what slow disks add to so many `replies` of a quorum.
-    pub(super) async fn within<T>(
+    pub(crate) async fn within<T>(
         &self,
         limit: Duration,
         replies: u32,
