@@ -168,16 +168,19 @@ impl Timeouts {
 /// Further timers. The fields are frozen, so these work the measurements out of them.
 #[doc(hidden)]
 impl Timeouts {
-    /// Until an unanswered quorum read is repeated and relayed. It needs no sync of its own.
+    /// Until an unanswered quorum read is repeated and relayed. The way around a cut waits for
+    /// slow disks too, so it begins before a whole sync has passed.
     #[inline]
     pub fn read_retry_ms(&self) -> u64 {
-        let quorum_ms = self.settle_ms.saturating_sub(self.heartbeat_ms);
-        self.resend_ms.min(self.subscribe_ms + quorum_ms)
+        let delay_ms = self.disk_delay_ms();
+        if delay_ms == 0 { self.resend_ms } else { (self.resend_ms - delay_ms).min(MAX_PACE_MS / 2) }
     }
 
     /// What slow disks add to a quorum's votes; 0 if a quorum has quick ones.
+    #[inline]
     pub fn disk_delay_ms(&self) -> u64 {
-        self.resend_ms - self.read_retry_ms()
+        let quorum_ms = self.settle_ms.saturating_sub(self.heartbeat_ms);
+        self.resend_ms.saturating_sub(self.subscribe_ms + quorum_ms)
     }
 
     /// How long anybody but a leader may take for a step: a successor, a new member, a learner.
