@@ -52,11 +52,21 @@ fn a_member_that_no_leader_reaches_is_alive_but_not_healthy() {
         pace::draw(&all);
         found(&all, "").await;
         assert_eq!(defects(&all[0]).await, "");
-        let leader = leader(&all).await;
-        let member = all.iter().find(|it| it.name != leader.name).unwrap();
-        member.host.change_route(&leader.host, |route| route.is_cut = true);
-        // An acceptor notices nothing while it syncs.
-        sleep(pace::notice_time() + pace::syncs(2)).await;
+        let (leader, member) = loop {
+            let before = leader(&all).await;
+            let followers = all.iter().filter(|it| it.name != before.name);
+            let member = followers.max_by_key(|it| it.host.sync_time()).unwrap();
+            member.host.change_route(&before.host, |route| route.is_cut = true);
+            // An acceptor notices nothing while it syncs.
+            sleep(pace::notice_time() + 2 * member.host.sync_time()).await;
+
+            // A leader that now needs its own slow disk may give way to one that needs none.
+            if before.host.sync_time() <= member.host.sync_time() || leader(&all).await.name == before.name {
+                break (before, member);
+            }
+            member.host.mend_routes();
+            sleep(Duration::from_secs(5)).await;
+        };
         for path in ["/health", "/readyz"] {
             let (code, text) = page(&member.address(), path).await;
             assert!(code == 503 && text.contains("hears no leader"), "it is healthy without a vote: {text}");
