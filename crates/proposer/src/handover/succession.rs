@@ -104,6 +104,9 @@ pub(super) struct Succession {
     /// For the latest [`HEALTHY_TICKS`]: by how much round trips were longer than usual, or `None`
     /// if more than [`BULK_BYTES`] were in flight.
     network_delays: VecDeque<Option<u64>>,
+    /// The greatest recent delay by slow disks, and the ticks for which it still counts.
+    disk_ms: u64,
+    disk_ticks: u64,
     bottleneck: Bottleneck,
     candidates: BTreeMap<ProposerId, Candidate>,
     /// The delay with which the previous leader gave way; 0 once this one has proved quicker.
@@ -125,10 +128,17 @@ impl Succession {
 
     /// Takes the measurements of one tick.
     pub(super) fn measure(&mut self, in_flight_bytes: u64, times: Timeouts) {
+        // A restarted acceptor passes for quick until its first sync, though its pings are slow.
+        self.disk_ticks = self.disk_ticks.saturating_sub(1);
+        if times.disk_delay_ms() >= self.disk_ms || self.disk_ticks == 0 {
+            self.disk_ms = times.disk_delay_ms();
+            self.disk_ticks = self.disk_ms / times.succession_tick_ms().max(1);
+        }
+
         // The usual round trip is the shortest one, so jitter comes on top of it.
         let network_ms = times.round_trip_ms.saturating_sub(3 * self.pace.usual_round_trip_ms / 2);
         // Slow disks would delay any other leader as much, however pings happen to meet the syncs.
-        let network_ms = network_ms.saturating_sub(times.disk_delay_ms());
+        let network_ms = network_ms.saturating_sub(self.disk_ms);
         self.network_delays.push_front((in_flight_bytes <= BULK_BYTES).then_some(network_ms));
         self.network_delays.truncate(HEALTHY_TICKS as usize);
         let bulk_ticks = self.network_delays.iter().filter(|delay| delay.is_none()).count() as u64;
@@ -309,4 +319,17 @@ fn is_far_slower(delay_ms: u64, other_ms: u64, times: Timeouts) -> bool {
 /// How long a write takes at this proposer.
 fn total_ms(fitness: &Fitness) -> u64 {
     fitness.usual_ms.saturating_add(fitness.delay_ms)
+}
+
+#[test]
+fn i27_slow_disks_explain_slow_pings_until_a_while_after_their_last_report() {
+    use synod_protocol::transport::timeouts::RoundTrips;
+
+    let slow = RoundTrips { quorum_ms: 1_500, farthest_ms: 1_500 };
+    let mut succession = Succession::default();
+    succession.measure(0, Timeouts::on_disks(250, slow, slow));
+    for delay_ms in [0, 1_500] {
+        (0..25).for_each(|_| succession.measure(0, Timeouts::new(250, slow)));
+        assert_eq!(succession.fitness(0, 0).delay_ms, delay_ms, "I27");
+    }
 }
