@@ -158,6 +158,9 @@ fn each_change_of_members_succeeds_at_any_pace() {
         let [first, second, third, new] = &all;
         pace::draw(&all);
         found(&all[..3], "").await;
+        // Each founder publishes its URLs with a change, and others would wait for those.
+        let is_published = |member: &Value| member["clientURLs"].is_array();
+        until("the founders' URLs", async || first.members().await.values().all(is_published)).await;
 
         under_writes(first, async {
             let entry = json!({"peerURLs": [new.peer_url()], "isLearner": true});
