@@ -19,6 +19,8 @@ use synod_simulator::{Plan, run};
 const SEEDS: u64 = 100;
 /// Seeds among which everything that can happen does.
 const MANY_SEEDS: u64 = 1_000;
+/// They run too, for a path that only about one seed in a thousand takes.
+const RARE_SEEDS: std::ops::Range<u64> = 1_951..1_976;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect(name))
@@ -42,7 +44,11 @@ fn s1_to_s12_every_promise_is_kept_whatever_the_seed() {
     assert_eq!(summary.failed, 0, "of {seeds} seeds from {from}");
     assert_eq!(summary.short, 0, "runs that were too short to show much");
     if seeds >= MANY_SEEDS {
-        let missing = summary.coverage.unseen();
+        let rare = run_all(RARE_SEEDS, 2, |_, _| {});
+        assert_eq!(rare.failed, 0, "of the seeds {RARE_SEEDS:?}");
+
+        let mut missing = summary.coverage.unseen();
+        missing.retain(|path| rare.coverage.unseen().contains(path));
         assert!(missing.is_empty(), "never seen in {seeds} seeds: {missing:?}");
     }
 }
