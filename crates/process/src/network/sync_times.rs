@@ -1,6 +1,6 @@
 //! Slow syncs. An acceptor answers nobody while it syncs, and pings notice that only under steady
 //! writes, and late. So it measures its syncs and reports the slow ones, before the votes that
-//! have waited for them. A disk that hangs reports nothing, and gets no more patience.
+//! have waited for them. A disk that hangs reports nothing, and lengthens no timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

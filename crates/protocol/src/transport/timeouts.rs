@@ -21,7 +21,7 @@ use crate::membership::roster::Roster;
 /// Round trips are capped at this, so that one hanging peer can't inflate all timeouts.
 const MAX_ROUND_TRIP_MS: u64 = 2_000;
 
-/// More patience with a leader than this is no reason to do anything else more slowly.
+/// A longer election timeout than this is no reason to do anything else more slowly.
 const MAX_PACE_MS: u64 = 1_000;
 /// The longest time between two checks of a leader, which are a reconfiguration's clock.
 const MAX_CHECK_MS: u64 = 500;
