@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[cfg(not(any(feature = "aws-lc-rs", feature = "ring")))]
@@ -119,9 +121,7 @@ pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<
     }
     make_directory(directory)?;
     let authority = authority(directory, now)?;
-    for (path, names) in &wanted {
-        make_one(directory, path, names, now, &authority)?;
-    }
+    make_all(directory, &wanted, now, &authority)?;
     Ok([directory.join(CA_FILE)].into_iter().chain(wanted.into_keys()).collect())
 }
 
@@ -201,6 +201,35 @@ fn list_certificates(directory: &Path) -> impl Iterator<Item = (String, Vec<Stri
 fn make_directory(path: &Path) -> Result<(), CertificatesError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|error| CertificatesError::File { path: path.into(), error })
+}
+
+/// Writes several certificates at a time. Each takes two syncs, and a member with automatic TLS
+/// renews all of them at each start.
+fn make_all(
+    directory: &Path,
+    wanted: &BTreeMap<PathBuf, Vec<String>>,
+    now: SystemTime,
+    authority: &Issuer<'_, KeyPair>,
+) -> Result<(), CertificatesError> {
+    const AT_A_TIME: usize = 16;
+
+    for group in Vec::from_iter(wanted).chunks(AT_A_TIME) {
+        thread::scope(|scope| {
+            let mut writers = Vec::new();
+            for &(path, names) in group {
+                let write = move || make_one(directory, path, names, now, authority);
+                match thread::Builder::new().spawn_scoped(scope, write) {
+                    Ok(writer) => writers.push(writer),
+                    Err(_) => write()?,
+                }
+            }
+
+            writers
+                .into_iter()
+                .try_for_each(|writer| writer.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })?;
+    }
+    Ok(())
 }
 
 /// Writes a new certificate with its key, after verifying that processes would accept it. A user's
