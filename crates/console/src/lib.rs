@@ -13,6 +13,8 @@ pub mod file_limit;
 pub mod host_check;
 pub mod local_cluster;
 pub mod log;
+#[doc(hidden)]
+pub mod memory;
 mod metrics;
 #[cfg(unix)]
 mod notify;

@@ -41,6 +41,7 @@ mod http;
 mod inbox;
 mod loading;
 mod logging;
+mod memory;
 mod metrics;
 mod probes;
 mod readiness;
@@ -66,6 +67,8 @@ pub use failure::Failure;
 #[doc(hidden)]
 pub use gate::{Access, Caller, Gate};
 pub use logging::READY;
+#[doc(hidden)]
+pub use memory::{fit_to_memory, memory_gauge};
 #[doc(hidden)]
 pub use probes::Probes;
 #[doc(hidden)]

@@ -32,6 +32,7 @@ use crate::help;
 use crate::inbox::Input;
 use crate::loading::LoadingPhase;
 use crate::logging::{self, READY};
+use crate::memory::fit_to_memory;
 use crate::service::{Service, Start};
 use crate::shutdown;
 use crate::transport::listener::{Endpoint, fit_connections_to_fd_limit};
@@ -115,6 +116,7 @@ fn start(
     logging::start(node.to_string(), arguments.log_format, filter);
     let _named = logging::span(node).entered();
     fit_connections_to_fd_limit(&mut cluster, 1);
+    fit_to_memory(&mut cluster, &settings);
     warn_of_settings(&cluster, &settings, &unknown);
     let setup =
         Setup { lifeline: arguments.lifeline, extra, ..Setup::embedded(node, cluster, settings, listen) };

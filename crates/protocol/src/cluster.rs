@@ -217,7 +217,7 @@ impl Cluster {
         let mut file: File = toml::from_str(text)?;
         file.placement()?;
         for setting in overrides {
-            apply_override(&mut file.tuning, setting)?;
+            apply_override(&mut file.tuning, &mut file.settings, setting)?;
         }
         let retired = RETIRED.iter().filter(|key| file.tuning.remove(**key).is_some());
         let retired: Vec<String> = retired.map(|key| key.to_string()).collect();
@@ -278,8 +278,19 @@ impl Cluster {
     }
 }
 
-fn apply_override(tuning: &mut toml::Table, setting: &Override) -> Result<(), ClusterError> {
+fn apply_override(
+    tuning: &mut toml::Table,
+    settings: &mut Settings,
+    setting: &Override,
+) -> Result<(), ClusterError> {
     let refuse = |what| ClusterError::Override { source_name: setting.source_name.clone(), what };
+    if setting.key == Settings::MEMORY_KEY {
+        let no_number =
+            |_| refuse(format!("{} = {:?} isn't a whole number of bytes", setting.key, setting.value));
+        settings.memory_bytes = Some(setting.value.trim().parse::<u64>().map_err(no_number)?);
+        return Ok(());
+    }
+
     if !Tuning::KEYS.iter().map(|(key, _, _)| key).chain(RETIRED).any(|key| *key == setting.key) {
         return Err(refuse(format!("there is no tuning key {:?}", setting.key)));
     }

@@ -155,7 +155,8 @@ impl Flags {
         let known: BTreeSet<String> = variables.chain(["SYNOD_ENDPOINTS"]).map(Into::into).collect();
         let (overrides, unknown) =
             synod_daemon::tuning_overrides(&self.set, &known, std::env::vars_os()).map_err(Failure::from)?;
-        let (cluster, settings) = self.cluster.load_with_settings(&overrides)?;
+        let (mut cluster, settings) = self.cluster.load_with_settings(&overrides)?;
+        synod_daemon::fit_to_memory(&mut cluster, &settings);
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
 
         let resolves = |address: &str| address.to_socket_addrs().is_ok();

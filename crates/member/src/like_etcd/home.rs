@@ -255,8 +255,9 @@ impl Home {
         security: &PeerSecurity,
     ) -> Result<(Cluster, Settings)> {
         let text = self.cluster_text(security)?;
-        let cluster = Cluster::parse(&text, &config.overrides)?;
+        let mut cluster = Cluster::parse(&text, &config.overrides)?;
         let mut settings = Settings::parse_with(&text, &config.overrides)?;
+        synod_daemon::fit_to_memory(&mut cluster, &settings);
 
         if let Some(compaction) = config.compaction
             && !self.is_legacy

@@ -4,12 +4,17 @@
 //! To add a setting, add a field to [`Settings`] with its default, and its range to
 //! [`Settings::check`]. Daemons find the values in `Setup::settings`.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 
 use super::{ClusterError, File, Override, apply_override};
 use crate::membership::placement::Placement;
 use crate::tuning::{RETIRED, Tuning};
 use crate::version::ClusterVersion;
+
+/// A smaller `memory_bytes` is a mistake, such as a number of megabytes.
+const MIN_MEMORY_BYTES: u64 = 16 << 20;
 
 /// The values of `[settings]`. Missing ones have their defaults.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -18,6 +23,9 @@ use crate::version::ClusterVersion;
 pub struct Settings {
     /// The cluster version at which `synod admin form` starts a new cluster.
     pub initial_cluster_version: ClusterVersion,
+    /// Bytes of memory that a process may use, in place of the limit that the system shows. Flags
+    /// and environment set it as they do a tuning key.
+    pub memory_bytes: Option<u64>,
     /// Seconds for which a learner retains its history even beyond `history_bytes`: ten minutes, or
     /// 0 if `history_bytes` is given. It has no key of its own.
     #[serde(skip)]
@@ -33,21 +41,30 @@ pub struct Settings {
     /// `key = value` with the value that counts. It has no key of its own.
     #[serde(skip)]
     pub clamped_tuning: Vec<String>,
+    /// The keys of `[tuning]` that the file or an override gives.
+    #[serde(skip)]
+    given_tuning: BTreeSet<String>,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
             initial_cluster_version: ClusterVersion::NEWEST,
+            memory_bytes: None,
             history_s: 600,
             has_join_rate: false,
             placement: Placement::default(),
             clamped_tuning: Vec::new(),
+            given_tuning: BTreeSet::new(),
         }
     }
 }
 
 impl Settings {
+    /// The one key of `[settings]` that an [`Override`] may have.
+    #[doc(hidden)]
+    pub const MEMORY_KEY: &'static str = "memory_bytes";
+
     /// Reads the settings from a cluster file's text.
     pub fn parse(text: &str) -> Result<Settings, ClusterError> {
         Settings::parse_with(text, &[])
@@ -59,20 +76,47 @@ impl Settings {
         let placement = file.placement()?;
         let File { mut settings, mut tuning, limits, .. } = file;
         settings.placement = placement;
-        let is_given =
-            |name: &str| tuning.keys().chain(overrides.iter().map(|it| &it.key)).any(|key| key == name);
-        settings.has_join_rate = is_given("join_bytes_per_s");
-        if is_given("history_bytes") {
+        overrides.iter().try_for_each(|setting| apply_override(&mut tuning, &mut settings, setting))?;
+
+        settings.given_tuning = tuning.keys().cloned().collect();
+        settings.has_join_rate = tuning.contains_key("join_bytes_per_s");
+        if tuning.contains_key("history_bytes") {
             settings.history_s = 0;
         }
-        overrides.iter().try_for_each(|setting| apply_override(&mut tuning, setting))?;
+
         tuning.retain(|key, _| !RETIRED.contains(&key));
         settings.clamped_tuning = tuning.try_into::<Tuning>()?.clamp_to_effective(&limits);
         settings.check().map(|()| settings)
     }
 
+    /// Shrinks the caches and buffers whose sizes aren't given, so that they fit `memory_bytes`
+    /// together. From 4 GiB on, all keep their defaults.
+    #[doc(hidden)]
+    pub fn fit_tuning(&self, tuning: &mut Tuning, memory_bytes: u64) {
+        // Each gets a part of the memory, but some MiB in any case: the largest messages must pass,
+        // and so must the windows of peers that have more memory.
+        for (key, size, divisor, least_mib) in [
+            ("held_bytes", &mut tuning.held_bytes, 8, 64),
+            ("engine_cache_bytes", &mut tuning.engine_cache_bytes, 16, 8),
+            ("retained_bytes", &mut tuning.retained_bytes, 16, 16),
+            ("peer_queue_bytes", &mut tuning.peer_queue_bytes, 32, 32),
+            ("queue_bytes", &mut tuning.queue_bytes, 64, 16),
+            ("inbound_bytes", &mut tuning.inbound_bytes, 64, 8),
+            ("learner_buffer_bytes", &mut tuning.learner_buffer_bytes, 64, 8),
+        ] {
+            if !self.given_tuning.contains(key) {
+                *size = u64::max(memory_bytes / divisor, least_mib << 20).min(*size);
+            }
+        }
+    }
+
     /// Refuses values that are out of their range.
     pub fn check(&self) -> Result<(), ClusterError> {
+        if let Some(value @ ..MIN_MEMORY_BYTES) = self.memory_bytes {
+            let needed = format!("{MIN_MEMORY_BYTES} or more, in bytes");
+            return Err(ClusterError::Number { key: Settings::MEMORY_KEY.into(), value, needed });
+        }
+
         let (min, max) = (ClusterVersion::V1, ClusterVersion::NEWEST);
         if (min..=max).contains(&self.initial_cluster_version) {
             return Ok(());
@@ -99,6 +143,34 @@ mod tests {
         assert_eq!(history_s("heal_bytes = 9", "pin_bytes"), 600);
         assert_eq!(history_s("history_bytes = 134217728", "pin_bytes"), 0);
         assert_eq!(history_s("", "history_bytes"), 0);
+    }
+
+    #[test]
+    fn only_the_sizes_that_are_not_given_shrink_with_the_memory() {
+        let settings = Settings::parse("name = 'x'\n[tuning]\nretained_bytes = 268435456").unwrap();
+        let fitted = |memory_bytes| {
+            let mut tuning = Tuning::default();
+            settings.fit_tuning(&mut tuning, memory_bytes);
+            tuning
+        };
+        assert_eq!(fitted(4 << 30), Tuning::default());
+        assert_eq!(fitted(1 << 30).engine_cache_bytes, 64 << 20);
+        assert_eq!(fitted(1 << 30).retained_bytes, 256 << 20, "a given size is obeyed");
+        assert!(fitted(0).queue_bytes >= crate::codec::CAP_CLIENT as u64);
+    }
+
+    #[test]
+    fn memory_bytes_is_overridden_like_tuning_and_may_exceed_four_gibibytes() {
+        let memory = |value: &str| {
+            let set =
+                [Override { source_name: "--set".into(), key: "memory_bytes".into(), value: value.into() }];
+            Settings::parse_with("name = 'x'\n[settings]\nmemory_bytes = 99000000", &set)
+                .map(|it| it.memory_bytes)
+        };
+        assert_eq!(memory("8589934592").unwrap(), Some(8 << 30));
+        for wrong in ["512", "1G", "-1", ""] {
+            assert!(memory(wrong).unwrap_err().to_string().contains("memory_bytes"), "{wrong}");
+        }
     }
 
     #[test]

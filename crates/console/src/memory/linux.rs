@@ -1,0 +1,136 @@
+//! Linux's limits on memory: the machine's, those of cgroups v1 and v2, and the rlimits.
+//!
+//! What can't be read is no limit. The crate sysinfo wouldn't do: for our oldest Rust it reads only
+//! the root cgroup, which misses a systemd unit's, and `/proc/meminfo`, which our units hide.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use procfs_core::process::{MountInfo, StatM};
+use procfs_core::{FromRead, ProcessCGroups};
+use rustix::process::{Resource, getrlimit};
+
+use super::Usage;
+
+#[derive(Clone, Debug)]
+pub(super) struct System {
+    /// The mounted hierarchies that can limit memory.
+    mounts: Vec<MountInfo>,
+    /// The least of the machine's memory and the cgroups' limits.
+    resident_limit_bytes: u64,
+}
+
+impl System {
+    pub(super) fn new() -> System {
+        let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
+        let mounts = cgroup_mounts(&String::from_utf8_lossy(&mounts));
+        let mut system = System { mounts, resident_limit_bytes: u64::MAX };
+        system.refresh();
+        system
+    }
+
+    pub(super) fn refresh(&mut self) {
+        let machine = nix::sys::sysinfo::sysinfo().map_or(u64::MAX, |info| info.ram_total());
+        let groups = ProcessCGroups::from_file("/proc/self/cgroup");
+        let files = groups.map(|groups| limit_files(&self.mounts, &groups)).unwrap_or_default();
+
+        // Without a limit, v2 writes `max`, and v1 a huge number.
+        let limits =
+            files.iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
+        self.resident_limit_bytes = limits.fold(machine, u64::min);
+    }
+
+    pub(super) fn usage(&self, given_bytes: Option<u64>) -> Usage {
+        let pages = StatM::from_file("/proc/self/statm").ok();
+        let bytes =
+            |count: fn(&StatM) -> u64| pages.as_ref().map_or(0, count) * rustix::param::page_size() as u64;
+
+        // The kernel drops the pages of files when it needs to.
+        let used_bytes = bytes(|pages| pages.resident.saturating_sub(pages.shared));
+        if let Some(limit_bytes) = given_bytes {
+            return Usage { limit_bytes, used_bytes };
+        }
+
+        let rlimit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX);
+        tightest(&[
+            Usage { limit_bytes: self.resident_limit_bytes, used_bytes },
+            Usage { limit_bytes: rlimit(Resource::Data), used_bytes: bytes(|pages| pages.data) },
+            Usage { limit_bytes: rlimit(Resource::As), used_bytes: bytes(|pages| pages.size) },
+        ])
+    }
+}
+
+/// The least limit, with no more room than any of them leaves.
+fn tightest(all: &[Usage]) -> Usage {
+    let limit_bytes = all.iter().map(|it| it.limit_bytes).fold(u64::MAX, u64::min);
+    let free_bytes =
+        all.iter().map(|it| it.limit_bytes.saturating_sub(it.used_bytes)).fold(u64::MAX, u64::min);
+    Usage { limit_bytes, used_bytes: limit_bytes - free_bytes }
+}
+
+fn cgroup_mounts(mountinfo: &str) -> Vec<MountInfo> {
+    // A host of containers has thousands of other mounts.
+    let lines = mountinfo.lines().filter(|line| line.contains(" - cgroup"));
+    let mounts = lines.filter_map(|line| MountInfo::from_line(line).ok());
+    mounts.filter(|mount| mount.fs_type == "cgroup2" || mount.super_options.contains_key("memory")).collect()
+}
+
+/// The files with the limits of these cgroups, and of their visible ancestors.
+fn limit_files(mounts: &[MountInfo], groups: &ProcessCGroups) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for mount in mounts {
+        let mut groups = groups.0.iter();
+        let (group, names) = if mount.fs_type == "cgroup2" {
+            // Above `memory.high`, a process without swap is throttled almost to a halt.
+            (groups.find(|it| it.hierarchy == 0), &["memory.max", "memory.high"][..])
+        } else {
+            (
+                groups.find(|it| it.controllers.iter().any(|name| name == "memory")),
+                &["memory.limit_in_bytes"][..],
+            )
+        };
+
+        // A container may see only its own part of the hierarchy.
+        let path = group.and_then(|group| Path::new(&group.pathname).strip_prefix(&mount.root).ok());
+        for ancestor in path.into_iter().flat_map(Path::ancestors) {
+            files.extend(names.iter().map(|name| mount.mount_point.join(ancestor).join(name)));
+        }
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_are_looked_for_in_the_own_cgroup_and_all_above_it() {
+        let v1 = "1 0 0:1 /pod /m rw - cgroup cgroup rw,memory\n2 0 0:2 /pod /c rw - cgroup cgroup rw,cpu";
+        let v2 = "1 0 0:1 / /u rw shared:9 - cgroup2 cgroup2 rw\n2 0 8:1 / / rw - ext4 /dev/sda rw";
+        for (mounts, groups, expected) in [
+            (v1, "2:cpu:/pod/x\n1:memory:/pod", "/m/memory.limit_in_bytes"),
+            (v1, "1:memory:/pod/a", "/m/a/memory.limit_in_bytes /m/memory.limit_in_bytes"),
+            (v1, "1:memory:/other", ""),
+            (v2, "0::/", "/u/memory.max /u/memory.high"),
+            (v2, "0::/a", "/u/a/memory.max /u/a/memory.high /u/memory.max /u/memory.high"),
+        ] {
+            let found =
+                limit_files(&cgroup_mounts(mounts), &ProcessCGroups::from_read(groups.as_bytes()).unwrap());
+            assert_eq!(found, Vec::from_iter(expected.split_whitespace().map(PathBuf::from)), "{groups}");
+        }
+    }
+
+    #[test]
+    fn a_higher_limit_counts_if_it_leaves_less_room() {
+        let usage = |limit_bytes, used_bytes| Usage { limit_bytes, used_bytes };
+        assert_eq!(tightest(&[usage(100, 20), usage(u64::MAX, 900)]), usage(100, 20));
+        assert_eq!(tightest(&[usage(100, 20), usage(1_000, 990)]), usage(100, 90));
+    }
+
+    #[test]
+    fn this_process_is_measured_and_the_setting_replaces_its_limit() {
+        let Usage { limit_bytes, used_bytes } = System::new().usage(None);
+        assert!(0 < used_bytes && used_bytes < limit_bytes && limit_bytes < 1 << 50);
+        assert_eq!(System::new().usage(Some(1 << 50)).limit_bytes, 1 << 50);
+    }
+}
