@@ -241,14 +241,20 @@ where
     }
 
     /// Runs until the process is asked to stop, or can't go on.
-    pub(crate) async fn run(mut self, listener: Listener) -> Result<(), Halt> {
+    pub(crate) async fn run(self, listener: Listener) -> Result<(), Halt> {
+        self.run_until_reopened(listener).await.map(drop)
+    }
+
+    /// The same, or until the storage asks to be opened again. Then it returns the port, at which
+    /// callers wait and probes are answered as during a start.
+    pub(crate) async fn run_until_reopened(mut self, listener: Listener) -> Result<Option<Listener>, Halt> {
         self.process.coalesce_timers(host::unix_time().saturating_sub(self.recorder.start().elapsed()));
         self.step(Some(Input::Event(HostEvent::Start.into())))?;
         listener.attach(self.transport.inputs().clone());
 
         let mut timer = std::pin::pin!(sleep_until(self.recorder.start()));
         let mut timer_at = Duration::MAX;
-        while self.stop.is_none() || self.process.role.delays_stop() {
+        while (self.stop.is_none() || self.process.role.delays_stop()) && !self.disk.wants_reopening() {
             // Keep a timer that fires early enough, so that deadlines which keep moving out cost
             // nothing.
             let wake_at = self.process.wake_at();
@@ -280,14 +286,24 @@ where
             }
         }
 
-        drop((listener, std::mem::take(&mut self.watchdog)));
-        info!(why = self.stop, "stops");
+        drop(std::mem::take(&mut self.watchdog));
+        let kept = if self.stop.is_some() {
+            drop(listener);
+            info!(why = self.stop, "stops");
+            None
+        } else {
+            listener.detach();
+            Some(listener)
+        };
+
         self.transport.drain(Instant::now() + self.drain_timeout).await;
         self.disk
             .on_shutdown(&mut self.process.role)
             .map_err(|error| self.storage_failure("close its storage", &error))?;
-        info!("stopped");
-        Ok(())
+        if kept.is_none() {
+            info!("stopped");
+        }
+        Ok(kept)
     }
 
     /// One step: handles `first`, all other pending input and the due timers, then writes.
@@ -532,6 +548,7 @@ where
                 report.troubles = self.examine(now)?.troubles();
                 report.claimed_by = self.examiner.claimed_by(now, &self.process.network);
                 report.disk_delay_ms = self.process.network.disk_delay().as_millis() as u64;
+                report.memory = self.disk.memory();
                 report.are_edits_durable = self.keep_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);
@@ -553,6 +570,7 @@ where
                 self.examiner.check_vote(now, &self.process.role, &self.process.network);
                 self.monitor.log_changes(now, &self.process.network);
                 self.keep_placement();
+                self.disk.on_tick();
                 if self.monitor.is_suspicious() {
                     tick.repeat_soon();
                 }
@@ -676,6 +694,7 @@ where
             status,
             spare_disks: self.process.role.spare_disks(),
             history_truncations: self.process.role.history_truncations(),
+            memory: self.disk.memory(),
             counts: self.recorder.counts().clone(),
             complaints: network.complaints.clone(),
             dropped: self.transport.dropped().count(),

@@ -4,16 +4,24 @@
 //! others, without flags, signals or a log of its own.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
 
+use synod_link::host;
 use synod_protocol::{Halt, Profile};
+use tokio::sync::mpsc;
+use tracing::Span;
 
 use crate::failure::Failure;
 use crate::transport::listener::{Endpoint, Listener};
 
-/// An event loop, until it has stopped.
-pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), Halt>> + Send>>;
+/// Time between two checks whether a role's threads have left its directory.
+const CLOSE_POLL: Duration = Duration::from_millis(5);
+
+/// An event loop, until it has stopped. It returns its port if its storage is to be opened again.
+pub(crate) type Running = Pin<Box<dyn Future<Output = Result<Option<Listener>, Halt>> + Send>>;
 /// Asks an event loop to stop, for a reason.
-pub(crate) type Stop = std::sync::Arc<dyn Fn(&'static str) + Send + Sync>;
+pub(crate) type Stop = Arc<dyn Fn(&'static str) + Send + Sync>;
 /// Makes the event loop, inside its runtime.
 pub(crate) type Start = Box<dyn FnOnce(Listener) -> (Running, Stop) + Send>;
 
@@ -47,9 +55,66 @@ impl Service {
         let (mut running, ask_to_stop) = (self.start)(listener);
         tokio::select! {
             biased;
-            result = &mut running => return result,
+            result = &mut running => return result.map(drop),
             () = stop => ask_to_stop("asked to stop"),
         }
-        running.await
+        running.await.map(drop)
     }
+
+    /// Lets another service follow at the same port, if this one's storage asks to be opened again.
+    /// `open` makes it as soon as `is_closed`, and may block. To peers this looks like a restart,
+    /// while the process and its other roles go on.
+    #[must_use]
+    pub fn reopened_by(
+        self,
+        is_closed: impl Fn() -> bool + Send + 'static,
+        open: impl FnOnce() -> Result<Service, Failure> + Send + 'static,
+    ) -> Service {
+        let Service { endpoint, start: start_first, stored } = self;
+        let reopen = async move {
+            while !is_closed() {
+                host::sleep(CLOSE_POLL).await;
+            }
+            let span = Span::current();
+            let opened = host::spawn_blocking(move || span.in_scope(open)).await;
+            opened.unwrap_or_else(|error| Err(Failure::fatal(error)))
+        };
+
+        let start: Start = Box::new(move |listener| {
+            let (first, stop_first) = start_first(listener);
+            let (stop_next, stops) = mpsc::unbounded_channel();
+            let stop: Stop = Arc::new(move |why| {
+                stop_first(why);
+                // The role may have ended.
+                let _ = stop_next.send(why);
+            });
+            let running: Running = Box::pin(run_in_turn(first, reopen, stops));
+            (running, stop)
+        });
+        Service { endpoint, start, stored }
+    }
+}
+
+/// Runs `first`, and then the reopened service if `first` asks for it.
+async fn run_in_turn(
+    first: Running,
+    reopen: impl Future<Output = Result<Service, Failure>>,
+    mut stops: mpsc::UnboundedReceiver<&'static str>,
+) -> Result<Option<Listener>, Halt> {
+    let Some(listener) = first.await? else { return Ok(None) };
+
+    // A stop doesn't wait for the opening, which may be interrupted anywhere (I16).
+    let next = tokio::select! {
+        biased;
+        Some(_) = stops.recv() => return Ok(None),
+        opened = reopen => opened?,
+    };
+
+    let (mut running, ask_to_stop) = (next.start)(listener);
+    tokio::select! {
+        biased;
+        result = &mut running => return result,
+        Some(why) = stops.recv() => ask_to_stop(why),
+    }
+    running.await
 }

@@ -262,7 +262,10 @@ impl Setup {
             event_loop.resume_cluster_version(self.version, self.recorded_version);
 
             let inputs = event_loop.inputs().clone();
-            (Box::pin(event_loop.run(listener)), Arc::new(move |why| inputs.send(Input::Stop(why))))
+            (
+                Box::pin(event_loop.run_until_reopened(listener)),
+                Arc::new(move |why| inputs.send(Input::Stop(why))),
+            )
         });
         Service { endpoint, start, stored }
     }
@@ -289,7 +292,7 @@ impl Setup {
             // Run the loop as a task, not as block_on's future. A reader that wakes a task puts it
             // at the end of the scheduler's queue, behind the readers woken by the same poll, and
             // without a system call. See `event_loop`.
-            tokio::spawn(running).await.map_err(Failure::fatal)?.map_err(Failure::from)
+            tokio::spawn(running).await.map_err(Failure::fatal)?.map(drop).map_err(Failure::from)
         });
 
         synod_link::host::shut_down(runtime);

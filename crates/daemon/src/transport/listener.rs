@@ -112,6 +112,11 @@ impl Listener {
         };
         self.inbox.set_route(Route::Open(Box::new(send), Spawner::current()));
     }
+
+    /// Lets connections wait for the next event loop.
+    pub(crate) fn detach(&self) {
+        self.inbox.set_route(Route::Loading);
+    }
 }
 
 /// Raises the limit of open files, and lowers `connections` to what it allows. Members and
