@@ -42,6 +42,11 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The disk of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} has less room left than its data takes"
+      - alert: SynodMemoryShort
+        expr: synod_learner_move_blocked == 1
+        labels: { severity: ticket }
+        annotations:
+          summary: "The keys of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} are outgrowing its memory, and can't move to the disk engine: `synod status` says what to do"
       - alert: SynodSlowDisk
         expr: histogram_quantile(0.99, rate(synod_sync_seconds_bucket[5m])) > 0.1
         for: 5m

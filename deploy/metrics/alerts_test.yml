@@ -27,6 +27,19 @@ tests:
             exp_annotations: { summary: "a2 doesn't answer" }
       - { eval_time: 5m, alertname: SynodNoLeader, exp_alerts: [] }
 
+  - name: a learner that can't move to the disk engine
+    interval: 1m
+    input_series:
+      - { series: 'synod_learner_move_blocked{job="synod", instance="h1", node="l1"}', values: "0 0 1 1" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: SynodMemoryShort, exp_alerts: [] }
+      - eval_time: 3m
+        alertname: SynodMemoryShort
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: synod, instance: h1, node: l1 }
+            exp_annotations:
+              summary: "The keys of l1 at h1 are outgrowing its memory, and can't move to the disk engine: `synod status` says what to do"
+
   - name: no leader, and then no proposer either
     interval: 15s
     input_series:

@@ -13,7 +13,7 @@ use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::message::{Formation, PhaseName, Status};
 use synod_protocol::trace::events::{Counters, Health};
 use synod_protocol::trace::histogram::DurationHistogram;
-use synod_protocol::{Ballot, Cluster, ClusterVersion, NodeId, Site, Slot, Symptom};
+use synod_protocol::{Ballot, Cluster, ClusterVersion, MemoryReport, NodeId, Site, Slot, Symptom};
 
 use crate::data_dir::used_bytes;
 
@@ -34,6 +34,8 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) spare_disks: Option<SpareDisks>,
     /// How often the disk has cut a learner's history short.
     pub(crate) history_truncations: u64,
+    /// The memory of a learner's process.
+    pub(crate) memory: Option<MemoryReport>,
     /// For each site, why it may not be lost, if the role knows.
     pub(crate) site_losses: BTreeMap<Site, Option<String>>,
     /// What is slow or unreachable.
@@ -160,6 +162,10 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> MetricsPage {
             );
             page.counter("learner_writes_total", "Writes that it answered", snapshot.counts.writes);
             page.counter("learner_reads_total", "Reads that it answered", snapshot.counts.reads);
+            page.0
+                .gauge("synod_learner_engine", "Where its keys are")
+                .labelled([("engine", &status.engine)], 1.0);
+            snapshot.memory.iter().for_each(|memory| page.memory(memory));
         }
     }
     page.0
@@ -211,6 +217,16 @@ impl Page {
             buckets,
             seconds(durations.sum_us()),
             durations.count(),
+        );
+    }
+
+    fn memory(&mut self, memory: &MemoryReport) {
+        self.gauge("learner_memory_limit_bytes", "Memory that its process may use", memory.limit_bytes);
+        self.gauge("learner_memory_used_bytes", "How much of that is taken", memory.used_bytes);
+        self.gauge(
+            "learner_move_blocked",
+            "Whether its keys are outgrowing its memory, and it can't move to the disk engine",
+            u8::from(memory.warning.is_some()),
         );
     }
 

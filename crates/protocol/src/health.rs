@@ -29,6 +29,23 @@ pub struct HealthReport {
     /// From a proposer or learner: the milliseconds that slow disks add to a quorum's votes.
     #[doc(hidden)]
     pub disk_delay_ms: u64,
+    /// From a learner: the memory of its process. Releases before 0.1.4 don't say.
+    #[doc(hidden)]
+    pub memory: Option<MemoryReport>,
+}
+
+/// The memory of a learner's process.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MemoryReport {
+    /// How much of the limit is taken.
+    pub used_bytes: u64,
+    /// How much it may use.
+    pub limit_bytes: u64,
+    /// Whether it is moving to the disk engine.
+    pub is_moving: bool,
+    /// Why it doesn't move although it should, and the remedy.
+    pub warning: Option<String>,
 }
 
 /// A reason why a role isn't healthy. Probes, alarms and `synod status` all show these.

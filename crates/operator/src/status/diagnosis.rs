@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
-use synod_protocol::{AcceptorId, Cluster, HealthReport, NodeId, Site, Symptom};
+use synod_protocol::{AcceptorId, Cluster, HealthReport, MemoryReport, NodeId, Site, Symptom};
 
 use super::hosts::server_of;
 use crate::placement::{SiteTolerance, combine};
@@ -48,6 +48,10 @@ pub struct Diagnosis {
     /// Why processes call themselves unhealthy, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unhealthy: BTreeMap<String, String>,
+    /// The memory of each learner's process.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub memory: BTreeMap<String, MemoryReport>,
 }
 
 /// The acceptors that the sender of `report` doesn't reach in time.
@@ -132,7 +136,30 @@ impl Diagnosis {
         let unhealthy = reports
             .iter()
             .filter_map(|(node, it)| Some((node.to_string(), it.troubles.first()?.reason.clone())));
-        Diagnosis { sites, slow, recent_sync_us: syncs.collect(), unhealthy: unhealthy.collect() }
+        let memory = reports.iter().filter_map(|(node, it)| Some((node.to_string(), it.memory.clone()?)));
+        Diagnosis {
+            sites,
+            slow,
+            recent_sync_us: syncs.collect(),
+            unhealthy: unhealthy.collect(),
+            memory: memory.collect(),
+        }
+    }
+
+    /// The line `memory`, and a warning for each learner that can't move to the disk engine.
+    pub(super) fn write_memory(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let uses = Vec::from_iter(self.memory.iter().map(|(learner, memory)| {
+            let moving = if memory.is_moving { " and moves to the disk engine" } else { "" };
+            format!("{learner} uses {} of {} MiB{moving}", memory.used_bytes >> 20, memory.limit_bytes >> 20)
+        }));
+        if !uses.is_empty() {
+            writeln!(f, "memory     {}", uses.join(", "))?;
+        }
+
+        for (learner, memory) in &self.memory {
+            memory.warning.iter().try_for_each(|warning| writeln!(f, "warning    {learner}: {warning}"))?;
+        }
+        Ok(())
     }
 
     /// The start of the line `disks`. It names a disk only if that is slow.

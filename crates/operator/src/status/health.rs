@@ -95,6 +95,6 @@ impl Display for Summary<'_> {
             let (syncs, gib) = (self.1.describe_syncs(), free_bytes as f64 / f64::from(1 << 30));
             writeln!(f, "disks      {syncs}least room {gib:.1} GiB ({full})")?;
         }
-        Ok(())
+        self.1.write_memory(f)
     }
 }
