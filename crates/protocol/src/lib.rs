@@ -81,6 +81,8 @@ pub use ids::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot,
     SlotRange,
 };
+#[doc(hidden)]
+pub use limits::MAX_VALUE_BYTES;
 pub use lineage::{Lineage, Stage};
 #[doc(hidden)]
 pub use lineage::{disk_for_load, is_for_load, is_formed_for_load};

@@ -88,7 +88,11 @@ impl ClusterVersion {
                 "a guarded peer port with etcd's flags",
                 "passwords for a real etcd in every snapshot",
             ],
-            6 => &["refusal of release 0.1.3", "session ids that a reverted cluster doesn't repeat"],
+            6 => &[
+                "refusal of release 0.1.3",
+                "session ids that a reverted cluster doesn't repeat",
+                "raising the limit of a value",
+            ],
             _ => &[],
         }
     }
@@ -139,6 +143,7 @@ impl BatchVersion {
     ///
     /// * Acceptors, proposers and learners of release 0.1.3 are refused.
     /// * A session's id depends on the time of the batch that opens it.
+    /// * The limit of a value can be raised.
     pub const V6: BatchVersion = BatchVersion(5);
     /// The newest cluster version that this release supports.
     pub const NEWEST: BatchVersion = BatchVersion::V6;

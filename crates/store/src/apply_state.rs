@@ -1,5 +1,5 @@
 //! The scalar part of the replicated state: applied slot, state hash, revision, cluster version,
-//! time, stage and lineage. Commands update it, and every snapshot carries it (I10).
+//! time, stage, lineage and raised limit. Commands update it, and every snapshot carries it (I10).
 
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::{ClusterVersion, Lineage, Revision, Slot, Stage};
@@ -33,6 +33,8 @@ pub(crate) struct ApplyState {
     /// No learner serves a state before this revision: it was compacted, or lies before a restore.
     /// There is none below cluster version 4. No command's outcome depends on it.
     pub(crate) compacted: Option<Revision>,
+    /// The bytes to which the limit of a value was raised, from cluster version 6 on; else 0.
+    pub(crate) raised_value_bytes: u64,
 }
 
 impl ApplyState {

@@ -38,9 +38,11 @@ mod restore;
 mod rights;
 pub(crate) mod txn;
 mod txn_meter;
+mod value_limit;
 
 /// A borrow of the state that an operation may change: everything but the sessions.
 pub(crate) struct ApplyContext<'a, S: Storage> {
+    /// The limits of the formation. Commands obey [`ApplyContext::limits_in_force`].
     pub(crate) limits: &'a Limits,
     /// The cluster version of the slot that is being applied.
     pub(crate) batch_version: BatchVersion,
@@ -60,7 +62,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         actor: Option<&Actor>,
         operation: Operation<&[u8]>,
     ) -> Result<Outcome, Refusal> {
-        operation.check(self.limits)?;
+        operation.check(&self.limits_in_force())?;
         if let Some(actor) = actor {
             self.authorizer.check(actor, required_permissions(operation, self.batch_version), self.leases)?;
             self.check_lease_ownership(actor, operation)?;

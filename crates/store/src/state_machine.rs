@@ -94,6 +94,12 @@ impl<S: Storage> StateMachine<S> {
         Arc::make_mut(&mut self.authorizer).set_quota(max_bytes.map(|bytes| Quota::new(bytes, None)));
     }
 
+    /// Raises the limit of a value outside the log, for a state that a recovery puts together.
+    #[doc(hidden)]
+    pub fn assume_value_limit(&mut self, value_bytes: u64) {
+        self.apply_state.raised_value_bytes = self.apply_state.raised_value_bytes.max(value_bytes);
+    }
+
     /// Opens a session outside the log, for lessons whose log holds only writes.
     #[doc(hidden)]
     pub fn assume_session(&mut self, nonce: u128, id: SessionId) {
@@ -325,6 +331,12 @@ impl<S: Storage> StateMachine<S> {
     /// The cluster's fixed limits.
     pub fn limits(&self) -> &Limits {
         &self.limits
+    }
+
+    /// The bytes to which the limit of a value was raised, or 0 if it wasn't.
+    #[doc(hidden)]
+    pub fn raised_value_bytes(&self) -> u64 {
+        self.apply_state.raised_value_bytes
     }
 
     /// Whether a backup is being restored. Then the state isn't complete yet.

@@ -31,7 +31,8 @@ pub enum ForeignJournal {
     /// The limits have changed since formation.
     #[error(
         "this journal was formed with other [limits] than the cluster file has: nothing was changed; start it with the [limits] it was \
-         formed with; to change them, back the cluster up, form a new one, and restore the backup there"
+         formed with; `synod admin limit --value-bytes` allows larger values; for other changes, back the cluster up, form a new \
+         one, and restore the backup there"
     )]
     OtherLimits,
     /// A record that can't be decoded, probably of another release.

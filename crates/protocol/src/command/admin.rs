@@ -52,6 +52,10 @@ pub enum AdminCommand {
     /// Keeps those of these hashes whose passwords users still have.
     #[doc(hidden)]
     KeepEtcdPasswords(Vec<EtcdPassword>),
+    /// Lets values have so many bytes, unless they may already. Its number is the limit in force
+    /// afterwards.
+    #[doc(hidden)]
+    RaiseValueLimit(u64),
 }
 
 /// One revision of the store that is [followed](AdminCommand::Follow).
@@ -88,6 +92,7 @@ impl AdminCommand {
             | AdminCommand::Prolong(_)
             | AdminCommand::SkipTo(_) => ClusterVersion::V4,
             AdminCommand::KeepEtcdPasswords(_) => ClusterVersion::V5,
+            AdminCommand::RaiseValueLimit(_) => ClusterVersion::V6,
         }
     }
 

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Revision;
+use crate::limits::MAX_VALUE_BYTES;
 use crate::rights::RightsError;
 
 /// Why a call was refused.
@@ -125,12 +126,14 @@ impl Refusal {
 }
 
 fn too_long(limit: u64) -> String {
-    match limit {
-        0 => "the cluster is full: delete keys, or raise `synod admin limit --total-bytes`".into(),
-        _ => format!(
-            "the value, or the whole transaction, is longer than this cluster's limit of {limit} bytes"
-        ),
-    }
+    let remedy = match limit {
+        0 => return "the cluster is full: delete keys, or raise `synod admin limit --total-bytes`".into(),
+        1..MAX_VALUE_BYTES => "`synod admin limit --value-bytes` raises that, up to 4 MiB",
+        MAX_VALUE_BYTES.. => "no limit is above 4 MiB, so split it",
+    };
+    format!(
+        "the value, or the whole transaction, is longer than this cluster's limit of {limit} bytes: {remedy}"
+    )
 }
 
 fn too_many(limit: u64) -> String {

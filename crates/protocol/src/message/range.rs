@@ -82,6 +82,20 @@ impl RangeQuery {
         *self == RangeQuery::read_barrier(self.id)
     }
 
+    /// Asks to what the limit of a value was raised, which comes as the count of a [`RangePage`],
+    /// or 0 if it wasn't. It needs no rights. Releases before 0.1.4 count no keys, and so say 0.
+    #[doc(hidden)]
+    pub fn raised_value_limit() -> RangeQuery {
+        RangeQuery { limit: RangeQuery::LIMIT_FOR_SIZES, ..RangeQuery::read_barrier(0) }
+    }
+
+    /// Whether this is a [`RangeQuery::raised_value_limit`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn wants_value_limit(&self) -> bool {
+        self.want == QueryKind::Count && self.limit == RangeQuery::LIMIT_FOR_SIZES && self.keys.is_empty()
+    }
+
     /// Lists the leases whose ids, as 8 big-endian bytes, are in the range `ids`.
     pub fn leases(ids: KeyRange) -> RangeQuery {
         let query = RangeQuery::without_keys(QueryKind::Leases, Consistency::Linearizable);

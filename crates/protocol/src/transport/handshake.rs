@@ -146,7 +146,7 @@ pub enum HandshakeRefusal {
     /// The limits differ.
     #[error(
         "{refused_by} was started with other [limits]; nothing was lost; start every process with the same cluster file \
-         ({refused_by}'s log tells both hashes)"
+         ({refused_by}'s log tells both hashes); larger values need no other file, but `synod admin limit --value-bytes`"
     )]
     Limits {
         /// The process that refused.

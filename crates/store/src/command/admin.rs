@@ -16,6 +16,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             AdminCommand::Prolong(leases) => self.prolong(leases),
             AdminCommand::SkipTo(revision) => self.skip_to(*revision),
             AdminCommand::KeepEtcdPasswords(passwords) => Ok(self.keep_etcd_passwords(passwords)),
+            AdminCommand::RaiseValueLimit(bytes) => self.raise_value_limit(*bytes),
             _ => Err(Refusal::Unsound),
         }
     }

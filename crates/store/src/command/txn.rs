@@ -67,7 +67,7 @@ impl<'a, S: Storage> ApplyContext<'a, S> {
         for action in actions {
             steps.push(match action {
                 Action::Put { key, value, lease } => {
-                    check_lengths(self.limits, key, value)?;
+                    check_lengths(&self.limits_in_force(), key, value)?;
                     lease.map_or(Ok(()), |lease| self.leases.check(lease))?;
                     PlannedOp::Put(key, value, *lease)
                 }
@@ -189,7 +189,7 @@ impl<'p, 's, 'a, S: Storage> Planner<'p, 's, 'a, S> {
         for step in steps {
             match step {
                 Action::Put { key, value, lease } => {
-                    check_lengths(self.context.limits, key, value)?;
+                    check_lengths(&self.context.limits_in_force(), key, value)?;
                     lease.map_or(Ok(()), |lease| self.context.leases.check(lease))?;
                     self.steps.push(PlannedOp::Put(key, value, *lease));
                 }

@@ -67,6 +67,7 @@ pub(crate) mod record {
     pub(crate) const CLUSTER_ID: u64 = 0;
     pub(crate) const SKIP: u64 = 1;
     pub(crate) const LINEAGE: u64 = 2;
+    pub(crate) const RAISED_VALUE_BYTES: u64 = 3;
     /// Each second hash of a password takes the next of these: its id, and then its text.
     pub(crate) const ETCD_PASSWORDS: std::ops::Range<u64> = 1 << 16..1 << 17;
 }
@@ -215,6 +216,8 @@ impl Encoder {
             origin.cluster_id.map(|id| record_items(record::CLUSTER_ID, &id.0.to_le_bytes())),
             (origin.skip > 0).then(|| record_items(record::SKIP, &origin.skip.to_le_bytes())),
             state.lineage.map(|lineage| record_items(record::LINEAGE, &wire::encode_opaque(&lineage))),
+            (state.raised_value_bytes > 0)
+                .then(|| record_items(record::RAISED_VALUE_BYTES, &state.raised_value_bytes.to_le_bytes())),
         ];
         let passwords =
             record::ETCD_PASSWORDS.zip(passwords).flat_map(|(kind, EtcdPassword { id, hash })| {

@@ -13,7 +13,7 @@ use synod_protocol::cluster::Limits;
 use synod_protocol::command::{SessionId, check_lengths};
 use synod_protocol::rights::{EtcdPassword, Secret};
 use synod_protocol::wire;
-use synod_protocol::{ClusterId, ClusterVersion, LeaseId, Lineage, Slot};
+use synod_protocol::{ClusterId, ClusterVersion, LeaseId, Lineage, MAX_VALUE_BYTES, Slot};
 
 use super::SnapshotOrigin;
 use super::format::{self, Base, Decoder, Header, Item, record};
@@ -342,6 +342,9 @@ impl<S: Storage> SnapshotLoader<S> {
                 let lineage = Lineage::decode(&bytes).ok_or(malformed)?;
                 self.extend_header(|state| state.lineage = Some(lineage))
             }
+            record::RAISED_VALUE_BYTES => {
+                self.raised_limit(u64::from_le_bytes(*bytes.first_chunk().ok_or(malformed)?))
+            }
             _ if record::ETCD_PASSWORDS.contains(&kind) => {
                 let (id, hash) = bytes.split_first_chunk().ok_or(malformed)?;
                 let hash = Secret(String::from_utf8_lossy(hash).into());
@@ -350,6 +353,15 @@ impl<S: Storage> SnapshotLoader<S> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// It needs no cluster version, which a state that was recovered from an archive may lack.
+    fn raised_limit(&mut self, value_bytes: u64) -> Result<(), SnapshotError> {
+        let Stage::Sessions(header, _) = &mut self.stage else {
+            return self.check(false, "a raised limit in the wrong place");
+        };
+        header.apply_state.raised_value_bytes = value_bytes;
+        self.check(value_bytes <= MAX_VALUE_BYTES, "a limit of values that this release doesn't support")
     }
 
     fn extend_origin(&mut self, extend: impl FnOnce(&mut SnapshotOrigin)) -> Result<(), SnapshotError> {
@@ -424,9 +436,10 @@ impl<S: Storage> SnapshotLoader<S> {
     }
 
     fn key(&mut self, key: &[u8], record: RecordRef<'_>) -> Result<(), SnapshotError> {
-        let lengths = check_lengths(&self.limits, key, record.value);
-        self.check(lengths.is_ok(), "a key or value longer than the limit")?;
         let apply_state = self.apply_state();
+        let limits = self.limits.raised_to(apply_state.raised_value_bytes);
+        let lengths = check_lengths(&limits, key, record.value);
+        self.check(lengths.is_ok(), "a key or value longer than the limit")?;
         let highest = apply_state.restoring.map_or(apply_state.revision, |restoring| restoring.highest);
         let stamp = record.stamp;
         self.check(

@@ -74,6 +74,12 @@ impl SnapshotReader {
         self.0.authorizer().quota_usage().map(|total| total.most_bytes)
     }
 
+    /// The bytes to which the limit of a value was raised, or 0; known once the first key has come.
+    #[doc(hidden)]
+    pub fn raised_value_bytes(&self) -> u64 {
+        self.0.apply_state().raised_value_bytes
+    }
+
     /// See [`StateMachine::time_us`](crate::StateMachine::time_us); known once the first key has
     /// come.
     pub fn time_us(&self) -> Option<u64> {

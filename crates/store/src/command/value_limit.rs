@@ -1,0 +1,34 @@
+//! Raises the limit of a value. It never falls, so every stored value stays within it (I10).
+
+use synod_protocol::MAX_VALUE_BYTES;
+use synod_protocol::cluster::Limits;
+use synod_protocol::command::{Outcome, Refusal};
+use tracing::info;
+
+use super::ApplyContext;
+use crate::history::RaisedLimit;
+use crate::storage::Storage;
+
+impl<S: Storage> ApplyContext<'_, S> {
+    #[inline]
+    pub(super) fn limits_in_force(&self) -> Limits {
+        self.limits.raised_to(self.apply_state.raised_value_bytes)
+    }
+
+    /// A loading cluster takes it too, since a restore raises the limit before it sends the keys.
+    pub(super) fn raise_value_limit(&mut self, value_bytes: u64) -> Result<Outcome, Refusal> {
+        if value_bytes > MAX_VALUE_BYTES {
+            return Err(Refusal::ValueTooLong { limit: MAX_VALUE_BYTES });
+        }
+
+        if value_bytes > self.limits_in_force().value_bytes {
+            self.apply_state.raised_value_bytes = value_bytes;
+            let entry = RaisedLimit { value_bytes }.to_entry(|lease| self.leases.get(lease).is_some());
+            self.observer.see_other(entry);
+            info!(slot = %self.apply_state.applied.next(), value_bytes, "raised the limit of a value");
+        }
+
+        // The state hash covers the outcome, and so the limit (S7).
+        Ok(Outcome::number(self.limits_in_force().value_bytes))
+    }
+}
