@@ -1,6 +1,6 @@
-//! Administrative calls that concern the whole cluster: its version, roster and storage quota.
+//! Administrative calls that concern the whole cluster: its version, roster and limits.
 
-use synod_protocol::command::{AdminCommand, Operation};
+use synod_protocol::command::{AdminCommand, Operation, Refusal};
 use synod_protocol::message::RangeQuery;
 
 use crate::client::Client;
@@ -8,7 +8,7 @@ use crate::outcome::{At, CallError, Failure, Response};
 
 impl Client {
     /// Runs an administrative command. If the cluster version is below the command's, it fails with
-    /// [`Refusal::Unsound`](crate::Refusal::Unsound).
+    /// [`Refusal::Unsound`].
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -54,8 +54,40 @@ impl Client {
         }
     }
 
+    /// The most bytes that a value may have, from a quorum read. It needs no rights.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// println!("values may have {} bytes", client.value_limit().await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn value_limit(&self) -> Result<u64, CallError> {
+        let formed = self.cluster().limits.value_bytes;
+        match self.driver().query(RangeQuery::raised_value_limit()).await {
+            Ok(Response::Part(page)) => Ok(formed.max(page.count)),
+            Ok(_) => Err(Failure::Closed.into()),
+            // Only a release that raises no limit refuses the query.
+            Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(formed),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Lets values have so many bytes, up to 4 MiB. Returns the limit in force, which never falls.
+    /// Below cluster version 6, it fails with [`Refusal::Unsound`].
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// assert!(client.raise_value_limit(3 << 20).await? >= 3 << 20);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn raise_value_limit(&self, value_bytes: u64) -> Result<u64, CallError> {
+        Ok(self.administer_for_number(&AdminCommand::RaiseValueLimit(value_bytes)).await?.value)
+    }
+
     /// Sets the storage quota: the limit on the bytes of all keys and values together, or 0 for
-    /// none. Beyond it, puts fail with [`Refusal::FULL`](crate::Refusal::FULL). Returns once the
+    /// none. Beyond it, puts fail with [`Refusal::FULL`]. Returns once the
     /// sizes of all existing keys are counted.
     ///
     /// ```no_run

@@ -112,7 +112,8 @@ impl Driver {
         // The session's own renewals take this deadline, and must have a chance.
         let renewal_deadline = deadline.clamp(IMPLICIT_CLOSE_DEADLINE, FOREVER);
         let is_gateway = actor.is_some();
-        let mut session = Session::new(&cluster, renewal_deadline, randomness).acting_for(actor);
+        let mut session =
+            Session::new(&cluster, renewal_deadline, randomness).acting_for(actor).following_value_limit();
         if let Some(learner) = synod_link::local_learner(&cluster) {
             session.attach_to(learner, Duration::ZERO);
         }

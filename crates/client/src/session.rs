@@ -1,7 +1,7 @@
 //! The client's protocol logic as a state machine without I/O: calls and messages go in, and
 //! [`Effect`]s come out.
 //!
-//! [`Session`] composes five components. Each owns its state, and none of them uses another:
+//! [`Session`] composes six components. Each owns its state, and none of them uses another:
 //!
 //! | component | what it owns |
 //! |---|---|
@@ -10,6 +10,7 @@
 //! | `writes` | sequence numbers that make retries idempotent, proposals in flight, congestion |
 //! | `reads` | reads of single keys |
 //! | `queries` | range queries and watches |
+//! | `value_limit` | the cluster's limits, and the lookups of a raised one |
 //!
 //! The session upholds the client's half of S9, as do the client sessions of Ongaro's dissertation
 //! (2014, section 6.3): a sequence number names one write, and a low-water mark says which writes
@@ -31,13 +32,13 @@ mod routing;
 mod starvation;
 #[cfg(test)]
 mod tests;
+mod value_limit;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Operation, Refusal, check_lengths};
 use synod_protocol::message::{Consistency, KeyRange, RangeQuery};
 use synod_protocol::random::Random;
@@ -54,6 +55,7 @@ use queries::Queries;
 pub use queries::QueryRequest;
 use reads::Reads;
 use routing::{Failover, Router};
+use value_limit::KnownLimits;
 use writes::{Destination, Writes};
 
 /// The random numbers that the driver draws for a new client.
@@ -84,7 +86,9 @@ pub struct Session<T> {
     disk_delay_at: Duration,
     /// Whether that delay extends the deadlines of writes.
     waits_for_disks: bool,
-    limits: Limits,
+    limits: KnownLimits,
+    /// Whether a write above the known limit asks if that was raised.
+    follows_value_limit: bool,
     /// The user whose permissions apply. Without one, the client may do everything.
     actor: Option<Actor>,
     random: Random,
@@ -107,7 +111,8 @@ impl<T> Session<T> {
             disk_delay: Duration::ZERO,
             disk_delay_at: Duration::ZERO,
             waits_for_disks: false,
-            limits: cluster.limits,
+            limits: KnownLimits::new(cluster.limits),
+            follows_value_limit: false,
             actor: None,
             random,
             effects: Effects::new(),
@@ -119,18 +124,46 @@ impl<T> Session<T> {
         Session { actor, ..self }
     }
 
+    /// Lets writes use a limit of values that an operator has raised. Without this, a value above
+    /// the limit of the cluster file is refused at once.
+    #[must_use]
+    pub fn following_value_limit(self) -> Session<T> {
+        Session { follows_value_limit: true, ..self }
+    }
+
     /// Begins a write that must end before `deadline`.
     pub fn call(&mut self, reply_to: T, operation: Operation<Bytes>, deadline: Duration) {
+        let checked = operation.borrowed().check(&self.limits.get());
+        let needs_lookup = matches!(checked, Err(Refusal::ValueTooLong { .. })) && self.follows_value_limit;
+        let checked = if needs_lookup { Ok(()) } else { checked };
         let backpressure = || (self.write_credit() == 0).then_some(Failure::Busy);
-        match self.early_failure(operation.borrowed().check(&self.limits)).or_else(backpressure) {
-            Some(failure) => self.effects.fail(reply_to, failure),
-            None => self.writes.begin(operation, Some(reply_to), deadline),
+        if let Some(failure) = self.early_failure(checked).or_else(backpressure) {
+            return self.effects.fail(reply_to, failure);
         }
+
+        if needs_lookup {
+            self.look_up_value_limit(deadline);
+        }
+        self.writes.begin(operation, Some(reply_to), deadline);
+    }
+
+    /// Makes the next write wait until a learner has told the limit in force.
+    #[cold]
+    fn look_up_value_limit(&mut self, deadline: Duration) {
+        let deadline = deadline.saturating_add(self.write_grace());
+        let query = self.queries.begin(None, QueryRequest::Look(RangeQuery::raised_value_limit()), deadline);
+        self.limits.begin_lookup(query, self.writes.next_id());
+    }
+
+    /// Holds writes back from the first one that waits for a watch's start or for a lookup.
+    fn pause_writes(&mut self) {
+        let for_lookup = self.limits.first_paused_write(|write| self.writes.contains(write));
+        self.writes.pause_from(self.queries.first_paused_write().into_iter().chain(for_lookup).min());
     }
 
     /// Begins a read of one key that must end before `deadline`.
     pub fn read(&mut self, reply_to: T, key: Bytes, consistency: Consistency, deadline: Duration) {
-        match self.early_failure(check_lengths(&self.limits, &key, &[])) {
+        match self.early_failure(check_lengths(&self.limits.get(), &key, &[])) {
             Some(failure) => self.effects.fail(reply_to, failure),
             None => self.reads.begin(reply_to, key, consistency, deadline),
         }
@@ -251,8 +284,8 @@ impl<T> Session<T> {
         if self.writes.has_fences() {
             self.writes.advance_fences(now, &self.router.failure(), &mut self.effects);
         }
-        if self.queries.has_starts() {
-            self.writes.pause_from(self.queries.first_paused_write());
+        if self.queries.has_starts() || self.limits.has_lookups() {
+            self.pause_writes();
         }
         if self.queries.take_failover_request(now) {
             self.switch_learner(now);

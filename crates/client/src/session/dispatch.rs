@@ -296,6 +296,10 @@ impl<T> Session<T> {
         if reply.sight.is_progress() {
             self.router.on_read_reply(from, now);
         }
+        if let Some(write) = self.limits.on_reply(&reply) {
+            self.writes.refuse_if_too_long(write, &self.limits.get(), &mut self.effects);
+            self.pause_writes();
+        }
         let compacted = self.compactions.get(&from).copied().unwrap_or_default();
         let sender = Sender { is_attached: self.router.is_attached_learner(from), compacted };
         let learners = self.router.learner_count();

@@ -11,6 +11,7 @@ mod queries;
 mod random;
 mod routing;
 mod timeouts;
+mod value_limit;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

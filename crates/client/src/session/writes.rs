@@ -12,6 +12,7 @@ mod in_flight;
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchBuilder, Command, Operation, Outcome, Refusal, Reply, SessionId};
 use synod_protocol::message::{Message, Propose, ProposeRefusal, ToLearner, ToProposer};
 use synod_protocol::metamorphic::Cap;
@@ -124,6 +125,20 @@ impl<T> Writes<T> {
     /// Sends no write from `id` on, until this is called again.
     pub(super) fn pause_from(&mut self, id: Option<CallId>) {
         self.calls.pause_from(id);
+    }
+
+    /// Whether this write hasn't ended.
+    pub(super) fn contains(&self, id: CallId) -> bool {
+        self.calls.contains(id)
+    }
+
+    /// Ends a paused write if it exceeds these limits.
+    pub(super) fn refuse_if_too_long(&mut self, id: CallId, limits: &Limits, effects: &mut Effects<T>) {
+        if let Some(Err(refusal)) = self.calls.get(id).map(|call| call.operation.borrowed().check(limits))
+            && let Some(reply_to) = self.calls.remove(id).and_then(|call| call.reply_to)
+        {
+            effects.fail(reply_to, Failure::Refused(refusal));
+        }
     }
 
     /// Queues a fence for all writes that have begun.

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use synod_link::{Frame, FrameReader, LinkError, PendingLink, Received};
 use synod_protocol::command::{Command, SessionId, commands};
 use synod_protocol::message::{
-    AcceptorStatus, Attach, AttachState, FormStep, Formation, Message, Propose, ProposeRefusal, ReadOutcome,
-    ReadReply, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
+    AcceptorStatus, Attach, AttachState, FormStep, Formation, Message, Propose, ProposeRefusal, QueryReply,
+    QueryResult, RangePage, ReadOutcome, ReadReply, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
 };
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::handshake::{Greeting, Hello};
@@ -266,6 +266,15 @@ impl State {
                     ReadReply { id: read.id, as_of, outcome: ReadOutcome::Value(record) }
                 };
                 Some(ToClient::ReadReplies(reads.iter().map(answer).collect()))
+            }
+            ToLearner::Look(query) if query.wants_value_limit() => {
+                let as_of = self.machine.as_of();
+                let page = RangePage { revision: as_of.revision, count: 0, found: Vec::new(), next: None };
+                Some(ToClient::Seen(QueryReply {
+                    id: query.id,
+                    slot: as_of.slot,
+                    sight: QueryResult::Part(page),
+                }))
             }
             ToLearner::Forward(propose) if self.leader != 0 => self.take(propose),
             ToLearner::Forward(propose) => Some(self.not_leader(propose.tag)),

@@ -78,7 +78,7 @@ pub(super) struct Calls<T> {
     window_size: u64,
     /// The bytes of the writes that were sent and wait for a reply, not for a retry.
     in_flight_bytes: u64,
-    /// The writes from this one on aren't sent yet, because a watch must begin before them.
+    /// The writes from this one on aren't sent yet, because a query must be answered before them.
     paused_from: CallId,
 }
 
@@ -137,7 +137,7 @@ impl<T> Calls<T> {
         usize::try_from(id.checked_sub(self.first_id)?).ok()
     }
 
-    fn get(&self, id: CallId) -> Option<&Call<T>> {
+    pub(super) fn get(&self, id: CallId) -> Option<&Call<T>> {
         self.calls.get(self.offset(id)?)?.as_ref()
     }
 
