@@ -16,6 +16,7 @@ mod formation;
 mod lineage;
 mod misfits;
 mod pipeline;
+mod value_limit;
 
 use std::fs::File;
 use std::io::Seek;
@@ -75,7 +76,7 @@ pub enum RestoreError {
     /// A key or value is too long for this cluster.
     #[error(
         "the backup has a {what} of {found} bytes, and this cluster's limit is {limit}; nothing was sent to it; form a cluster with higher \
-         [limits] and restore it into that"
+         [limits] and restore it into that; for values, `synod admin limit --value-bytes` does too, from cluster version 6 on"
     )]
     TooLong {
         /// `key` or `value`.
@@ -247,6 +248,9 @@ pub async fn load_reporting(
 
     let mut misfits = Misfits::new(limits);
     while let Some(records) = reader.records().map_err(unusable)? {
+        misfits.allow(reader.raised_value_bytes());
+        // A cluster that isn't formed yet doesn't answer, and will have the limits of its file.
+        let _ = misfits.look_up_limit(client, &records).await;
         misfits.name(&records, |line| report.line(Level::Info, line));
     }
     reader.leveled_notes().iter().for_each(|(level, note)| report.line(*level, note));
@@ -257,6 +261,7 @@ pub async fn load_reporting(
     let etcd_passwords = reader.etcd_passwords();
     let leases = Vec::from_iter(reader.leases());
     let total_bytes = reader.total_bytes();
+    let raised_value_bytes = reader.raised_value_bytes();
     let origin = reader.origin();
     let rights = reader.rights().clone();
 
@@ -309,6 +314,7 @@ pub async fn load_reporting(
     }
 
     let mut progress = Progress::begin(client, report).await;
+    value_limit::check_version(client, limits, verified.longest_value, &mut progress).await?;
     let content = Content { rights: &rights, leases: &leases };
     let (backup, lineage) = match lineage::begin(client, wanted, content, &mut progress).await? {
         Start::Load { backup, lineage } => (backup, lineage),
@@ -319,6 +325,10 @@ pub async fn load_reporting(
     };
     for line in bump::advice(lineage.skip.saturating_add(files_bump), lineage.loaded_revision()) {
         progress.warn(&line);
+    }
+
+    if raised_value_bytes > limits.value_bytes {
+        value_limit::raise(client, raised_value_bytes, &mut progress).await?;
     }
 
     // The backup's size quota takes the place of the cluster's at the end. It may be too small for

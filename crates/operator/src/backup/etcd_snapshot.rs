@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use synod_protocol::command::{KeyMetadata, Record};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::{EtcdPassword, Rights};
-use synod_protocol::{LeaseId, Revision, wire};
+use synod_protocol::{LeaseId, MAX_VALUE_BYTES, Revision, wire};
 
 use super::bbolt::{Database, damaged};
 use super::etcd_rights;
@@ -100,6 +100,8 @@ pub(super) struct EtcdState {
     /// Present if a gateway has written it, and no etcd has run on it. They lack their rights.
     pub(super) facts: Option<GatewayFacts>,
     pub(super) etcd_passwords: Vec<EtcdPassword>,
+    /// The bytes to which a gateway's cluster had raised the limit of a value, or 0.
+    pub(super) raised_value_bytes: u64,
 }
 
 impl EtcdState {
@@ -181,6 +183,8 @@ impl EtcdSnapshot {
         self.database.scan(GatewayFacts::BUCKET, |entry| {
             if entry.key == GatewayFacts::KEY {
                 found = Some(wire::decode_opaque(&entry.value).map_err(damaged)?);
+            } else if entry.key == GatewayFacts::RAISED_LIMIT_KEY {
+                self.state.raised_value_bytes = first_number(&entry.value)?.min(MAX_VALUE_BYTES);
             }
             Ok(())
         })?;

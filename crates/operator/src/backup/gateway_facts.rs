@@ -35,4 +35,7 @@ impl GatewayFacts {
     pub const BUCKET: &str = "synod";
     /// The key of the entry, which names its format.
     pub const KEY: &str = "facts 1";
+    /// The key of a second entry: the bytes to which the limit of a value was raised, big-endian.
+    /// It counts even after etcd has run on the file, since the large values may still be there.
+    pub const RAISED_LIMIT_KEY: &str = "raised value_bytes";
 }

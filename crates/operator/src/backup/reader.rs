@@ -277,6 +277,14 @@ impl<R: Read> Reader<R> {
         self.facts().map_or(self.contents.quota_bytes(), |facts| facts.quota_bytes)
     }
 
+    /// The bytes to which the limit of a value was raised, or 0. It is known before the first
+    /// record is returned.
+    #[doc(hidden)]
+    pub fn raised_value_bytes(&self) -> u64 {
+        let own = self.etcd().map_or(self.contents.raised_value_bytes(), |state| state.raised_value_bytes);
+        own.max(self.replay.as_ref().map_or(0, Replay::raised_value_bytes))
+    }
+
     /// Where the backup comes from. It is known before the first record is returned.
     pub fn origin(&self) -> SnapshotOrigin {
         let mut origin = self.contents.origin();

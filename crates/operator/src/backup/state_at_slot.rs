@@ -37,6 +37,8 @@ pub struct StateAtSlot {
     pub etcd_passwords: Vec<EtcdPassword>,
     /// The size quota.
     pub quota_bytes: Option<u64>,
+    /// The bytes to which the limit of a value was raised, or 0.
+    pub raised_value_bytes: u64,
     /// What the cluster was loaded from.
     pub lineage: Option<Lineage>,
 }
@@ -132,6 +134,7 @@ impl StateFetch {
             rights: contents.rights().clone(),
             etcd_passwords: contents.etcd_passwords(),
             quota_bytes: contents.quota_bytes(),
+            raised_value_bytes: contents.raised_value_bytes(),
             lineage: contents.lineage(),
         })
     }

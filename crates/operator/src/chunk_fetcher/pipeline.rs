@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use synod_link::{Frame, Received};
 use synod_protocol::message::{Message, ToClient};
-use synod_protocol::{Cluster, Control};
+use synod_protocol::{Cluster, Control, MAX_VALUE_BYTES};
 
 use crate::rpc::{Connection, RpcError};
 
@@ -40,8 +40,8 @@ pub(crate) struct Pipeline {
 
 impl Pipeline {
     pub(super) fn new(connection: Connection, cluster: &Cluster, timeout: Duration) -> Pipeline {
-        // A learner drops replies that overflow its queue.
-        let chunk_bytes = cluster.tuning.chunk_bytes.max(cluster.limits.value_bytes);
+        // A learner drops replies that overflow its queue. The limit of a value may have been raised.
+        let chunk_bytes = cluster.tuning.chunk_bytes.max(MAX_VALUE_BYTES);
         let fitting = cluster.tuning.peer_queue_bytes / 2 / chunk_bytes;
         let depth = if connection.has_control() { fitting.clamp(1, MAX_DEPTH) } else { 1 };
         Pipeline { connection, timeout, depth, due: 0, early: VecDeque::new(), timeouts: 0, notice: None }

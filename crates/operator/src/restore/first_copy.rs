@@ -63,6 +63,7 @@ impl FirstCopy {
     ) -> Result<(), RestoreError> {
         let FirstCopy { client, lineage, progress } = self;
         let mut misfits = Misfits::new(&client.cluster().limits);
+        misfits.look_up_limit(client, &records).await.map_err(RestoreError::NoAnswer)?;
         misfits.name(&records, |line| progress.report(line));
         misfits.check(&Rights::default(), 0)?;
         let in_ms =

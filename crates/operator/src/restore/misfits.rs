@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use synod_client::{CallError, Client};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Operation, Record};
 use synod_protocol::rights::{Rights, RightsChange};
@@ -28,6 +29,25 @@ pub(super) struct Misfits {
 impl Misfits {
     pub(super) fn new(limits: &Limits) -> Misfits {
         Misfits { limits: *limits, count: 0, longest_key: 0, longest_value: 0 }
+    }
+
+    /// Lets values have so many bytes, unless they may already.
+    pub(super) fn allow(&mut self, value_bytes: u64) {
+        self.limits = self.limits.raised_to(value_bytes);
+    }
+
+    /// Asks whether the cluster's limit was raised, if these records have the first value above it.
+    pub(super) async fn look_up_limit(
+        &mut self,
+        client: &Client,
+        records: &[(Bytes, Record)],
+    ) -> Result<(), CallError> {
+        let limit = self.limits.value_bytes;
+        if self.longest_value <= limit && records.iter().any(|(_, record)| record.value.len() as u64 > limit)
+        {
+            self.allow(client.value_limit().await?);
+        }
+        Ok(())
     }
 
     /// Reports those of these records that exceed the limits.
