@@ -101,8 +101,13 @@ impl CallContext {
     /// The memory of a list that is streamed to a client: a page from the learner, and one on its
     /// way out. A value may exceed each.
     pub(crate) fn streamed_list_bytes(&self) -> usize {
-        let cluster = self.membership.cluster();
-        2 * (cluster.tuning.chunk_bytes + cluster.limits.value_bytes) as usize
+        2 * (self.membership.cluster().tuning.chunk_bytes + self.value_limit()) as usize
+    }
+
+    /// The limit of a value, as far as this gateway knows it.
+    #[inline]
+    pub(crate) fn value_limit(&self) -> u64 {
+        self.membership.cluster().limits.value_bytes.max(self.membership.poller().value_limit())
     }
 
     /// The name of the caller's user; empty if it has none.

@@ -52,6 +52,32 @@ pub(crate) fn is_denial(status: &Status) -> bool {
     status.source().is_some_and(|source| source.is::<Denial>())
 }
 
+/// The source of each status that refuses a request for its size. Its text is the remedy, which
+/// only the log can name.
+#[derive(Debug)]
+pub(crate) struct TooLarge;
+
+impl fmt::Display for TooLarge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "`synod admin limit --value-bytes` raises the limit up to 4 MiB, and so does --max-request-bytes on all \
+             members with etcd's flags",
+        )
+    }
+}
+
+impl Error for TooLarge {}
+
+/// Marks a status as [`TooLarge`].
+pub(crate) fn too_large(mut status: Status) -> Status {
+    status.set_source(Arc::new(TooLarge));
+    status
+}
+
+pub(crate) fn is_too_large(status: &Status) -> bool {
+    status.source().is_some_and(|source| source.is::<TooLarge>())
+}
+
 fn with_prefix(code: Code, text: &str) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
 }
@@ -192,8 +218,9 @@ impl From<Refusal> for EtcdError {
         match refusal {
             Refusal::FULL => EtcdError::new(Code::ResourceExhausted, "mvcc: database space exceeded"),
             Refusal::MEMORY_QUOTA_EXCEEDED => EtcdError::MemoryQuota,
-            Refusal::KeyTooLong { .. } | Refusal::ValueTooLong { .. } => {
-                EtcdError::invalid("request is too large")
+            Refusal::KeyTooLong { .. } => EtcdError::invalid("request is too large"),
+            Refusal::ValueTooLong { .. } => {
+                EtcdError::Other(too_large(EtcdError::invalid("request is too large").into()))
             }
             Refusal::DuplicateKey => EtcdError::invalid("duplicate key given in txn request"),
             Refusal::Unsound => EtcdError::invalid("too many operations in txn request"),

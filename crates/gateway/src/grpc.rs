@@ -18,16 +18,17 @@ use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Request, Response};
 use prost::Message;
+use synod_protocol::MAX_VALUE_BYTES;
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::authentication::identity::Login;
 use crate::context::CallContext;
-use crate::error::EtcdError;
+use crate::error::{EtcdError, is_too_large};
 use crate::grpc::gzip::decompress;
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
-use crate::limits::request_size::{LARGE_MESSAGE_BYTES, check_length, txn_memory_bytes};
+use crate::limits::request_size::{LARGE_MESSAGE_BYTES, check_length, max_message_bytes, txn_memory_bytes};
 
 /// Size of the prefix before each message.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -51,8 +52,9 @@ pub(crate) struct Paced;
 /// Reads the request messages of one call.
 pub(crate) struct RequestReader {
     limiter: Arc<CallerLimiter>,
-    /// Authorizes the caller before a large request is buffered. `None` once that is done.
+    /// Authorizes the caller before a large request is buffered, and looks up a raised limit.
     authorizer: Option<Arc<CallContext>>,
+    is_authorized: bool,
     /// Boxed, since each future that passes it on would copy it.
     request: Box<Request<Body>>,
     /// Whether bytes have arrived since the caller's token was last confirmed.
@@ -77,6 +79,7 @@ impl RequestReader {
         RequestReader {
             limiter,
             authorizer,
+            is_authorized: false,
             reservation: None,
             request,
             is_unconfirmed: false,
@@ -120,9 +123,7 @@ impl RequestReader {
             if self.request.headers().get("grpc-encoding").is_none_or(|encoding| encoding != "gzip") {
                 return Err(Status::unimplemented("requests may be compressed with gzip only"));
             }
-            let decompressed =
-                decompress(&message, self.max_bytes, &self.limiter, self.authorizer.as_deref());
-            message = Box::pin(decompressed).await?.0.into();
+            message = Box::pin(self.decompress(&message)).await?;
         }
 
         // A client may begin a call, and send its message much later.
@@ -146,13 +147,52 @@ impl RequestReader {
         Q::decode(message).map_err(|error| Status::internal(error.to_string()))
     }
 
+    async fn decompress(&mut self, message: &[u8]) -> Result<Bytes, Status> {
+        loop {
+            let max_bytes = self.max_bytes;
+            let authorizer = if self.is_authorized { None } else { self.authorizer.as_deref() };
+            let status = match decompress(message, max_bytes, &self.limiter, authorizer).await {
+                Ok((bytes, _)) => return Ok(bytes.into()),
+                Err(status) => status,
+            };
+
+            if is_too_large(&status) {
+                self.look_up_limit(max_bytes + 1).await?;
+            }
+            if self.max_bytes == max_bytes {
+                return Err(status);
+            }
+        }
+    }
+
+    /// Asks whether the limit was raised, unless no limit allows a message of this length.
+    async fn look_up_limit(&mut self, length: usize) -> Result<(), EtcdError> {
+        if let Some(ctx) = &self.authorizer
+            && length <= max_message_bytes(MAX_VALUE_BYTES)
+        {
+            ctx.membership.poller().look_up_value_limit(&ctx.admin_client).await?;
+            self.max_bytes = max_message_bytes(ctx.value_limit());
+        }
+        Ok(())
+    }
+
+    /// Refuses a message above the known limit, unless that was raised enough.
+    async fn check_raised_limit(&mut self, length: usize) -> Result<(), Status> {
+        self.look_up_limit(length).await?;
+        check_length(length, self.max_bytes)
+    }
+
     async fn buffer_data(&mut self, data: &[u8]) -> Result<(), Status> {
         let length = frame_length(if self.bytes.is_empty() { data } else { &self.bytes }).unwrap_or(0);
-        check_length(length, self.max_bytes)?;
+        if length > self.max_bytes {
+            Box::pin(self.check_raised_limit(length)).await?;
+        }
         if length > LARGE_MESSAGE_BYTES
-            && let Some(ctx) = self.authorizer.take()
+            && !self.is_authorized
+            && let Some(ctx) = &self.authorizer
         {
             Box::pin(ctx.authorize_large_request()).await?;
+            self.is_authorized = true;
         }
         if length > SMALL_MESSAGE_BYTES || data.len() > LARGE_MESSAGE_BYTES {
             self.reservation.get_or_insert_with(|| self.limiter.empty_reservation()).grow(data.len())?;
@@ -166,7 +206,9 @@ impl RequestReader {
     async fn next_frame(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             let length = frame_length(&self.bytes).unwrap_or(0);
-            check_length(length, self.max_bytes)?;
+            if length > self.max_bytes {
+                Box::pin(self.check_raised_limit(length)).await?;
+            }
             if self.bytes.len() >= PREFIX_BYTES + length {
                 return Ok(Some(self.bytes.split_to(PREFIX_BYTES + length).freeze()));
             }

@@ -14,8 +14,9 @@ use synod_link::LinkError;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::Status;
+use tracing::warn;
 
-use crate::error::is_denial;
+use crate::error::{TooLarge, is_denial, is_too_large};
 use crate::read_progress::ReadProgress;
 use crate::util::lock;
 
@@ -74,8 +75,12 @@ impl Origin {
         self.progress.as_ref()
     }
 
-    /// Logs the status of this user's call if it is a denial. The name is empty for no user.
+    /// Logs the status of this user's call if it is a denial, or refuses its size. The name is
+    /// empty for no user.
     pub(crate) fn log_denial(&self, user: &str, status: &Status) {
+        if is_too_large(status) && self.peer.denials.admit("too large", self.peer.address).is_some() {
+            warn!("refused {} from {}: {}; {TooLarge}", self.method, self.peer.address, status.message());
+        }
         if !is_denial(status) {
             return;
         }

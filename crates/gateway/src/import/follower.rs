@@ -11,7 +11,9 @@ use std::sync::Arc;
 use anyhow::{Result, anyhow, ensure};
 use bytes::Bytes;
 use synod_client::txn::{Action, Txn};
-use synod_client::{CallError, Client, Consistency, Failure, KeyRange, LeaseId, Refusal, Revision, Slot};
+use synod_client::{
+    CallError, Client, Consistency, Failure, KeyRange, LeaseId, Limits, Refusal, Revision, Slot,
+};
 use synod_console::println;
 use synod_operator::text::{escape, excerpt};
 use synod_protocol::command::{AdminCommand, FollowStep, check_lengths};
@@ -51,6 +53,8 @@ struct Planned {
 #[derive(Debug)]
 pub(super) struct Follower {
     client: Client,
+    /// Synod's limits, with a raised one once a revision has needed it.
+    limits: Limits,
     leases: Arc<LeaseCopies>,
     /// Whether the cluster takes the import's administrative commands.
     can_batch: bool,
@@ -120,6 +124,7 @@ impl Follower {
         baseline: Baseline,
     ) -> Follower {
         Follower {
+            limits: client.cluster().limits,
             client,
             leases,
             can_batch,
@@ -215,7 +220,11 @@ impl Follower {
             }
         }
 
-        let limits = self.client.cluster().limits;
+        if actions.iter().map(size).sum::<usize>() as u64 > self.limits.value_bytes {
+            self.limits.value_bytes = self.client.value_limit().await?;
+        }
+
+        let limits = self.limits;
         let mut seen = BTreeSet::new();
         let mut kept = Vec::new();
         let mut reason = None;
@@ -232,7 +241,8 @@ impl Follower {
                 let current = source.range(&KeyRange::one(key.clone()), RangeRequest::default()).await?;
                 ensure!(
                     current.kvs.iter().all(|kv| check_lengths(&limits, &kv.key, &kv.value).is_ok()),
-                    "Synod can't take {}: {refusal}. Import into a new cluster with higher [limits]; or change or delete that key in \
+                    "Synod can't take {}: {refusal}. With a raised limit, --resume goes on. Otherwise import into a new \
+                     cluster with higher [limits]; or change or delete that key in \
                      etcd, and run this again with --resume, which can't keep the later revisions",
                     name()
                 );
@@ -254,9 +264,7 @@ impl Follower {
     }
 
     fn max_bytes(&self) -> usize {
-        usize::try_from(self.client.cluster().limits.value_bytes)
-            .unwrap_or(usize::MAX)
-            .saturating_add(SPARE_BYTES)
+        usize::try_from(self.limits.value_bytes).unwrap_or(usize::MAX).saturating_add(SPARE_BYTES)
     }
 
     fn fits(&self, actions: &[Action<Bytes>]) -> bool {

@@ -7,8 +7,12 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use synod_client::txn::{MAX_TXN_DEPTH, MAX_TXN_OPS};
 use tonic::Status;
 
-use crate::error::EtcdError;
+use crate::error::{EtcdError, too_large};
 
+/// The default of etcd's `--max-request-bytes`.
+const DEFAULT_REQUEST_BYTES: usize = 3 << 19;
+/// A request that exceeds the limit by more than this is refused without being read.
+const GRPC_OVERHEAD_BYTES: usize = 1 << 19;
 /// A request above this size is worth a round trip to the cluster to authorize its caller.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// Memory that a condition or operation takes while its transaction runs.
@@ -53,12 +57,17 @@ fn fields(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     })
 }
 
+/// The size of the largest message that is read, under this limit of a value.
+pub(crate) fn max_message_bytes(value_limit: u64) -> usize {
+    DEFAULT_REQUEST_BYTES.max(value_limit as usize) + GRPC_OVERHEAD_BYTES
+}
+
 /// Refuses a message above `max_bytes`, with the error that gRPC servers give.
 pub(crate) fn check_length(bytes: usize, max_bytes: usize) -> Result<(), Status> {
     if bytes <= max_bytes {
         return Ok(());
     }
-    Err(Status::resource_exhausted(format!(
+    Err(too_large(Status::resource_exhausted(format!(
         "grpc: received message larger than max ({bytes} vs. {max_bytes})"
-    )))
+    ))))
 }

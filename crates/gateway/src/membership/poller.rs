@@ -46,6 +46,8 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(2_500);
 const FAILURE_THRESHOLD: u32 = 2;
 /// Minimum time between two discoveries of the roster, while one of its members is unreachable.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two lookups of the limit of a value. A request above it causes one at once.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a gateway counts as serving after its heartbeat last changed.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many polls the calls for a status may cause between two probes.
@@ -186,6 +188,8 @@ pub(crate) struct ClusterPoller {
     instance: u64,
     successful_probes: AtomicU64,
     high_water: HighWaterMark,
+    /// The highest limit of a value that a lookup has found, in bytes.
+    value_limit: AtomicU64,
 }
 
 impl ClusterPoller {
@@ -215,12 +219,34 @@ impl ClusterPoller {
             instance: host::random(),
             successful_probes,
             high_water,
+            value_limit: AtomicU64::new(0),
         }
     }
 
     #[inline]
     pub(crate) fn high_water(&self) -> &HighWaterMark {
         &self.high_water
+    }
+
+    /// The limit of a value as far as it is known; 0 before the first lookup.
+    #[inline]
+    pub(crate) fn value_limit(&self) -> u64 {
+        self.value_limit.load(Ordering::Relaxed)
+    }
+
+    /// Asks the cluster for that limit.
+    pub(crate) async fn look_up_value_limit(&self, client: &Client) -> Result<(), CallError> {
+        self.value_limit.fetch_max(client.value_limit().await?, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// A gateway that only reads large values must reserve memory for them too.
+    async fn follow_value_limit(&self, client: &Client) {
+        loop {
+            sleep(LIMIT_INTERVAL).await;
+            // The next round tries again.
+            let _ = self.look_up_value_limit(client).await;
+        }
     }
 
     /// The Raft term in responses.
@@ -464,9 +490,12 @@ impl ClusterPoller {
             }
         };
 
+        let client =
+            Client::connect(file.to_cluster(), Options { deadline: POLL_TIMEOUT }).leaving_idle_sessions();
         let is_polled = |node| !matches!(node, NodeId::Acceptor(_));
         tokio::join!(
-            self.probe(file),
+            self.probe(&client),
+            self.follow_value_limit(&client),
             discover,
             StatusPoller::follow_scoped(clusters, is_polled, POLL_TIMEOUT, &polls)
         );
@@ -484,9 +513,7 @@ impl ClusterPoller {
     }
 
     /// Keeps `has_leader`, the term and the high-water mark up to date.
-    async fn probe(&self, cluster: &ScopedCluster) {
-        let client =
-            Client::connect(cluster.to_cluster(), Options { deadline: POLL_TIMEOUT }).leaving_idle_sessions();
+    async fn probe(&self, client: &Client) {
         let mut rounds = self.round.subscribe();
         let mut failures = 0;
         loop {

@@ -15,16 +15,12 @@ use crate::error::EtcdError;
 use crate::grpc::{self, Framed, RequestReader};
 use crate::lease;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
+use crate::limits::request_size::max_message_bytes;
 use crate::maintenance::snapshot;
 use crate::origin::Origin;
 use crate::server::health;
 use crate::settings::RETRY_PAUSE;
 use crate::watch;
-
-/// The default of etcd's `--max-request-bytes`.
-const DEFAULT_REQUEST_BYTES: usize = 3 << 19;
-/// A request that exceeds the limit by more than this is refused without being read.
-const GRPC_OVERHEAD_BYTES: usize = 1 << 19;
 
 /// The memory of a stream or a waiting lock call, beside its headers and its messages.
 const LASTING_CALL_BYTES: usize = 8 << 10;
@@ -60,8 +56,7 @@ async fn respond(
     origin: &Origin,
 ) -> Result<Response<Body>, Status> {
     let needs_leader = ctx.needs_leader(request.headers())?;
-    let max_bytes =
-        DEFAULT_REQUEST_BYTES.max(ctx.membership.cluster().limits.value_bytes as usize) + GRPC_OVERHEAD_BYTES;
+    let max_bytes = max_message_bytes(ctx.value_limit());
     let is_lasting =
         is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive", "/Observe", "/Lock", "/Campaign"]);
     let reservation =

@@ -28,8 +28,17 @@ pub(super) struct Contents {
 
 impl Contents {
     pub(super) fn of(ctx: &CallContext, state: StateAtSlot, consistency: Consistency) -> Contents {
-        let StateAtSlot { cluster, slot, revision, leases, rights, etcd_passwords, quota_bytes, lineage } =
-            state;
+        let StateAtSlot {
+            cluster,
+            slot,
+            revision,
+            leases,
+            rights,
+            etcd_passwords,
+            quota_bytes,
+            raised_value_bytes,
+            lineage,
+        } = state;
         let rights = Rights { seal: None, ..rights };
         let [auth, roles, users] = auth_buckets(bcrypt_hashes(ctx, &rights, etcd_passwords), rights.clone());
 
@@ -51,6 +60,12 @@ impl Contents {
             );
         }
 
+        let mut own: Vec<Entry> = vec![(GatewayFacts::KEY.into(), wire::encode_opaque(&facts))];
+        if raised_value_bytes > 0 {
+            let bytes = Bytes::copy_from_slice(&raised_value_bytes.to_be_bytes());
+            own.push((GatewayFacts::RAISED_LIMIT_KEY.into(), bytes));
+        }
+
         let compacted = Bytes::copy_from_slice(&revision_key(etcd_revision(revision), 0));
         let meta = ["finishedCompactRev", "scheduledCompactRev"].map(|name| (name.into(), compacted.clone()));
         let buckets = vec![
@@ -64,7 +79,7 @@ impl Contents {
             ("members", Vec::new()),
             ("members_removed", Vec::new()),
             ("meta", meta.into()),
-            (GatewayFacts::BUCKET, vec![(GatewayFacts::KEY.into(), wire::encode_opaque(&facts))]),
+            (GatewayFacts::BUCKET, own),
         ];
         Contents { revision, buckets }
     }
