@@ -1,19 +1,19 @@
-//! `synod admin`: bootstrap, reconfiguration, recovery, upgrade, divergence, the storage quota and
-//! certificates.
+//! `synod admin`: bootstrap, reconfiguration, recovery, upgrade, divergence, limits and certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use anyhow::ensure;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use synod_client::{CallError, Failure, Refusal};
+use synod_client::{CallError, Client, Failure, Refusal};
 use synod_console::eprintln;
 use synod_operator::certificates::{self, AUTHORITY_KEY};
 use synod_operator::membership::{self, Edit, HostReplacement, MemberAddress, Membership, parse_node};
 use synod_operator::{ScopedCluster, bootstrap, restore, status, wait_for_redundancy};
 use synod_protocol::membership::redundancy::SpareDisks;
-use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, Rosters};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, MAX_VALUE_BYTES, NodeId, Rosters};
 
 use super::recover::Recover;
 use super::sites::{self, MoveLeader, Place};
@@ -97,13 +97,17 @@ enum Step {
         #[arg(long, value_name = "LEARNER", value_parser = learner)]
         trust: Option<LearnerId>,
     },
-    /// Set a storage quota for all keys and values, or show its usage
+    /// Set a storage quota for all keys and values, allow larger values, or show both limits
     ///
     /// Above the quota, puts are refused; deletes and reads still work. A new cluster has no quota.
     Limit {
-        /// The limit, such as 5000000, 500MB or 8GiB; 0 or `off` for none
+        /// The quota, such as 5000000, 500MB or 8GiB; 0 or `off` for none
         #[arg(long, value_name = "BYTES", value_parser = size)]
         total_bytes: Option<u64>,
+        /// Raise the limit of one value, up to 4MiB. It can't be lowered again. Leave the cluster
+        /// file as it is
+        #[arg(long, value_name = "BYTES", value_parser = value_size)]
+        value_bytes: Option<u64>,
         /// Output format
         #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
         output: Format,
@@ -334,7 +338,9 @@ impl Admin {
             }
             Step::Place(place) => place.run(invocation).await,
             Step::MoveLeader(step) => step.run(invocation).await,
-            Step::Limit { total_bytes, output } => limit(invocation, total_bytes, output).await,
+            Step::Limit { total_bytes, value_bytes, output } => {
+                limit(invocation, total_bytes, value_bytes, output).await
+            }
             Step::Change(change) => change.run(invocation).await,
             Step::Certificates { directory, user: Some(user) } => {
                 let now = SystemTime::now();
@@ -416,26 +422,63 @@ fn size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "write a whole number like 5000000, 500MB or 8GiB, or `off`".into())
 }
 
-async fn limit(invocation: &Invocation, total_bytes: Option<u64>, output: Format) -> anyhow::Result<Exit> {
-    let client = invocation.client();
-    let done = match total_bytes {
-        Some(bytes) => client.limit_total_bytes(bytes).await,
-        // A learner that has answered a read knows the newest limit.
-        None => match client.rights().await {
-            Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(()),
-            read => read.map(drop),
-        },
-    };
-    if done == Err(CallError::Unknown) {
-        eprintln!("a limit needs cluster version 2 or higher: see `synod status` and `synod admin upgrade`");
-    }
-    done?;
+fn value_size(text: &str) -> Result<u64, String> {
+    let bytes = size(text).ok().filter(|bytes| (1..=MAX_VALUE_BYTES).contains(bytes));
+    bytes.ok_or_else(|| "write a whole number like 2000000, 1536KiB or 3MB, up to 4MiB".into())
+}
 
+async fn raise_value_limit(client: &Client, bytes: u64) -> anyhow::Result<()> {
+    let raised = client.raise_value_limit(bytes).await;
+    ensure!(
+        raised != Err(Failure::Refused(Refusal::Unsound).into()),
+        "--value-bytes needs cluster version 6; nothing was changed; see `synod status` and `synod admin upgrade`"
+    );
+
+    let in_force = raised?;
+    ensure!(
+        in_force == bytes,
+        "values may have {in_force} bytes already, and that limit can't be lowered; nothing was changed"
+    );
+    Ok(())
+}
+
+async fn limit(
+    invocation: &Invocation,
+    total_bytes: Option<u64>,
+    value_bytes: Option<u64>,
+    output: Format,
+) -> anyhow::Result<Exit> {
+    let client = invocation.client();
+    if let Some(bytes) = value_bytes {
+        raise_value_limit(&client, bytes).await?;
+    }
+
+    if let Some(bytes) = total_bytes {
+        let done = client.limit_total_bytes(bytes).await;
+        if done == Err(CallError::Unknown) {
+            eprintln!(
+                "a limit needs cluster version 2 or higher: see `synod status` and `synod admin upgrade`"
+            );
+        }
+        done?;
+    }
+
+    // A learner that has answered this read knows the newest quota too.
+    let value_limit = client.value_limit().await?;
     let quota = status::status(&invocation.cluster).await.total;
     let object = json!({
         "limit_bytes": quota.map(|quota| quota.most_bytes),
         "used_bytes": quota.filter(|quota| quota.is_counted).map(|quota| quota.bytes),
+        "value_bytes": value_limit,
     });
-    output.result(&object, quota.map_or("no limit".into(), status::quota_usage));
+
+    // Scripts read the quota as the only line, so it stays alone where no limit was raised.
+    let text = if value_bytes.is_some() || value_limit > invocation.cluster.limits.value_bytes {
+        let total = quota.map_or("no limit of the total size".into(), status::quota_usage);
+        format!("{total}\na value may have {value_limit} bytes")
+    } else {
+        quota.map_or("no limit".into(), status::quota_usage)
+    };
+    output.result(&object, text);
     Ok(Exit::Ok)
 }

@@ -80,7 +80,8 @@ impl Workload {
         let Workload { put, get, delete, value_bytes, .. } = *self;
         ensure!(
             u64::from(value_bytes) <= limit,
-            "--value-bytes {value_bytes} is more than this cluster's limit of {limit}; nothing was done"
+            "--value-bytes {value_bytes} is more than this cluster's limit of {limit}; nothing was done; `synod admin limit \
+             --value-bytes` raises that, up to 4 MiB"
         );
         let sum = |shares: [u8; 3]| shares.map(u32::from).iter().sum::<u32>();
         let named = [put, get, delete].map(Option::unwrap_or_default);
@@ -92,7 +93,11 @@ impl Workload {
     }
 
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let mix = match self.mix(invocation.cluster.limits.value_bytes) {
+        let mut limit = invocation.cluster.limits.value_bytes;
+        if u64::from(self.value_bytes) > limit {
+            limit = invocation.client().value_limit().await?;
+        }
+        let mix = match self.mix(limit) {
             Ok(mix) => mix,
             Err(error) => {
                 fail("synod", error.as_ref());

@@ -60,9 +60,15 @@ type Entries = BTreeMap<Bytes, Bytes>;
 
 impl Import {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let limits = &invocation.cluster.limits;
-        let entries = self.read(invocation).and_then(|input| self.entries(&input, limits));
-        let entries = entries.map_err(|error| Usage(format!("{error:#}; nothing was done")))?;
+        let unusable = |error: anyhow::Error| Usage(format!("{error:#}; nothing was done"));
+        let input = self.read(invocation).map_err(unusable)?;
+        let mut limits = invocation.cluster.limits;
+        if input.len() as u64 > limits.value_bytes {
+            limits.value_bytes = invocation.client().value_limit().await?;
+        }
+        let entries = self.entries(&input, &limits).map_err(unusable)?;
+        drop(input);
+
         let (all, began) = (entries.len(), Instant::now());
         if !self.dry_run {
             let put = async |client: Client, key, value| client.put(key, value).await;
@@ -114,12 +120,18 @@ impl Import {
                 bail!("{} doesn't begin with {}, as --strip-prefix says", name(&key), name(&strip))
             };
             let new = [&add[..], rest].concat();
-            for (what, bytes, max) in
-                [("name", new.len(), limits.key_bytes), ("value", value.len(), limits.value_bytes)]
-            {
+            for (what, bytes, max, remedy) in [
+                ("name", new.len(), limits.key_bytes, ""),
+                (
+                    "value",
+                    value.len(),
+                    limits.value_bytes,
+                    ": `synod admin limit --value-bytes` raises that, up to 4 MiB",
+                ),
+            ] {
                 ensure!(
                     bytes as u64 <= max,
-                    "the {what} of {} has {bytes} bytes, and this cluster takes {max}",
+                    "the {what} of {} has {bytes} bytes, and this cluster takes {max}{remedy}",
                     name(&key)
                 );
             }

@@ -14,6 +14,7 @@ use synod_console::{duration, eprintln, println};
 use synod_operator::archive::Moment;
 use synod_operator::explain::{Stopwatch, slot_trace};
 use synod_operator::text;
+use synod_protocol::MAX_VALUE_BYTES;
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::Consistency;
 use synod_protocol::metamorphic::Cap;
@@ -330,15 +331,14 @@ async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyh
     Ok(if deleted > 0 { Exit::Ok } else { Exit::Failed })
 }
 
-/// Reads no more than one byte beyond the limit: enough to be refused.
+/// Reads no more than one byte beyond the highest limit: enough to be refused.
 fn read_value(invocation: &Invocation) -> anyhow::Result<Bytes> {
     let stdin = invocation.input()?;
     if stdin.is_terminal() {
         eprintln!("reading the value from standard input; end it with Ctrl-D");
     }
     let mut value = Vec::new();
-    let read =
-        stdin.lock().take(invocation.cluster.limits.value_bytes.saturating_add(1)).read_to_end(&mut value);
+    let read = stdin.lock().take(MAX_VALUE_BYTES + 1).read_to_end(&mut value);
     read.context("cannot read the value from standard input; nothing was done")?;
     Ok(value.into())
 }
