@@ -1,0 +1,113 @@
+//! `--max-request-bytes` in a cluster that is formed. The limit of a value is replicated, like the
+//! quota. So members publish their flags in the list, and it is raised to what all voters name.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+
+use synod_client::{CallError, Client, Options};
+use synod_protocol::{AcceptorId, ClusterVersion, MAX_VALUE_BYTES};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::flags::Flags;
+use super::home::Home;
+use super::plan;
+use super::roles::{MemberRoles, POLL_INTERVAL};
+use crate::member_list::{MemberList, REQUEST_TIMEOUT};
+
+/// The limit that these flags name, if it is above that of the formation.
+pub(super) fn wanted(flags: &Flags, home: &Home) -> Option<u64> {
+    let bytes = plan::value_bytes(flags);
+    (flags.max_request_bytes.is_some() && bytes > home.record.value_bytes).then_some(bytes)
+}
+
+/// Logs a flag that can't be obeyed, whatever the other members name.
+pub(super) fn warn_of_flag(flags: &Flags, home: &Home) {
+    let Some(named) = flags.max_request_bytes else { return };
+    let formed = home.record.value_bytes;
+    if named as u64 > MAX_VALUE_BYTES {
+        warn!(
+            "--max-request-bytes counts as {MAX_VALUE_BYTES}, the highest limit: larger values must be split"
+        );
+    } else if formed > named as u64 {
+        warn!("--max-request-bytes is at least {formed} here: the limit can be raised, but not lowered");
+    }
+}
+
+/// What the voters want; `None` for those that want no raise.
+fn named(list: &MemberList) -> BTreeSet<Option<u64>> {
+    list.voters().map(|member| member.request_bytes).collect()
+}
+
+fn agreed(named: &BTreeSet<Option<u64>>) -> Option<u64> {
+    if named.len() == 1 { *named.first()? } else { None }
+}
+
+/// Raises the limit before the member serves, if it is the last one to name it. So the limit is in
+/// force when a rolling restart has ended.
+pub(super) async fn raise_if_agreed(roles: &MemberRoles, client: &Client) {
+    if let Some(bytes) = agreed(&named(&roles.registry.list())) {
+        // After a failure, `follow` tries again.
+        let _ = client.raise_value_limit(bytes).await;
+    }
+}
+
+/// Keeps the limit in line with the voters' flags, as they come and go.
+pub(super) async fn follow(roles: &MemberRoles) -> Infallible {
+    let mut changes = roles.registry.subscribe();
+    let mut reconciled = BTreeSet::new();
+    let mut has_warned = false;
+    loop {
+        // Members that start together publish their flags one by one.
+        sleep(POLL_INTERVAL).await;
+        let named = named(&changes.borrow_and_update().list);
+        if named == reconciled || named.iter().all(Option::is_none) {
+            changes.changed().await.expect("this holds the registry");
+        } else if awaits_upgrade(roles).await {
+            if !has_warned {
+                warn!(
+                    "a higher --max-request-bytes needs cluster version 6: it counts after `synod admin upgrade`"
+                );
+            }
+            has_warned = true;
+        } else if reconcile(roles, &named).await.is_ok() {
+            reconciled = named;
+        }
+    }
+}
+
+/// Whether this member's acceptor knows a cluster version that can't raise the limit.
+async fn awaits_upgrade(roles: &MemberRoles) -> bool {
+    let own = AcceptorId(roles.home.record.number).into();
+    let report = async { roles.registry.file().connect(own, REQUEST_TIMEOUT).await?.versions().await };
+    report
+        .await
+        .ok()
+        .flatten()
+        .and_then(|report| report.known)
+        .is_some_and(|known| known < ClusterVersion::V6)
+}
+
+/// Raises the limit if all name the same, or else says which one is in force.
+async fn reconcile(roles: &MemberRoles, named: &BTreeSet<Option<u64>>) -> Result<(), CallError> {
+    let client = Client::connect(roles.server.own_cluster().to_cluster(), Options::default());
+    let in_force = client.value_limit().await?;
+    let highest = named.last().copied().flatten().unwrap_or(in_force);
+
+    if highest < in_force {
+        warn!("--max-request-bytes is {in_force} here: the limit can be raised, but not lowered");
+    } else if let Some(bytes) = agreed(named) {
+        if bytes > in_force {
+            client.raise_value_limit(bytes).await?;
+        }
+        info!("a value may have {bytes} bytes, as all members' --max-request-bytes say");
+    } else if highest > in_force {
+        let list = roles.registry.list();
+        let others = list.voters().filter(|member| member.request_bytes != Some(highest));
+        let names = Vec::from_iter(others.map(|member| member.name.as_str())).join(", ");
+        warn!(
+            "the limit of a value stays {in_force} bytes until these restart with --max-request-bytes {highest} too: {names}"
+        );
+    }
+    client.close().await.map(drop)
+}
