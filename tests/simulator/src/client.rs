@@ -16,13 +16,13 @@ use bytes::Bytes;
 use synod_checker::{Call, CallId};
 use synod_client::session::{Effect, QueryRequest, Randomness, Session};
 use synod_client::{At, CallError, CallResult, Failure, Response};
-use synod_protocol::command::{Operation, Refusal};
+use synod_protocol::command::{AdminCommand, Operation, Refusal};
 use synod_protocol::message::{Consistency, KeyValue};
 use synod_protocol::{Control, LeaseId, Slot};
 
-use crate::coverage::Happening;
+use crate::coverage::{Growth, Happening};
 use crate::node::{Input, Timer};
-use crate::plan::Us;
+use crate::plan::{RAISED_BYTES, Us};
 use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
@@ -66,6 +66,8 @@ enum What {
     Rights,
     /// A compaction of the MVCC history.
     Compaction,
+    /// A raise of the limit of a value.
+    Raise,
 }
 
 /// Calls that must succeed, one after the other.
@@ -155,7 +157,8 @@ impl<T: Tracer> World<T> {
         let deadline = Duration::from_micros(self.plan.workload.deadline_us.1);
         let seed = self.random.nodes.bits();
         let nonce = u128::from(self.random.nodes.bits()) << 64 | u128::from(self.random.nodes.bits());
-        let session = Session::new(&self.plan.cluster, deadline, Randomness { seed, nonce });
+        let session =
+            Session::new(&self.plan.cluster, deadline, Randomness { seed, nonce }).following_value_limit();
         let probe = is_probe.then(|| {
             let held_us = self.held_until.saturating_sub(self.now);
             let timeout_us = 3 * self.timeout_us() + held_us + self.learning_us() + self.checkpoints_us();
@@ -292,11 +295,18 @@ impl<T: Tracer> World<T> {
         let mut stale = false;
         let changes_rights = self.plan.has_users && !client.is_bound && client.probe.is_none();
         let has_heaps = self.plan.caps.is_some() && client.probe.is_none();
+        let raises_limit = self.plan.raises_limit() && client.probe.is_none();
+        let limit = self.ledger.value_limit.at(self.ledger.prefix());
+        let raises = &mut self.random.raises;
         let wanted = client.probe.and_then(|probe| probe.wanted);
         let mut what = if let Some((Service::Lease { ttl_ms }, _)) = wanted {
             let (operation, held) = leases::keep(client.lease, ttl_ms, self.now, random);
             client.session.call(ticket, operation, deadline);
             What::Lease(held)
+        } else if raises_limit && !client.is_bound && raises.happens(40) {
+            let bytes = raises.between(limit.saturating_sub(5), limit + 20).min(RAISED_BYTES);
+            client.session.call(ticket, AdminCommand::RaiseValueLimit(bytes).operation(), deadline);
+            What::Raise
         } else if changes_rights && random.happens(50) {
             client.session.call(ticket, users::change(random), deadline);
             What::Rights
@@ -305,7 +315,13 @@ impl<T: Tracer> World<T> {
             What::Heap
         } else if is(workload.puts) {
             let mut value = format!("v{}.{ticket}", self.nodes[index].id).into_bytes();
-            value.resize(value.len().max(workload.value_bytes as usize), b' ');
+            let is_near_limit = raises_limit && raises.happens(300);
+            let bytes = if is_near_limit {
+                raises.between(limit.saturating_sub(2), limit + 1)
+            } else {
+                workload.value_bytes
+            };
+            value.resize(value.len().max(bytes as usize), b' ');
             let value = Bytes::from(value);
             let has_condition = client.probe.is_none() && random.happens(200);
             let put = if has_condition {
@@ -409,6 +425,13 @@ impl<T: Tracer> World<T> {
                 match failure {
                     Failure::Refused(Refusal::Denied) => return self.denied(client, call.began),
                     Failure::Refused(Refusal::NoLease) => client.lease = None,
+                    Failure::Refused(Refusal::ValueTooLong { limit }) if limit > 0 => {
+                        return self.too_long(&call, limit);
+                    }
+                    Failure::Refused(Refusal::Unsound) if matches!(call.what, What::Raise) => {
+                        self.coverage.note_growth(Growth::TooEarly);
+                        return Ok(());
+                    }
                     // The next page of a list.
                     Failure::Closed if client.is_leaving => return Ok(()),
                     _ => {}

@@ -213,9 +213,23 @@ counters! {
     Hung: "runs in which calls are served while disks hang";
 }
 
+counters! {
+    /// What is counted of raised limits.
+    pub(crate) enum Growth;
+
+    Raised: "raises of the limit of a value";
+    TooEarly: "raises refused below cluster version 6";
+    LargerValue: "puts that only a raised limit allows";
+    TooLong: "puts refused at the limit of a value";
+}
+
 /// The names of all counters, in the order of their counts.
 fn texts() -> impl Iterator<Item = &'static str> {
-    Happening::ALL.iter().map(|seen| seen.text()).chain(Slowness::ALL.iter().map(|seen| seen.text()))
+    Happening::ALL
+        .iter()
+        .map(|seen| seen.text())
+        .chain(Slowness::ALL.iter().map(|seen| seen.text()))
+        .chain(Growth::ALL.iter().map(|seen| seen.text()))
 }
 
 /// Another name of [`Happening`].
@@ -242,6 +256,11 @@ impl Coverage {
     /// Like [`Coverage::see`].
     pub(crate) fn note(&mut self, seen: Slowness) {
         self.counts[Happening::ALL.len() + seen as usize] += 1;
+    }
+
+    /// Like [`Coverage::see`].
+    pub(crate) fn note_growth(&mut self, seen: Growth) {
+        self.counts[Happening::ALL.len() + Slowness::ALL.len() + seen as usize] += 1;
     }
 
     /// Counts several occurrences.

@@ -17,6 +17,7 @@ mod recovery;
 mod rights;
 mod stores;
 mod topology;
+mod value_limit;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
@@ -93,6 +94,7 @@ pub(crate) struct Ledger {
     pins: Pins,
     held: Held,
     rights: Rights,
+    pub(crate) value_limit: value_limit::ValueLimit,
 }
 
 impl Ledger {
@@ -120,6 +122,7 @@ impl Ledger {
             renewed: HashMap::new(),
             first_refusal: None,
             records: Records::default(),
+            value_limit: value_limit::ValueLimit::new(cluster.limits.value_bytes),
             highest_replied: Revision::ZERO,
             compactions: BTreeSet::new(),
             held: Held::default(),
@@ -327,6 +330,7 @@ impl Ledger {
                     self.records.note(slot, &call, took_effect)?;
                     self.records.check_caps(call.operation, took_effect, seen)?;
                     self.records.check_limit(call.operation, took_effect)?;
+                    self.value_limit.note(slot, call.operation, took_effect, seen)?;
                 }
             }
             for opened in &applied.opened {

@@ -11,6 +11,7 @@ mod hosts;
 mod sites;
 mod slowness;
 mod stores;
+mod value_limit;
 
 use std::collections::BTreeMap;
 
@@ -29,6 +30,7 @@ pub(crate) use sites::{BACKLOG_VALUES, BULK_BYTES};
 pub(crate) use slowness::SlowDisks;
 pub use stores::Stores;
 pub(crate) use stores::spare_learners;
+pub(crate) use value_limit::RAISED_BYTES;
 
 /// Microseconds of virtual time.
 pub type Us = u64;
@@ -60,6 +62,8 @@ pub(crate) mod stream {
     pub(crate) const SLOWNESS: u64 = 104;
     pub(crate) const SLOW_CHECKS: u64 = 105;
     pub(crate) const CAPS: u64 = 2_487;
+    pub(crate) const VALUE_LIMIT: u64 = 4_739;
+    pub(crate) const RAISES: u64 = 106;
     pub(crate) const FIRES: u64 = 42;
 }
 
@@ -188,6 +192,11 @@ impl Plan {
         }
     }
 
+    /// Whether clients raise the limit of a value, and put values on both sides of it.
+    pub(crate) fn raises_limit(&self) -> bool {
+        self.cluster.limits.value_bytes < RAISED_BYTES
+    }
+
     /// The plan of a seed. Its upper part only varies what happens during the run.
     pub fn draw(whole: u64) -> Plan {
         let seed = whole % SEEDS;
@@ -251,6 +260,7 @@ impl Plan {
         slowness::draw(seed, &mut plan);
         hosts::stretch(&mut plan);
         sites::draw(seed, &mut plan);
+        value_limit::draw(seed, &mut plan);
         plan.faults = fault::draw(&mut Random::new(seed, stream::FAULTS), &plan);
         if plan.stores.checkpoints {
             plan.faults.extend(fault::draw_of_stores(&mut Random::new(seed, stream::STORE_FAULTS), &plan));

@@ -102,6 +102,7 @@ pub(crate) struct Streams {
     pub(crate) workload: Random,
     pub(crate) disks: Random,
     pub(crate) stores: Random,
+    pub(crate) raises: Random,
 }
 
 /// A run with its present state.
@@ -169,6 +170,7 @@ impl<T: Tracer> World<T> {
             workload: draw(stream::WORKLOAD),
             disks: draw(stream::DISKS),
             stores: draw(stream::CHECKPOINTS),
+            raises: draw(stream::RAISES),
         };
         let mut nodes: Vec<NodeId> =
             plan.nodes().chain([plan.latecomer().into(), node_indexes.probe()]).collect();

@@ -1,18 +1,29 @@
 //! Checks the replies to a simulated caller, and records them in the history of calls.
 
-use synod_checker::Reply;
+use synod_checker::{Call, Reply};
 use synod_client::{At, ReadResult, Response};
 use synod_protocol::Revision;
 use synod_protocol::command::Outcome;
 use synod_protocol::message::KeyRange;
 
 use super::{ClientProcess, UnderWay, What};
-use crate::coverage::Happening;
+use crate::coverage::{Growth, Happening};
 use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::World;
 
 impl<T: Tracer> World<T> {
+    /// Checks a call that was refused for this limit: its value is longer, and the limit was no
+    /// higher when it began.
+    pub(super) fn too_long(&mut self, call: &UnderWay, limit: u64) -> Check {
+        self.coverage.note_growth(Growth::TooLong);
+        let is_longer = matches!(&call.what, What::Single(Call::Put(value), _) if value.len() as u64 > limit);
+        let in_force = self.ledger.value_limit.at(call.began);
+        check(is_longer && limit >= in_force, "S10", || {
+            format!("a call that began under a limit of {in_force} bytes was refused for one of {limit}")
+        })
+    }
+
     pub(super) fn client_answered(
         &mut self,
         client: &mut ClientProcess,
@@ -71,6 +82,8 @@ impl<T: Tracer> World<T> {
                 self.see(Happening::Compaction);
                 return Ok(());
             }
+            // The ledger has checked the outcome when it was chosen.
+            (What::Raise, Response::Outcome(_)) => return Ok(()),
             (What::Lease(held), response) => return self.leased(client, *held, response),
             (_, other) => {
                 return Err(Violation { rule: "I9", what: format!("a caller was answered {other:?}") });

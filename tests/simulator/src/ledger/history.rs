@@ -70,8 +70,12 @@ impl Ledger {
             until,
         );
         let taken = pages.iter().try_for_each(|page| replay.push_page(page.clone()).map(drop));
-        let new =
-            restored(Machine::new(*self.reference.limits(), MemoryStorage::default()), old, &mut replay);
+        let raised = contents.raised_value_bytes().max(replay.raised_value_bytes());
+        let limits = self.reference.limits().raised_to(raised);
+        check(slot.is_none_or(|slot| limits.value_bytes == self.value_limit.at(slot)), "I23", || {
+            format!("{until:?} is restored from slot {base} with values of {} bytes", limits.value_bytes)
+        })?;
+        let new = restored(Machine::new(limits, MemoryStorage::default()), old, &mut replay);
         let (records, contents) = backed_up(&new);
         let right: Vec<_> = self
             .records

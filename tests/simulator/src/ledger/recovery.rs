@@ -172,6 +172,7 @@ impl Ledger {
             return Ok(());
         }
         let mut machine = loader.finish(*archived.limits(), (end, archived.revision()), rights, None);
+        machine.assume_value_limit(archived.raised_value_bytes());
         let mut sessions = AssumedSessions::new(end);
         for (slot, (_, value)) in self.chosen.range(..=last) {
             sessions.infer(&mut machine, *slot, value);
