@@ -40,7 +40,7 @@ pub(crate) struct Pipeline {
 
 impl Pipeline {
     pub(super) fn new(connection: Connection, cluster: &Cluster, timeout: Duration) -> Pipeline {
-        // A learner drops replies that overflow its queue. The limit of a value may have been raised.
+        // A learner drops replies that overflow its queue. The limit of a value may be raised.
         let chunk_bytes = cluster.tuning.chunk_bytes.max(MAX_VALUE_BYTES);
         let fitting = cluster.tuning.peer_queue_bytes / 2 / chunk_bytes;
         let depth = if connection.has_control() { fitting.clamp(1, MAX_DEPTH) } else { 1 };

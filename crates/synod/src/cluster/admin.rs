@@ -1,4 +1,5 @@
-//! `synod admin`: bootstrap, reconfiguration, recovery, upgrade, divergence, limits and certificates.
+//! `synod admin`: bootstrap, reconfiguration, recovery, upgrade, divergence, limits and
+//! certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
