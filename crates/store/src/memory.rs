@@ -33,7 +33,7 @@ mod snapshot;
 use arena::{Address, Arena};
 use cow_array::CowArray;
 use ordered_index::OrderedIndex;
-use ordered_key::LookupKey;
+use ordered_key::{LookupKey, index_bytes};
 use record::{BATCH, PackedRecord, visit_records};
 pub use snapshot::{MemoryDeltaBase, MemorySnapshot};
 
@@ -79,6 +79,8 @@ pub struct MemoryStorage {
     free: Vec<u32>,
     entries: HashTable<IndexEntry>,
     order: OrderedIndex,
+    /// About how many bytes `order` takes.
+    order_bytes: u64,
     /// Puts so far.
     writes: u64,
     /// The seed of the hashes.
@@ -140,6 +142,7 @@ impl MemoryStorage {
         *self.cells.get_mut(cell as usize) = Cell { at, write: self.writes };
         self.entries.insert_unique(spread(hash), IndexEntry { hash, cell }, |entry| spread(entry.hash));
         self.order.insert(key, cell);
+        self.order_bytes += index_bytes(key);
     }
 
     /// If too many bytes are unused, moves the used records out of one block and frees it.
@@ -270,6 +273,12 @@ impl Storage for MemoryStorage {
         self.arena.used_bytes()
     }
 
+    fn memory_bytes(&self) -> u64 {
+        let cell_bytes = (self.order.len() + self.free.len()) * size_of::<Cell>();
+        let table_bytes = self.entries.allocation_size() + self.free.capacity() * size_of::<u32>();
+        self.arena.memory_bytes() + self.order_bytes + (cell_bytes + table_bytes) as u64
+    }
+
     fn delete(&mut self, key: &[u8], see: impl FnOnce(RecordRef<'_>)) -> bool {
         let hash = self.hash_of(key);
         let Some(cell) = self.find(key, hash) else { return false };
@@ -278,6 +287,7 @@ impl Storage for MemoryStorage {
             entry.remove();
         }
         self.order.remove(key);
+        self.order_bytes -= index_bytes(key);
         let before = std::mem::take(self.cells.get_mut(cell as usize));
         self.arena.delete(before.at);
         self.free.push(cell);

@@ -107,6 +107,13 @@ pub trait Storage {
     /// About how many bytes the keys and values take, in memory or on disk.
     fn bytes(&self) -> u64;
 
+    /// About how many bytes of memory grow with the keys: records, garbage and indexes. It is
+    /// cheap. It leaves out what only snapshots keep alive, and is 0 for an engine on disk.
+    #[doc(hidden)]
+    fn memory_bytes(&self) -> u64 {
+        0
+    }
+
     /// Backpressure: whether memory holds too many changes that no checkpoint has. If so, no more
     /// should be applied until a checkpoint is durable (I14). Never true for the memory engine.
     fn is_full(&self) -> bool {

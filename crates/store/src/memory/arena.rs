@@ -73,6 +73,8 @@ pub(super) struct Arena {
     used_bytes: u64,
     /// Bytes of all blocks.
     allocated_bytes: u64,
+    /// The capacity of all full and recycled blocks, in bytes.
+    capacity_bytes: u64,
     /// The cleaning credit: bytes of blocks that may be cleaned now.
     credit_bytes: u64,
 }
@@ -129,6 +131,11 @@ impl Arena {
         self.used_bytes
     }
 
+    /// Bytes of all blocks with their unused ends, also of those that are kept for reuse.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.capacity_bytes + self.open.capacity() as u64
+    }
+
     fn is_open(&self, at: Address) -> bool {
         at.block == self.open_number && !self.open.is_empty()
     }
@@ -140,6 +147,7 @@ impl Arena {
             let mut block = std::mem::take(block);
             self.recycled.pop_front();
             self.recycled_bytes -= block.len() as u64;
+            self.capacity_bytes -= block.capacity() as u64;
             block.clear();
             if (bytes..=2 * bytes).contains(&block.capacity()) {
                 return block;
@@ -162,6 +170,7 @@ impl Arena {
     }
 
     fn close(&mut self, number: u32, block: Buffer, used: u32) {
+        self.capacity_bytes += block.capacity() as u64;
         self.usages[number as usize] = BlockUsage { used, length: block.len() as u32 };
         *self.full.get_mut(number as usize) = Some(Arc::new(block));
         if used == 0 {
@@ -193,7 +202,9 @@ impl Arena {
     }
 
     fn drop_recycled(&mut self) {
-        self.recycled_bytes -= self.recycled.pop_front().map_or(0, |block| block.len() as u64);
+        let Some(block) = self.recycled.pop_front() else { return };
+        self.recycled_bytes -= block.len() as u64;
+        self.capacity_bytes -= block.capacity() as u64;
     }
 
     /// Frees a full block without used records.
@@ -283,6 +294,8 @@ impl Arena {
         assert_eq!((self.used_bytes, used_bytes), (used, used));
         let allocated = lengths.iter().sum::<usize>() + self.open.len();
         assert_eq!(self.allocated_bytes, allocated as u64);
+        let (heap, mapped) = self.held_bytes();
+        assert_eq!(self.capacity_bytes, (heap + mapped) as u64);
         assert_eq!(self.recycled_bytes, self.recycled.iter().map(|block| block.len() as u64).sum::<u64>());
         assert!(
             self.recycled_bytes <= self.allocated_bytes,

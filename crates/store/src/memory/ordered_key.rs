@@ -24,6 +24,16 @@ fn suffix(key: &[u8]) -> &[u8] {
     key.get(PREFIX_BYTES..).unwrap_or_default()
 }
 
+/// About how many bytes the ordered index takes for `key`. Nodes are about two thirds full, and a
+/// suffix has reference counts and the allocator's header.
+pub(super) fn index_bytes(key: &[u8]) -> u64 {
+    let suffix_bytes = match suffix(key).len() {
+        0 => 0,
+        length => length + 32,
+    };
+    (size_of::<OrderedKey>() * 8 / 5 + suffix_bytes) as u64
+}
+
 /// Compares two keys by their parts. If the prefixes are equal, a key that ends within them comes
 /// first.
 fn order(one: ([u64; 2], usize, &[u8]), other: ([u64; 2], usize, &[u8])) -> Ordering {

@@ -269,3 +269,16 @@ fn scattered_deletes_return_the_memory_of_their_records() {
     assert!(heap + mapped < 25 << 20, "10 MB of records hold {heap} bytes on the heap, {mapped} mapped");
     assert!(keys().all(|(stays, key)| storage.get(&key).is_some_and(|it| it.value == value[..]) == stays));
 }
+
+#[test]
+fn i14_the_memory_figure_counts_indexes_and_falls_with_deletes() {
+    let key = |number: u32| number.to_be_bytes().repeat(250);
+    let mut storage = MemoryStorage::default();
+    (0..1_000).for_each(|number| put(&mut storage, &key(number), 1, &[]));
+    // Each key is in its record and in the ordered index.
+    let full = storage.memory_bytes();
+    assert!((2_000_000..2_800_000).contains(&full), "{full}");
+
+    (0..1_000).for_each(|number| assert!(storage.delete(&key(number), |_| {})));
+    assert!(storage.memory_bytes() < full / 10, "{}", storage.memory_bytes());
+}
