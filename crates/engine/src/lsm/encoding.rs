@@ -7,6 +7,7 @@
 //! | `0`, `1`, key | an entry of that index: created, modified, version, length of the value |
 //! | `1`, number | a metadata chunk: a chunk of the snapshot without its keys |
 //! | `2`, key | a record: checksum, created, modified, version, value |
+//! | `3`, numbers | the record of a [key that is too long](super::long_keys) for that |
 
 use bytes::{Buf, BufMut};
 use synod_protocol::Revision;
@@ -20,12 +21,15 @@ use super::error::EngineError;
 pub(super) const HEADER_KEY: [u8; 1] = [0];
 /// What precedes the key of a record.
 pub(super) const RECORDS: &[u8] = &[2];
-/// Bytes of the longest key: the tree's limit, less our first byte.
+/// Bytes of the longest key that is stored as it is: the tree's limit, less our first byte.
 pub(super) const MAX_KEY_BYTES: u64 = 65_534;
 
 const FORMAT_VERSION: u64 = 1;
 /// Bytes before the value in an encoded record.
 const HEADER_BYTES: usize = 32;
+
+/// A key with its new value, or without one if it was deleted.
+pub(super) type Write = (Vec<u8>, Option<Vec<u8>>);
 
 /// The tree's key for a metadata chunk.
 pub(super) fn metadata_key(number: u32) -> [u8; 5] {

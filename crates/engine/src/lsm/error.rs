@@ -58,7 +58,7 @@ pub enum EngineError {
          with a new one: the state is fetched from there"
     )]
     Image(#[from] SnapshotError),
-    /// The cluster's limit for keys is higher than the engine's.
+    /// The limit for keys is higher than the engine's, and than any cluster file allows.
     #[error(
         "[limits] key_bytes = {key_bytes} is more than the disk engine holds ({most} bytes): let this learner use the memory engine"
     )]

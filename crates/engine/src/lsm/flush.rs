@@ -8,15 +8,15 @@ use bytes::Bytes;
 use lsm_tree::InternalValue;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
-use synod_store::{Cursor, RecordRef, StateSnapshot};
+use synod_store::{Cursor, RecordRef, Snapshot, StateSnapshot};
 
-use super::encoding::{self, CheckpointHeader};
+use super::encoding::{self, CheckpointHeader, Write};
 use super::error::EngineError;
 use super::key_index;
 use super::overlay::Overlay;
 use super::snapshot::DiskSnapshot;
 use super::tables::Tables;
-use super::tree::{Tree, Write};
+use super::tree::Tree;
 
 /// The approximate size of a metadata chunk, in bytes.
 const METADATA_CHUNK_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=500);
@@ -170,7 +170,7 @@ fn present(
     })
 }
 
-fn metadata_chunks(snapshot: &StateSnapshot<DiskSnapshot>) -> Vec<Bytes> {
+pub(super) fn metadata_chunks<T: Snapshot>(snapshot: &StateSnapshot<T>) -> Vec<Bytes> {
     let rest = snapshot.without_keys();
     let (mut metadata_chunks, mut at) = (Vec::new(), Some(Cursor::start()));
     while let Some(cursor) = at {

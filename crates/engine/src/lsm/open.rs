@@ -8,6 +8,7 @@ use synod_store::{SnapshotLoader, StateMachine};
 use super::encoding::{self, CheckpointHeader};
 use super::error::EngineError;
 use super::key_index;
+use super::long_keys;
 use super::options::Options;
 use super::storage::DiskStorage;
 use super::tree::Tree;
@@ -19,11 +20,13 @@ pub fn open(
     limits: Limits,
     options: Options,
 ) -> Result<StateMachine<DiskStorage>, EngineError> {
-    let max = encoding::MAX_KEY_BYTES;
+    let max = long_keys::MAX_KEY_BYTES;
     if limits.key_bytes > max {
         return Err(EngineError::KeysTooLong { key_bytes: limits.key_bytes, most: max });
     }
-    let tree = Tree::open(folder, options, limits.key_bytes <= key_index::MAX_KEY_BYTES)?;
+    let mut tree = Tree::open(folder, options, limits.key_bytes)?;
+    let usual_key_bytes = tree.tables().usual_key_bytes();
+    tree.fit_blocks(usual_key_bytes)?;
     let Some(header) = tree.get(&encoding::HEADER_KEY)? else {
         // Keys without a checkpoint belong to a state that was never finished.
         tree.clear()?;

@@ -21,6 +21,10 @@ impl Default for Options {
 
 impl Options {
     /// A cache of this size, and as much again for the overlay, but enough for the largest slots.
+    ///
+    /// Tables, merges, scans and the loading of a snapshot or of checkpoints are sized by these
+    /// two. So the engine takes up to four times `cache_bytes`, or 64 MiB if that is more, and a
+    /// sixteenth of a process's memory makes a safe cache.
     pub fn with_cache(cache_bytes: u64) -> Options {
         let most_overlay_bytes = cache_bytes.max(16 << 20);
         Options { cache_bytes, spill_bytes: most_overlay_bytes / 3, most_overlay_bytes }

@@ -15,6 +15,7 @@ use synod_store::Record;
 
 use super::encoding;
 use super::error::{EngineError, retry_read};
+use super::long_keys::{self, STEM_BYTES, Unpacker};
 use super::parallel_io::drop_in_background;
 
 pub(super) struct Tables {
@@ -22,6 +23,8 @@ pub(super) struct Tables {
     runs: Vec<Vec<Table>>,
     manifest: u64,
     is_indexed: bool,
+    /// Whether the longest keys lie in [buckets](long_keys).
+    has_buckets: bool,
 }
 
 /// The tables of a run that may have `key` or later ones.
@@ -30,10 +33,11 @@ fn from<'a>(run: &'a [Table], key: &[u8]) -> &'a [Table] {
 }
 
 impl Tables {
-    pub(super) fn of(tree: &AnyTree, is_indexed: bool) -> Tables {
+    pub(super) fn of(tree: &AnyTree, is_indexed: bool, max_key_bytes: u64) -> Tables {
         let version = tree.current_version();
         let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
-        Tables { runs, manifest: version.id(), is_indexed }
+        let has_buckets = max_key_bytes > encoding::MAX_KEY_BYTES;
+        Tables { runs, manifest: version.id(), is_indexed, has_buckets }
     }
 
     /// The number of the manifest that lists them.
@@ -67,7 +71,34 @@ impl Tables {
         )
     }
 
+    /// About how many bytes a scan holds at once: a block of each run.
+    pub(super) fn scan_bytes(&self) -> u64 {
+        let block_bytes = |table: &Table| table.metadata.file_size / table.metadata.data_block_count.max(1);
+        self.runs.iter().filter_map(|run| run.iter().map(block_bytes).max()).sum()
+    }
+
+    /// The median length of the keys at which tables begin and end.
+    pub(super) fn usual_key_bytes(&self) -> usize {
+        let ranges = self.all().map(|table| &table.metadata.key_range);
+        let mut lengths: Vec<usize> =
+            ranges.flat_map(|range| [range.min().len(), range.max().len()]).collect();
+        lengths.sort_unstable();
+        lengths.get(lengths.len().saturating_sub(1) / 2).copied().unwrap_or(0)
+    }
+
+    /// The stem of `key`, if that belongs into a bucket.
+    pub(super) fn stem_of<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        if self.has_buckets { key.get(..STEM_BYTES) } else { None }
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<UserValue>> {
+        let Some(stem) = self.stem_of(key) else { return self.stored(key) };
+        let address = self.stored(stem)?.and_then(|bucket| long_keys::address_in(&bucket, key));
+        address.map(|address| long_keys::listed(self.stored(&address)?)).transpose()
+    }
+
+    /// The tree's own entry for `key`, which may be a bucket.
+    pub(super) fn stored(&self, key: &[u8]) -> lsm_tree::Result<Option<UserValue>> {
         let (hash, nearest) =
             (Filter::get_hash(key), self.runs.iter().filter_map(|run| from(run, key).first()));
         for table in nearest.filter(|table| table.metadata.key_range.contains_key(key)) {
@@ -104,8 +135,17 @@ impl Tables {
         first: Bound<&[u8]>,
     ) -> impl Iterator<Item = Result<InternalValue, EngineError>> + use<'a> {
         let first = if first == Bound::Unbounded { Bound::Included(&[][..]) } else { first };
-        self.entries(first.map(|key| [prefix, key].concat().into())).take_while(move |found| {
-            found.as_ref().ok().is_none_or(|entry| entry.key.user_key.starts_with(prefix))
+        let first: Bound<UserKey> = first.map(|key| [prefix, key].concat().into());
+        let mut unpacker = self.has_buckets.then(|| Unpacker::new(first.clone()));
+        let mut scan =
+            self.entries(unpacker.as_ref().map_or(first, Unpacker::start)).take_while(move |found| {
+                found.as_ref().ok().is_none_or(|entry| entry.key.user_key.starts_with(prefix))
+            });
+
+        let read = move |address: &[u8]| retry_read(|| Ok(long_keys::listed(self.stored(address)?)?));
+        std::iter::from_fn(move || match &mut unpacker {
+            None => scan.next(),
+            Some(unpacker) => unpacker.advance(&mut scan, read).transpose(),
         })
     }
 
@@ -129,7 +169,7 @@ impl Tables {
         for range in self.all().map(|table| &table.metadata.key_range) {
             let is_touched = deleting.iter().any(|other| other.contains_key(range.max()));
             let is_plain = !deleting.iter().any(|other| range.contains_range(other));
-            if is_touched && is_plain && self.get(range.max())?.is_none() && self.is_dead(range)? {
+            if is_touched && is_plain && self.stored(range.max())?.is_none() && self.is_dead(range)? {
                 return Ok(Some(range));
             }
         }

@@ -12,13 +12,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lsm_tree::compaction::{Leveled, PullDown};
-use lsm_tree::config::PinningPolicy;
+use lsm_tree::config::{BlockSizePolicy, PinningPolicy};
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
 use rustix::process::{Resource, getrlimit};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
 
+use super::encoding::Write;
 use super::error::{CORRUPTION_MARKER, EngineError, retry_read};
 use super::foreign_files;
+use super::key_index;
+use super::long_keys::LongRecords;
 use super::manifest::{self, Manifest};
 use super::merge_hook::MergeHook;
 use super::options::Options;
@@ -52,6 +55,14 @@ const WIDE_L0_TABLES: u64 = 16;
 const FEW_TABLES: u64 = 8;
 /// "Many tombstones" means at least this number, and at least an eighth of all entries.
 const MANY_DELETED: u64 = 1_000;
+/// The usual size of a block, and that of a partition of a table's index.
+const BLOCK_BYTES: usize = 4 << 10;
+const MAX_BLOCK_BYTES: usize = 1 << 20;
+/// The index has a key for each block, and memory has one for each partition. Blocks grow until
+/// that is at most one key of this many.
+const KEYS_PER_PINNED_KEY: usize = 64;
+/// A scan may hold this many bytes of blocks, however small the overlay is.
+const MIN_SCAN_BYTES: u64 = 16 << 20;
 
 /// A tree, shared by its storage, its flusher and snapshots.
 #[derive(Clone)]
@@ -69,12 +80,12 @@ struct Shared {
     write_lock: WriteLock,
     /// The bytes of records that were written since the last sync.
     unsynced_bytes: AtomicU64,
-    /// Whether every possible key fits into the key index.
-    can_index: bool,
+    options: Options,
+    /// The cluster's limit for keys.
+    max_key_bytes: u64,
+    /// The size of the blocks of new tables.
+    block_bytes: usize,
 }
-
-/// A key with its new value, or without one if it was deleted.
-pub(super) type Write = (Vec<u8>, Option<Vec<u8>>);
 
 /// Ignores poison: a panic can't leave this data half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -83,7 +94,28 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Tree {
     /// Opens the tree in `folder`, or creates it. Everything in it is synced when this returns.
-    pub(super) fn open(folder: &Path, options: Options, can_index: bool) -> Result<Tree, EngineError> {
+    pub(super) fn open(folder: &Path, options: Options, max_key_bytes: u64) -> Result<Tree, EngineError> {
+        Tree::load(folder, options, max_key_bytes, BLOCK_BYTES)
+    }
+
+    /// Opens the tree again with larger blocks, if keys of this length need them (I14). Nobody else
+    /// may have it yet.
+    pub(super) fn fit_blocks(&mut self, key_bytes: usize) -> Result<(), EngineError> {
+        let blocks_per_partition = (BLOCK_BYTES / key_bytes.max(1)).max(1);
+        let block_bytes =
+            (KEYS_PER_PINNED_KEY * key_bytes / blocks_per_partition).next_power_of_two().min(MAX_BLOCK_BYTES);
+        if block_bytes > self.0.block_bytes {
+            *self = Tree::load(self.folder(), self.0.options, self.0.max_key_bytes, block_bytes)?;
+        }
+        Ok(())
+    }
+
+    fn load(
+        folder: &Path,
+        options: Options,
+        max_key_bytes: u64,
+        block_bytes: usize,
+    ) -> Result<Tree, EngineError> {
         if let Ok(text) = std::fs::read_to_string(folder.join(CORRUPTION_MARKER)) {
             return Err(EngineError::Damaged(format!("this was found while it was in use: {}", text.trim())));
         }
@@ -99,6 +131,7 @@ impl Tree {
         let config = Config::new(folder, next.clone(), visible.clone())
             .with_compaction_filter_factory(Some(Arc::new(hook.clone())))
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
+            .data_block_size_policy(BlockSizePolicy::all(block_bytes as u32))
             // Otherwise a read that misses the cache loads a table's whole index.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true))
@@ -121,12 +154,21 @@ impl Tree {
             let synced = File::open(&path).and_then(|file| file.sync_all());
             synced.map_err(EngineError::io("sync", path))?;
         }
-        let tables = Mutex::new(Arc::new(Tables::of(&tree, false)));
+        let tables = Mutex::new(Arc::new(Tables::of(&tree, false, max_key_bytes)));
         let table_bytes = (options.most_overlay_bytes / 4).clamp(16 << 10, 64 << 20);
         let folder = folder.to_path_buf();
         let (write_lock, unsynced_bytes) = Default::default();
-        let shared =
-            Arc::new(Shared { folder, tree, tables, table_bytes, write_lock, unsynced_bytes, can_index });
+        let shared = Arc::new(Shared {
+            folder,
+            tree,
+            tables,
+            table_bytes,
+            write_lock,
+            unsynced_bytes,
+            options,
+            max_key_bytes,
+            block_bytes,
+        });
         let merged = Arc::downgrade(&shared);
         hook.set(Box::new(move |bytes| {
             let tree = Tree(merged.upgrade().expect("a merge holds its tree"));
@@ -158,14 +200,36 @@ impl Tree {
         self.tables().bytes()
     }
 
+    /// Whether every possible key fits into the key index.
     pub(super) fn can_index(&self) -> bool {
-        self.0.can_index
+        self.0.max_key_bytes <= key_index::MAX_KEY_BYTES
+    }
+
+    /// Whether so many runs wait for a merge that further batches should too.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.0.tree.l0_run_count() >= FREE_L0_RUNS || self.are_scans_too_large()
+    }
+
+    /// A scan or merge holds a block of each run, and a block is at least one value. Whether that
+    /// takes more memory than the overlay may (I14).
+    fn are_scans_too_large(&self) -> bool {
+        self.tables().scan_bytes() > self.0.options.most_overlay_bytes.max(MIN_SCAN_BYTES)
+    }
+
+    /// Removes the files of cleared and merged tables at once, so that no other thread does while
+    /// the tree is opened again. Nobody else may have the tree.
+    pub(super) fn remove_obsolete_tables(&self) {
+        let tables = self.tables();
+        for id in (0..self.0.tree.next_table_id()).filter(|id| !tables.contains(*id)) {
+            // Most are gone already, and the next start removes the rest.
+            let _ = std::fs::remove_file(manifest::table_path(self.folder(), id));
+        }
     }
 
     /// Tells readers whether the key index fits the records, from this version of the tree on.
     pub(super) fn set_indexed(&self, is_indexed: bool) {
-        let _write_lock = self.0.write_lock.exclusive();
-        *lock(&self.0.tables) = Arc::new(Tables::of(&self.0.tree, is_indexed));
+        let _write_lock = self.0.write_lock.for_batch(0);
+        *lock(&self.0.tables) = Arc::new(Tables::of(&self.0.tree, is_indexed, self.0.max_key_bytes));
     }
 
     /// Removes everything.
@@ -187,6 +251,7 @@ impl Tree {
     pub(super) fn write(&self, set: impl Iterator<Item = Write>) -> Result<(), EngineError> {
         let _write_lock = self.0.write_lock.for_batch(match self.0.tree.l0_run_count() {
             STOP_L0_RUNS.. => u64::MAX,
+            L0_TABLES.. if self.are_scans_too_large() => u64::MAX,
             runs => runs.saturating_sub(FREE_L0_RUNS) as u64 * self.0.table_bytes / 2,
         });
         let runs = self.0.tree.l0_run_count();
@@ -195,13 +260,28 @@ impl Tree {
         }
         self.modify(|tree| {
             let mut ingestion = tree.ingestion()?;
-            for (key, value) in set {
+            let mut write = |(key, value): Write| -> lsm_tree::Result<()> {
                 self.on_written((key.len() + value.as_ref().map_or(0, Vec::len)) as u64)?;
                 match value {
-                    Some(value) => ingestion.write(&key, &value)?,
-                    None => ingestion.write_tombstone(&key)?,
+                    Some(value) => ingestion.write(&key, &value),
+                    None => ingestion.write_tombstone(&key),
                 }
+            };
+
+            let tables = self.tables();
+            let mut long_records = LongRecords::of_batch(tables.manifest());
+            let mut set = set.peekable();
+            while let Some((key, _)) = set.peek() {
+                let Some(stem) = tables.stem_of(key).map(<[u8]>::to_vec) else {
+                    set.next().map_or(Ok(()), &mut write)?;
+                    continue;
+                };
+                let writes = std::iter::from_fn(|| set.next_if(|(key, _)| key.starts_with(&stem)));
+                let bucket = long_records.update(tables.stored(&stem)?.as_deref(), writes);
+                write((stem, bucket))?;
             }
+
+            long_records.into_writes().try_for_each(write)?;
             ingestion.finish()
         })
     }
@@ -246,7 +326,7 @@ impl Tree {
     fn l0_threshold(&self, free_bytes: u64) -> u8 {
         let table_bytes = self.0.table_bytes;
         let l0_bytes = self.0.tree.current_version().l0().size();
-        if l0_bytes < table_bytes / 2 {
+        if l0_bytes < table_bytes / 2 || self.are_scans_too_large() {
             return L0_TABLES as u8;
         }
         let allowed_bytes = (2 * (self.bytes() - l0_bytes)).min(free_bytes / 8);
@@ -269,7 +349,7 @@ impl Tree {
     /// Publishes the tree's current version to readers, and releases older manifests.
     fn publish(&self) -> Result<(), EngineError> {
         let Shared { folder, tree, tables, .. } = &*self.0;
-        let newer = Arc::new(Tables::of(tree, self.tables().is_indexed()));
+        let newer = Arc::new(Tables::of(tree, self.tables().is_indexed(), self.0.max_key_bytes));
         let _older = std::mem::replace(&mut *lock(tables), newer);
         Ok(tree.get_version_history_lock().maintenance(folder, SeqNo::MAX)?)
     }

@@ -16,7 +16,7 @@ fn folder(name: &str) -> PathBuf {
 }
 
 fn open(folder: &Path) -> Tree {
-    Tree::open(folder, OPTIONS, true).unwrap()
+    Tree::open(folder, OPTIONS, 8).unwrap()
 }
 
 fn assert_has(tree: &Tree, model: &Model) {
@@ -108,5 +108,22 @@ fn s3_a_merge_that_fails_leaves_the_batches_that_have_passed_it() {
             assert!(write().is_err(), "S3: it writes after a failure");
         }
         fs::remove_dir_all(tree.folder()).unwrap();
+    }
+}
+
+#[test]
+fn i14_level_0_collects_fewer_runs_of_large_values() {
+    for (value_bytes, is_limited) in [(1 << 10, false), (4 << 20, true)] {
+        let tree = open(&folder("large-values"));
+        let write = || tree.write([(b"key".to_vec(), Some(vec![7; value_bytes]))].into_iter()).unwrap();
+        write();
+        tree.compact(0).unwrap();
+        (0..L0_TABLES).for_each(|_| write());
+        assert_eq!(tree.has_backlog(), is_limited);
+
+        tree.compact(u64::MAX).unwrap();
+        assert!(tree.tables().scan_bytes() <= MIN_SCAN_BYTES, "I14: a scan takes too much memory");
+        // Merged tables may vanish meanwhile.
+        let _ = fs::remove_dir_all(tree.folder());
     }
 }

@@ -290,7 +290,7 @@ pub(crate) fn refused_limits() {
     drop((snapshot, disk));
     let other = Limits { sessions: 9, ..LIMITS };
     assert!(matches!(open(&folder.0, other, SMALL), Err(EngineError::Image(_))));
-    let long = Limits { key_bytes: 65_535, ..LIMITS };
+    let long = Limits { key_bytes: 65_537, ..LIMITS };
     assert!(matches!(open(&folder.0, long, SMALL), Err(EngineError::KeysTooLong { .. })));
 }
 

@@ -1,0 +1,167 @@
+//! Keys that are up to two bytes longer than the tree takes, stored as in a trie of two levels.
+//!
+//! The first [`STEM_BYTES`] of such a key are its *stem*. The tree's entry for a stem is a *bucket*,
+//! which lists the rest of each key with the address of its record. So keys stay in order, and no
+//! entry holds more than one value. Only a cluster whose limit allows such keys has buckets, and
+//! releases before 0.1.4 refuse its store.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+
+use lsm_tree::{InternalValue, UserKey, UserValue};
+
+use super::encoding::{self, Write};
+use super::error::EngineError;
+
+/// The length of the tree's longest key.
+pub(super) const STEM_BYTES: usize = u16::MAX as usize;
+const MAX_TAIL_BYTES: usize = 2;
+/// Bytes of a user's longest key.
+pub(super) const MAX_KEY_BYTES: u64 = encoding::MAX_KEY_BYTES + MAX_TAIL_BYTES as u64;
+
+/// What precedes an address. It sorts after all other keys of the tree.
+const PREFIX: &[u8] = &[3];
+/// An address is the prefix, the number of a batch, and a number within that batch.
+const ADDRESS_BYTES: usize = 1 + 8 + 8;
+/// A bucket has for each key: its address, the length of its tail, and the padded tail.
+const MEMBER_BYTES: usize = ADDRESS_BYTES + 1 + MAX_TAIL_BYTES;
+
+/// The address for each tail.
+type Bucket = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn decode(bytes: &[u8]) -> Bucket {
+    let member = |bytes: &[u8; MEMBER_BYTES]| -> (Vec<u8>, Vec<u8>) {
+        let (address, rest) = bytes.split_at(ADDRESS_BYTES);
+        (rest[1..].iter().copied().take(rest[0].into()).collect(), address.to_vec())
+    };
+    bytes.as_chunks::<MEMBER_BYTES>().0.iter().map(member).collect()
+}
+
+fn encode(bucket: &Bucket) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (tail, address) in bucket {
+        assert!(tail.len() <= MAX_TAIL_BYTES, "the limits allow no key with a tail of {} bytes", tail.len());
+        bytes.extend_from_slice(address);
+        bytes.push(tail.len() as u8);
+        bytes.extend_from_slice(tail);
+        bytes.resize(bytes.len().next_multiple_of(MEMBER_BYTES), 0);
+    }
+    bytes
+}
+
+/// The record at an address that a bucket lists.
+pub(super) fn listed(found: Option<UserValue>) -> lsm_tree::Result<UserValue> {
+    found.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a long key has no record").into())
+}
+
+/// The address of the record of `key`, if the `bucket` of its stem lists it.
+pub(super) fn address_in(bucket: &[u8], key: &[u8]) -> Option<Vec<u8>> {
+    decode(bucket).remove(&key[STEM_BYTES..])
+}
+
+/// The records of one batch's long keys, which are written at its end.
+pub(super) struct LongRecords {
+    batch: u64,
+    by_address: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+}
+
+impl LongRecords {
+    /// No earlier batch of the tree may have had this number.
+    pub(super) fn of_batch(batch: u64) -> LongRecords {
+        LongRecords { batch, by_address: BTreeMap::new() }
+    }
+
+    /// Takes the writes to the keys of one stem. Returns its new bucket, unless that is empty.
+    pub(super) fn update(
+        &mut self,
+        bucket: Option<&[u8]>,
+        writes: impl Iterator<Item = Write>,
+    ) -> Option<Vec<u8>> {
+        let mut bucket = decode(bucket.unwrap_or_default());
+        for (key, value) in writes {
+            let tail = &key[STEM_BYTES..];
+            let address = bucket.remove(tail).unwrap_or_else(|| self.new_address());
+            if value.is_some() {
+                bucket.insert(tail.to_vec(), address.clone());
+            }
+            self.by_address.insert(address, value);
+        }
+        (!bucket.is_empty()).then(|| encode(&bucket))
+    }
+
+    fn new_address(&self) -> Vec<u8> {
+        let number = self.by_address.len() as u64;
+        [PREFIX, &self.batch.to_be_bytes()[..], &number.to_be_bytes()[..]].concat()
+    }
+
+    pub(super) fn into_writes(self) -> impl Iterator<Item = Write> {
+        self.by_address.into_iter()
+    }
+}
+
+/// Replaces the buckets in a scan of the tree by their keys.
+pub(super) struct Unpacker {
+    first: Bound<UserKey>,
+    /// The newest entry of the last stem.
+    stem: Option<InternalValue>,
+    /// Those of its keys that the scan hasn't reached.
+    rest: Bucket,
+}
+
+impl Unpacker {
+    pub(super) fn new(first: Bound<UserKey>) -> Unpacker {
+        Unpacker { first, stem: None, rest: Bucket::new() }
+    }
+
+    /// Where the scan of the tree must begin.
+    pub(super) fn start(&self) -> Bound<UserKey> {
+        match &self.first {
+            Bound::Included(key) | Bound::Excluded(key) if key.len() >= STEM_BYTES => {
+                Bound::Included(UserKey::from(&key[..STEM_BYTES]))
+            }
+            first => first.clone(),
+        }
+    }
+
+    fn is_wanted(&self, key: &UserKey) -> bool {
+        (self.first.clone(), Bound::<UserKey>::Unbounded).contains::<UserKey>(key)
+    }
+
+    /// The next entry. `read` returns the record at an address.
+    pub(super) fn advance(
+        &mut self,
+        scan: &mut impl Iterator<Item = Result<InternalValue, EngineError>>,
+        read: impl Fn(&[u8]) -> Result<UserValue, EngineError>,
+    ) -> Result<Option<InternalValue>, EngineError> {
+        loop {
+            while let (Some(stem), Some((tail, address))) = (&self.stem, self.rest.pop_first()) {
+                let mut entry = stem.clone();
+                entry.key.user_key = [&stem.key.user_key[..], &tail[..]].concat().into();
+                if self.is_wanted(&entry.key.user_key) {
+                    entry.value = read(&address)?;
+                    return Ok(Some(entry));
+                }
+            }
+
+            let Some(entry) = scan.next().transpose()? else { return Ok(None) };
+            if entry.key.user_key.len() < STEM_BYTES {
+                return Ok(Some(entry));
+            }
+
+            let is_outdated =
+                self.stem.as_ref().is_some_and(|stem| stem.key.user_key[..] == entry.key.user_key[..]);
+            if is_outdated {
+                continue;
+            }
+
+            self.stem = Some(entry.clone());
+            if !entry.key.is_tombstone() {
+                self.rest = decode(&entry.value);
+            } else if self.is_wanted(&entry.key.user_key) {
+                // As with other tombstones, this bounds the time of a step.
+                return Ok(Some(entry));
+            }
+        }
+    }
+}
