@@ -13,6 +13,7 @@
 
 mod format;
 mod recovery;
+mod survey;
 
 use std::io;
 
@@ -27,9 +28,11 @@ use format::{FileHeader, Writer};
 use crate::checkpoint_writer::{CheckpointStep, CheckpointWriter};
 use crate::data_dir::{checkpoint_name, create_empty, should_abandon_write};
 pub use recovery::{QuarantinedFile, RecoveredState, VerifyReport, read, verify};
+pub(crate) use recovery::{Target, read_into, recover};
+pub(crate) use survey::survey;
 
 /// The temporary name of a checkpoint that is being written.
-const TEMPORARY_NAME: &str = "checkpoint.new";
+pub(crate) const TEMPORARY_NAME: &str = "checkpoint.new";
 
 /// A chain of this many files counts as long.
 const LONG_CHAIN_FILES: usize = 16;
@@ -174,8 +177,12 @@ impl<D: Disk> CheckpointFiles<D> {
     ///
     /// # Errors
     /// If the directory belongs to another learner or release, or can't be read.
-    pub fn open(disk: D, options: Options) -> Result<(CheckpointFiles<D>, RecoveredState), CheckpointError> {
-        recovery::open(disk, options)
+    pub fn open(
+        mut disk: D,
+        options: Options,
+    ) -> Result<(CheckpointFiles<D>, RecoveredState), CheckpointError> {
+        let recovery = recover(&mut disk, options, u64::MAX)?.expect("no state exceeds this limit");
+        Ok(recovery.resume(disk, options))
     }
 
     /// Whether a checkpoint is being written.

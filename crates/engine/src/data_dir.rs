@@ -1,8 +1,8 @@
-//! What both engines share in a learner's data directory: the names of its entries, by which each
-//! engine also recognizes and refuses the other's data, and two rules for writing there.
+//! What both engines share in a learner's data directory: the names of its entries, which say whose
+//! state it holds, and two rules for writing there.
 
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use synod_journal::Disk;
 use synod_journal::io_errors::{is_full, is_resource_exhausted};
@@ -11,6 +11,54 @@ use synod_journal::io_errors::{is_full, is_resource_exhausted};
 pub const STORE_PREFIX: &str = "store-";
 /// The prefix that quarantines a corrupt checkpoint file or store.
 pub(crate) const QUARANTINE_PREFIX: &str = "unusable-";
+/// The file that names the current store.
+pub(crate) const OWNER: &str = "owner";
+/// The folder of a store that is being made from checkpoints. No release takes it for a state.
+pub(crate) const CONVERSION_DIR: &str = "converting";
+
+/// How a directory holds its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    Checkpoints,
+    Store,
+}
+
+impl Format {
+    /// That of a directory with these entries. A conversion writes `owner` before it switches by
+    /// naming its store, and removes the checkpoints afterwards.
+    pub(crate) fn of(names: &[String]) -> Option<Format> {
+        if names.iter().any(|name| store_number(name.as_ref()).is_some()) {
+            Some(Format::Store)
+        } else if names.iter().any(|name| checkpoint_number(name).is_some()) {
+            Some(Format::Checkpoints)
+        } else {
+            names.iter().any(|name| name == OWNER).then_some(Format::Store)
+        }
+    }
+}
+
+/// The names of a directory's entries.
+pub(crate) fn names(directory: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
+/// Removes what a conversion has written before its switch. Nothing trusts that, so a failure only
+/// wastes space.
+pub(crate) fn discard_conversion(directory: &Path) {
+    remove_store(&directory.join(CONVERSION_DIR));
+    if names(directory).is_ok_and(|names| Format::of(&names) == Some(Format::Checkpoints)) {
+        let _ = fs::remove_file(directory.join(OWNER));
+    }
+}
+
+/// Removes an obsolete store. A failure, such as on a foreign file, only wastes space.
+pub(crate) fn remove_store(folder: &Path) {
+    if let Err(error) = fs::remove_dir_all(folder)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(folder = %folder.display(), %error, "can't remove a store that is obsolete");
+    }
+}
 
 /// The name of the checkpoint file with this number.
 pub(crate) fn checkpoint_name(number: u64) -> String {
@@ -22,6 +70,13 @@ pub(crate) fn checkpoint_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("checkpoint-").filter(|digits| digits.len() == 16)?;
     let number = u64::from_str_radix(digits, 16).ok()?;
     (checkpoint_name(number) == name).then_some(number)
+}
+
+/// The numbers of the checkpoint files among these names, oldest first.
+pub(crate) fn checkpoint_numbers(names: &[String]) -> Vec<u64> {
+    let mut numbers: Vec<u64> = names.iter().filter_map(|name| checkpoint_number(name)).collect();
+    numbers.sort_unstable();
+    numbers
 }
 
 /// The number of the LSM store at this path, if it is one.

@@ -6,6 +6,7 @@
 //! | [`lsm`] | the disk engine, for data larger than memory: an LSM tree under an overlay |
 //! | [`history`] | the segment files of the MVCC history, which both engines use |
 //! | `checkpoint_writer` | [`CheckpointWriter`], the checkpoint interface of both engines |
+//! | `conversion` | the choice of an engine, and the move from checkpoint files to an LSM tree |
 //! | `data_dir` | the names in a data directory |
 //!
 //! Neither engine has a write-ahead log: the acceptors hold the log, and a restarted learner
@@ -14,6 +15,8 @@
 pub mod checkpoint_files;
 mod checkpoint_writer;
 mod compat;
+#[doc(hidden)]
+pub mod conversion;
 mod data_dir;
 pub mod history;
 pub mod lsm;

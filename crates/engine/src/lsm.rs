@@ -20,12 +20,15 @@
 //! process stops and leaves a marker file, so that the next start refuses the store (S3). A corrupt
 //! value is never served.
 
+mod bulk_load;
+pub(crate) mod convert;
 mod empty_ranges;
 mod encoding;
 mod error;
 mod flush;
 mod foreign_files;
 mod key_index;
+mod long_keys;
 mod manifest;
 mod merge;
 mod merge_hook;
@@ -33,10 +36,12 @@ mod merger;
 mod open;
 mod options;
 mod overlay;
+mod owner;
 mod parallel_io;
+pub(crate) mod room;
 mod snapshot;
 mod storage;
-mod stores;
+pub(crate) mod stores;
 mod tables;
 mod tree;
 mod write_lock;
@@ -46,7 +51,8 @@ pub use error::EngineError;
 pub use flush::Flusher;
 pub use open::open;
 pub use options::Options;
+pub use owner::{OwnerFile, find_owner};
 pub use snapshot::DiskSnapshot;
 pub use storage::DiskStorage;
-pub use stores::{LsmCheckpointWriter, OpenedDataDir, OwnerFile, StoreFactory, find_owner, open_stores};
+pub use stores::{LsmCheckpointWriter, OpenedDataDir, StoreFactory, open_stores};
 pub use tree::{VerifyReport, verify};

@@ -116,6 +116,12 @@ impl FileHeader {
     }
 }
 
+/// Splits the first bytes of a file into its header and the unchecked beginning of its first chunk.
+pub(super) fn peek(start: &[u8]) -> Option<(FileHeader, &[u8])> {
+    let (header, rest) = start.split_first_chunk()?;
+    Some((FileHeader::read(header).ok()?, rest.get(FRAME_BYTES..)?))
+}
+
 /// The checksum of the bytes at `offset` of checkpoint `number`. It covers both numbers, which
 /// detects misdirected writes.
 fn checksum(number: u64, offset: u64, bytes: &[u8]) -> u64 {

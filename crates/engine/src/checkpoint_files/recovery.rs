@@ -6,14 +6,20 @@
 //! learner gets the rest from the log or a peer. Recovery is idempotent, so it may be interrupted
 //! (I16). A failed read moves no file; the caller retries.
 
+use std::ops::ControlFlow;
+
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::cluster::Limits;
 use synod_protocol::{ClusterId, LearnerId, Slot};
-use synod_store::{MemoryStorage, SnapshotError, SnapshotLoader, StateMachine};
+use synod_store::{MemoryStorage, SnapshotError, SnapshotLoader, StateMachine, Storage};
 
 use super::format::{FileError, Reader};
 use super::{CheckpointError, CheckpointFile, CheckpointFiles, Options};
-use crate::data_dir::{QUARANTINE_PREFIX, checkpoint_name, checkpoint_number, store_number};
+use crate::data_dir::{
+    QUARANTINE_PREFIX, checkpoint_name, checkpoint_number, checkpoint_numbers, store_number,
+};
+
+const BASE_IS_MISSING: &str = "the checkpoint before it is missing";
 
 /// A checkpoint file that can't be used, and that recovery renames instead of removing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,34 +62,86 @@ pub struct VerifyReport {
     pub flaws: Vec<QuarantinedFile>,
 }
 
-fn numbers_of(names: &[String]) -> Vec<u64> {
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| checkpoint_number(name)).collect();
-    numbers.sort_unstable();
-    numbers
+/// Where the keys of checkpoints are loaded.
+pub(crate) trait Target {
+    type Storage: Storage;
+
+    /// Returns an empty storage. After a corrupt file, the loading starts again.
+    fn start(&mut self) -> Self::Storage;
+
+    /// Gives the next chunk to `loader`. A break stops the loading for good.
+    fn push(
+        &mut self,
+        loader: &mut SnapshotLoader<Self::Storage>,
+        chunk: &[u8],
+    ) -> Result<ControlFlow<()>, SnapshotError>;
+}
+
+/// The memory engine, until its keys take more than `max_bytes`.
+struct IntoMemory {
+    seed: u64,
+    max_bytes: u64,
+}
+
+impl Target for IntoMemory {
+    type Storage = MemoryStorage;
+
+    fn start(&mut self) -> MemoryStorage {
+        MemoryStorage::seeded(self.seed)
+    }
+
+    fn push(
+        &mut self,
+        loader: &mut SnapshotLoader<MemoryStorage>,
+        chunk: &[u8],
+    ) -> Result<ControlFlow<()>, SnapshotError> {
+        loader.push_chunk(chunk)?;
+        let fits = loader.key_memory_bytes() <= self.max_bytes;
+        Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    }
+}
+
+/// A recovered state with its files.
+pub(crate) struct Recovery {
+    state: RecoveredState,
+    chain: Vec<CheckpointFile>,
+    /// The highest number that any file ever had.
+    number: u64,
+}
+
+impl Recovery {
+    /// Goes on writing checkpoints to the `disk` that was recovered.
+    pub(crate) fn resume<D: Disk>(self, disk: D, options: Options) -> (CheckpointFiles<D>, RecoveredState) {
+        let Recovery { state, chain, number } = self;
+        let latest = state.cluster.map(|_| state.machine.snapshot().delta_base());
+        (CheckpointFiles { disk, options, chain, latest, before_latest: None, number, pending: None }, state)
+    }
 }
 
 fn list<D: Disk>(disk: &D) -> Result<Vec<String>, CheckpointError> {
     disk.names().map_err(|source| CheckpointError::Unread { name: "the directory".into(), source })
 }
 
-pub(super) fn open<D: Disk>(
-    mut disk: D,
+/// Returns `None` if the keys take more than `max_bytes` of memory.
+pub(crate) fn recover<D: Disk>(
+    disk: &mut D,
     options: Options,
-) -> Result<(CheckpointFiles<D>, RecoveredState), CheckpointError> {
-    let names = list(&disk)?;
+    max_bytes: u64,
+) -> Result<Option<Recovery>, CheckpointError> {
+    let names = list(disk)?;
     if names.iter().any(|name| store_number(name.as_ref()).is_some()) {
         return Err(CheckpointError::OtherEngine);
     }
-    let mut numbers = numbers_of(&names);
+    let mut numbers = checkpoint_numbers(&names);
     // Never use a number twice, so that a renamed file never replaces another.
     let quarantined =
         names.iter().filter_map(|name| checkpoint_number(name.strip_prefix(QUARANTINE_PREFIX)?));
     let number = numbers.iter().copied().chain(quarantined).max().unwrap_or(0);
     let mut set_aside = Vec::new();
+    let mut target = IntoMemory { seed: options.seed, max_bytes };
     loop {
-        let LoadResult { machine, chain, corrupt } =
-            read_latest(&mut disk, Some(options.learner), (options.limits, options.seed), &numbers)?;
-        if let Some((corrupt_file, why)) = corrupt {
+        let loaded = read_latest(disk, Some(options.learner), options.limits, &numbers, &mut target)?;
+        if let LoadResult::Corrupt(corrupt_file, why) = loaded {
             let (name, renamed) = (
                 checkpoint_name(corrupt_file),
                 format!("{QUARANTINE_PREFIX}{}", checkpoint_name(corrupt_file)),
@@ -93,6 +151,8 @@ pub(super) fn open<D: Disk>(
             numbers.retain(|number| *number != corrupt_file);
             continue;
         }
+        let LoadResult::Loaded(machine, chain) = loaded else { return Ok(None) };
+
         // If the last process was killed, file names may not be durable yet. Sync them before the
         // slot is reported as synced.
         disk.sync_directory().map_err(CheckpointError::io("sync the directory"))?;
@@ -102,10 +162,11 @@ pub(super) fn open<D: Disk>(
                 .map_err(CheckpointError::io("remove an older checkpoint"))?;
         }
         let cluster = chain.last().map(|file| file.header.cluster);
-        let latest = cluster.map(|_| machine.snapshot().delta_base());
-        let files =
-            CheckpointFiles { disk, options, chain, latest, before_latest: None, number, pending: None };
-        return Ok((files, RecoveredState { machine, cluster, set_aside }));
+        return Ok(Some(Recovery {
+            state: RecoveredState { machine: *machine, cluster, set_aside },
+            chain,
+            number,
+        }));
     }
 }
 
@@ -125,50 +186,75 @@ pub fn read<D: Disk>(
     mut disk: D,
     limits: Limits,
 ) -> Result<(StateMachine<MemoryStorage>, VerifyReport), CheckpointError> {
-    let names = list(&disk)?;
-    let mut numbers = numbers_of(&names);
+    let found = read_into(&mut disk, None, limits, &mut IntoMemory { seed: 0, max_bytes: u64::MAX })?;
+    Ok(found.expect("no state exceeds this limit"))
+}
+
+type Found<S> = (StateMachine<S>, VerifyReport);
+
+/// Like [`read`], into any target. Returns `None` if that has stopped it.
+pub(crate) fn read_into<D: Disk, T: Target>(
+    disk: &mut D,
+    learner: Option<LearnerId>,
+    limits: Limits,
+    target: &mut T,
+) -> Result<Option<Found<T::Storage>>, CheckpointError> {
+    let names = list(disk)?;
+    let mut numbers = checkpoint_numbers(&names);
     let mut flaws = Vec::new();
     loop {
-        let LoadResult { machine, chain, corrupt } = read_latest(&mut disk, None, (limits, 0), &numbers)?;
-        if let Some((corrupt_file, why)) = corrupt {
-            let name = checkpoint_name(corrupt_file);
-            flaws.push(QuarantinedFile { renamed: name.clone(), name, why });
-            numbers.retain(|number| *number != corrupt_file);
+        let loaded = read_latest(disk, learner, limits, &numbers, target)?;
+        if let LoadResult::Corrupt(first, why) = loaded {
+            let mut corrupt = Some((first, why));
+            while let Some((corrupt_file, why)) = corrupt {
+                let name = checkpoint_name(corrupt_file);
+                flaws.push(QuarantinedFile { renamed: name.clone(), name, why });
+                numbers.retain(|number| *number != corrupt_file);
+                // Otherwise all would be loaded again for each later file.
+                corrupt = built_on(disk, corrupt_file, &numbers).map(|next| (next, BASE_IS_MISSING.into()));
+            }
             continue;
         }
+        let LoadResult::Loaded(machine, chain) = loaded else { return Ok(None) };
+
         let report = VerifyReport {
             files: chain.iter().map(|file| (checkpoint_name(file.header.number), file.bytes)).collect(),
             owner: chain.last().map(|file| (file.header.learner, file.header.cluster)),
             applied: machine.applied(),
             chain: machine.state_hash(),
-            keys: synod_store::Storage::len(machine.storage()),
+            keys: machine.storage().len(),
             sessions: machine.session_count(),
             flaws,
         };
-        return Ok((machine, report));
+        return Ok(Some((*machine, report)));
     }
 }
 
+/// The file among `numbers` that builds on the file `base`.
+fn built_on<D: Disk>(disk: &mut D, base: u64, numbers: &[u64]) -> Option<u64> {
+    let next = *numbers.iter().find(|number| **number > base)?;
+    (open_file(disk, next).ok()?.header().base == Some(base)).then_some(next)
+}
+
 /// The result of reading the files once.
-struct LoadResult {
-    machine: StateMachine<MemoryStorage>,
-    chain: Vec<CheckpointFile>,
-    /// The first file that can't be used, with the reason. Then the other fields mean nothing.
-    corrupt: Option<(u64, String)>,
+enum LoadResult<S: Storage> {
+    Loaded(Box<StateMachine<S>>, Vec<CheckpointFile>),
+    /// The first file that can't be used, with the reason.
+    Corrupt(u64, String),
+    /// The target has stopped it.
+    Stopped,
 }
 
 /// Reads the latest full checkpoint among `numbers`, then the incremental ones after it, in order.
 /// Stops at the first file that can't be used.
-fn read_latest<D: Disk>(
+fn read_latest<D: Disk, T: Target>(
     disk: &mut D,
     learner: Option<LearnerId>,
-    (limits, seed): (Limits, u64),
+    limits: Limits,
     numbers: &[u64],
-) -> Result<LoadResult, CheckpointError> {
-    let empty = || StateMachine::new(limits, MemoryStorage::seeded(seed));
-    let corrupt_file = |number, why: String| {
-        Ok(LoadResult { machine: empty(), chain: Vec::new(), corrupt: Some((number, why)) })
-    };
+    target: &mut T,
+) -> Result<LoadResult<T::Storage>, CheckpointError> {
+    let corrupt_file = |number, why: String| Ok(LoadResult::Corrupt(number, why));
     let mut readers = Vec::new();
     for number in numbers.iter().rev() {
         let reader = match open_file(disk, *number) {
@@ -190,16 +276,20 @@ fn read_latest<D: Disk>(
             break;
         }
     }
-    let (mut machine, mut chain): (_, Vec<CheckpointFile>) = (empty(), Vec::new());
+    let mut machine = StateMachine::new(limits, target.start());
+    let mut chain: Vec<CheckpointFile> = Vec::new();
     for mut reader in readers.into_iter().rev() {
         let header = *reader.header();
         if header.base != chain.last().map(|file| file.header.number) {
-            return corrupt_file(header.number, "the checkpoint before it is missing".into());
+            return corrupt_file(header.number, BASE_IS_MISSING.into());
         }
         let mut loader = SnapshotLoader::on_top_of(machine);
-        let built = load_chunks(&mut reader, &mut loader);
+        let built = load_chunks(&mut reader, &mut loader, target);
+        if matches!(built, Ok(ControlFlow::Break(()))) {
+            return Ok(LoadResult::Stopped);
+        }
         machine =
-            match built.and_then(|()| loader.finish().map_err(|error| LoadError::snapshot(&reader, error))) {
+            match built.and_then(|_| loader.finish().map_err(|error| LoadError::snapshot(&reader, error))) {
                 Ok(machine) => machine,
                 Err(LoadError::Snapshot { error: SnapshotError::OtherLimits, .. }) => {
                     return Err(CheckpointError::OtherLimits);
@@ -213,7 +303,7 @@ fn read_latest<D: Disk>(
             };
         chain.push(CheckpointFile { header, bytes: reader.size() });
     }
-    Ok(LoadResult { machine, chain, corrupt: None })
+    Ok(LoadResult::Loaded(Box::new(machine), chain))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -238,12 +328,15 @@ fn open_file<D: Disk>(disk: &mut D, number: u64) -> Result<Reader<D::File>, File
     Ok(reader)
 }
 
-fn load_chunks<F: DiskFile>(
+fn load_chunks<F: DiskFile, T: Target>(
     reader: &mut Reader<F>,
-    loader: &mut SnapshotLoader<MemoryStorage>,
-) -> Result<(), LoadError> {
+    loader: &mut SnapshotLoader<T::Storage>,
+    target: &mut T,
+) -> Result<ControlFlow<()>, LoadError> {
     while let Some(chunk) = reader.chunk()? {
-        loader.push_chunk(&chunk).map_err(|error| LoadError::snapshot(reader, error))?;
+        if target.push(loader, &chunk).map_err(|error| LoadError::snapshot(reader, error))?.is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
     }
-    Ok(())
+    Ok(ControlFlow::Continue(()))
 }

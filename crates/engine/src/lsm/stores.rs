@@ -5,72 +5,32 @@
 //! names the learner and the current store. After the first checkpoint of a new store is synced,
 //! `owner` is replaced atomically, and older stores are removed (I16). At startup, all other stores
 //! are removed unread. If the current store is corrupt, it is quarantined, and the learner starts
-//! empty and fetches a snapshot from a peer.
+//! empty and fetches a snapshot from a peer. Checkpoints of the memory engine are
+//! [converted](super::convert).
 
 use std::fs;
-use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
-use synod_journal::{Directory, Disk, DiskFile};
+use synod_journal::{Directory, Disk};
 use synod_protocol::cluster::Limits;
 use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::{StateMachine, StateSnapshot};
-use xxhash_rust::xxh3::xxh3_64;
 
+use super::convert::{ConversionError, convert, remove_checkpoints};
 use super::error::EngineError;
 use super::flush::Flusher;
 use super::merger::Merger;
 use super::open::open;
 use super::options::Options;
+use super::owner::{OwnerFile, failed, find_owner, store_path, write_owner};
 use super::snapshot::DiskSnapshot;
 use super::storage::DiskStorage;
 use super::tree::Tree;
 use crate::checkpoint_writer::{CheckpointStep, CheckpointWriter};
 use crate::data_dir::{
-    QUARANTINE_PREFIX, STORE_PREFIX, checkpoint_number, create_empty, should_abandon_write, store_number,
+    QUARANTINE_PREFIX, checkpoint_numbers, names, remove_store, should_abandon_write, store_number,
 };
-
-const OWNER: &str = "owner";
-/// How `owner` begins from cluster version 3 on, so that older releases refuse the directory.
-const UPGRADED_FORMAT: &str = "format 2 ";
-
-/// The content of `owner`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OwnerFile {
-    /// The learner that the stores belong to.
-    pub learner: LearnerId,
-    /// The cluster of the state.
-    pub cluster: ClusterId,
-    number: u64,
-    /// Whether the state has cluster version 3 or higher.
-    is_upgraded: bool,
-}
-
-impl OwnerFile {
-    /// The folder of the store with the state.
-    pub fn store_dir(&self, directory: &Path) -> PathBuf {
-        store_path(directory, self.number)
-    }
-
-    /// The text of `owner`, with a checksum.
-    fn line(&self) -> String {
-        let format = if self.is_upgraded { UPGRADED_FORMAT } else { "" };
-        let fields = format!("{format}{} {:032x} {}", self.learner, self.cluster.0, self.number);
-        format!("{fields} {:016x}\n", xxh3_64(fields.as_bytes()))
-    }
-
-    fn read(text: &str) -> Option<OwnerFile> {
-        let (fields, _) = text.trim_end().rsplit_once(' ')?;
-        let is_upgraded = fields.starts_with(UPGRADED_FORMAT);
-        let (learner, rest) = fields.trim_start_matches(UPGRADED_FORMAT).split_once(' ')?;
-        let (cluster, number) = rest.split_once(' ')?;
-        let learner = LearnerId(learner.strip_prefix('l')?.parse().ok()?);
-        let cluster = ClusterId(u128::from_str_radix(cluster, 16).ok()?);
-        let owned = OwnerFile { learner, cluster, number: number.parse().ok()?, is_upgraded };
-        (owned.line() == text).then_some(owned)
-    }
-}
 
 /// Writes checkpoints of the state into its store.
 pub struct LsmCheckpointWriter {
@@ -109,21 +69,26 @@ pub struct StoreFactory {
     number: u64,
 }
 
-fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> ClassifiedError + 'a {
-    move |error| {
-        ClassifiedError::new(ErrorClass::of_read(&error), format!("can't {what} {}: {error}", path.display()))
-    }
-}
-
-/// Opens the state in the directory `locked`.
+/// Opens the state in the directory `locked`. If that is the memory engine's, converts it first.
 pub fn open_stores(
     locked: Directory,
     learner: LearnerId,
     limits: Limits,
     options: Options,
 ) -> Result<OpenedDataDir, ClassifiedError> {
-    let directory = locked.path();
-    let owner = find_owner(directory)?;
+    Ok(open_or_convert(locked, learner, limits, options)?)
+}
+
+/// [`open_stores`], with an error that tells a lack of room for the conversion from others.
+#[doc(hidden)]
+pub fn open_or_convert(
+    mut locked: Directory,
+    learner: LearnerId,
+    limits: Limits,
+    options: Options,
+) -> Result<OpenedDataDir, ConversionError> {
+    let directory = &locked.path().to_path_buf();
+    let mut owner = find_owner(directory)?;
     if let Some(OwnerFile { learner: found, .. }) = owner
         && found != learner
     {
@@ -133,11 +98,12 @@ pub fn open_stores(
                 "{} is the store of {found}, not of {learner}: nothing was changed; give {learner} its own --data-dir",
                 directory.display()
             ),
-        ));
+        ).into());
     }
+
     let numbers = numbers(directory)?;
     let highest = numbers.iter().copied().chain(owner.map(|owner| owner.number)).max().unwrap_or(0);
-    let mut folders = StoreFactory { directory: directory.to_path_buf(), limits, options, number: highest };
+    let mut folders = StoreFactory { directory: directory.clone(), limits, options, number: highest };
     let (mut found, mut set_aside) = (None, None);
     if let Some(OwnerFile { number, .. }) = owner {
         let folder = store_path(directory, number);
@@ -151,12 +117,23 @@ pub fn open_stores(
             Err(ClassifiedError { meaning: ErrorClass::Damaged, text }) => {
                 set_aside = Some((quarantine(directory, &folder, numbers.contains(&number))?, text));
             }
-            Err(failure) => return Err(failure),
+            Err(failure) => return Err(failure.into()),
         }
     }
     for other in numbers.into_iter().filter(|number| owner.is_none_or(|owner| owner.number != *number)) {
-        remove(&store_path(directory, other));
+        remove_store(&store_path(directory, other));
     }
+
+    if !checkpoint_numbers(&names(directory).map_err(failed("list", directory))?).is_empty() {
+        if found.is_none() {
+            folders.number += 1;
+            owner = convert(&mut locked, learner, folders.number, limits, options)?;
+            found =
+                owner.map(|owner| open_state(&owner.store_dir(directory), limits, options)).transpose()?;
+        }
+        remove_checkpoints(&mut locked, owner, found.as_ref().map_or(Slot::ZERO, StateMachine::applied))?;
+    }
+
     let machine = match found {
         Some(machine) => machine,
         None => folders.create_store().map_err(|error| {
@@ -173,26 +150,8 @@ pub fn open_stores(
 
 /// The numbers of the stores in a directory.
 fn numbers(directory: &Path) -> Result<Vec<u64>, ClassifiedError> {
-    let mut numbers = Vec::new();
-    for entry in fs::read_dir(directory).map_err(failed("list", directory))? {
-        let name = entry.map_err(failed("list", directory))?.file_name().to_string_lossy().into_owned();
-        if checkpoint_number(&name).is_some() {
-            return Err(ClassifiedError::new(
-                ErrorClass::Wrong,
-                format!(
-                    "{} holds checkpoints of the memory engine: nothing was changed; start with --engine memory, or give another --data-dir: \
-                 the state is then fetched from a peer",
-                    directory.display()
-                ),
-            ));
-        }
-        numbers.extend(store_number(Path::new(&name)));
-    }
-    Ok(numbers)
-}
-
-fn store_path(directory: &Path, number: u64) -> PathBuf {
-    directory.join(format!("{STORE_PREFIX}{number}"))
+    let names = names(directory).map_err(failed("list", directory))?;
+    Ok(names.iter().filter_map(|name| store_number(Path::new(name))).collect())
 }
 
 fn open_state(
@@ -226,50 +185,11 @@ fn quarantine(directory: &Path, folder: &Path, exists: bool) -> Result<PathBuf, 
         let is_quarantined =
             path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(QUARANTINE_PREFIX));
         if is_quarantined && path.is_dir() {
-            remove(&path);
+            remove_store(&path);
         }
     }
     fs::rename(folder, &renamed).map_err(failed("rename", folder))?;
     Ok(renamed)
-}
-
-/// Removes an obsolete store. A failure, such as on a foreign file, only wastes space.
-fn remove(folder: &Path) {
-    if let Err(error) = fs::remove_dir_all(folder)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::warn!(folder = %folder.display(), %error, "can't remove a store that is obsolete");
-    }
-}
-
-/// Reads `owner`, if it exists.
-pub fn find_owner(directory: &Path) -> Result<Option<OwnerFile>, ClassifiedError> {
-    // Without an owner all stores are removed, so its absence must be certain. Only a directory
-    // listing proves it: opening a file also fails with "not found" while its volume is unmounted.
-    let entries: Vec<_> =
-        fs::read_dir(directory).and_then(Iterator::collect).map_err(failed("list", directory))?;
-    if entries.iter().all(|entry| entry.file_name() != OWNER) {
-        return Ok(None);
-    }
-    let path = directory.join(OWNER);
-    let bytes = fs::read(&path).map_err(failed("read", &path))?;
-    OwnerFile::read(&String::from_utf8_lossy(&bytes)).map(Some).ok_or_else(|| {
-        let text = format!(
-            "{} is damaged or of a newer release, so the owner of this store is unknown: nothing was changed; move the directory away and start again: the \
-             state is fetched from a peer",
-            path.display()
-        );
-        ClassifiedError::new(ErrorClass::Damaged, text)
-    })
-}
-
-fn write_owner(directory: &mut impl Disk, owner: OwnerFile) -> io::Result<()> {
-    const TEMPORARY_NAME: &str = "owner.new";
-    let mut file = create_empty(directory, TEMPORARY_NAME)?;
-    file.write_at(0, &mut [IoSlice::new(owner.line().as_bytes())])?;
-    file.sync()?;
-    directory.rename(TEMPORARY_NAME, OWNER)?;
-    directory.sync_directory()
 }
 
 /// If the disk is full, the merge after the next checkpoint tries again.
@@ -302,7 +222,7 @@ impl LsmCheckpointWriter {
     fn remove_before(&self, number: u64) {
         let directory = self.directory.path();
         let older = numbers(directory).into_iter().flatten().filter(|older| *older < number);
-        older.for_each(|older| remove(&store_path(directory, older)));
+        older.for_each(|older| remove_store(&store_path(directory, older)));
     }
 }
 
@@ -378,49 +298,16 @@ impl StoreFactory {
     pub fn create_empty(&mut self, state: &DiskStorage) -> Result<Option<DiskStorage>, String> {
         let last = store_path(&self.directory, self.number);
         if state.flusher().folder() != last {
-            remove(&last);
+            remove_store(&last);
         }
         match self.create_store() {
             Ok(machine) => Ok(Some(machine.into_storage())),
             Err(error) if error.is_no_space() => {
                 // Remove the part that was made before the disk was full.
-                remove(&store_path(&self.directory, self.number));
+                remove_store(&store_path(&self.directory, self.number));
                 Ok(None)
             }
             Err(error) => Err(format!("{}: {error}", self.directory.display())),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use synod_journal::memory::{Fault, MemoryDisk};
-
-    use super::*;
-
-    #[test]
-    fn i16_a_loss_of_power_leaves_the_old_owner_or_the_new_one() {
-        let owner = |number| OwnerFile {
-            learner: LearnerId(1),
-            cluster: ClusterId(2),
-            number,
-            is_upgraded: number > 9,
-        };
-        let mut before = MemoryDisk::new();
-        write_owner(&mut before, owner(9)).unwrap();
-        for after in 0.. {
-            let mut disk = before.copy();
-            disk.plant(after, Fault::PowerLoss);
-            let is_written = write_owner(&mut disk, owner(10)).is_ok();
-            for keeps in [false, true] {
-                let left = disk.after_power_loss(|| keeps);
-                let found = OwnerFile::read(std::str::from_utf8(&left.content(OWNER)).unwrap());
-                let is_old = !is_written && found == Some(owner(9));
-                assert!(is_old || found == Some(owner(10)), "lost at operation {after}: {found:?}");
-            }
-            if is_written {
-                return;
-            }
         }
     }
 }

@@ -1,0 +1,59 @@
+//! The size of the latest checkpoint, found from the first bytes of its files. Most of these bytes
+//! aren't checked against a checksum, so only recovery says which state the files hold.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use synod_protocol::{ClusterId, Slot};
+use synod_store::SnapshotHead;
+
+use super::format::peek;
+use crate::data_dir::{checkpoint_name, checkpoint_numbers, names};
+
+/// This many bytes hold the headers of a file and of its snapshot.
+const HEAD_BYTES: u64 = 512;
+/// No key takes fewer bytes of a file.
+const MIN_RECORD_BYTES: u64 = 32;
+
+/// The latest full checkpoint, with the incremental ones after it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Survey {
+    /// The size of the files.
+    pub(crate) bytes: u64,
+    /// The most keys that one of their states has.
+    pub(crate) keys: u64,
+    pub(crate) newest: Option<NewestState>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewestState {
+    pub(crate) cluster: ClusterId,
+    pub(crate) applied: Slot,
+}
+
+pub(crate) fn survey(directory: &Path) -> io::Result<Survey> {
+    let mut found = Survey::default();
+    for number in checkpoint_numbers(&names(directory)?).into_iter().rev() {
+        let file = match File::open(directory.join(checkpoint_name(number))) {
+            // A running learner has replaced it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            file => file?,
+        };
+        found.bytes += file.metadata()?.len();
+
+        let mut start = Vec::new();
+        file.take(HEAD_BYTES).read_to_end(&mut start)?;
+        let Some((header, chunk)) = peek(&start) else { continue };
+        if let Some(SnapshotHead { applied, keys }) = SnapshotHead::of(chunk) {
+            found.keys = found.keys.max(keys);
+            found.newest.get_or_insert(NewestState { cluster: header.cluster, applied });
+        }
+        if header.base.is_none() {
+            break;
+        }
+    }
+
+    // The number may be corrupt.
+    Ok(Survey { keys: found.keys.min(found.bytes / MIN_RECORD_BYTES), ..found })
+}

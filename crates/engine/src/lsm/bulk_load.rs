@@ -1,0 +1,163 @@
+//! Loads a new store from sorted runs of changes, of which later ones win: an external merge sort
+//! whose runs are the tree's tables. One batch is in memory at a time (I14).
+//!
+//! Calls may be waiting, so it looks no key up, and leaves what it can to the store's own threads:
+//! the key index, and all merges that reads can do without.
+
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+
+use lsm_tree::UserKey;
+use synod_protocol::cluster::Limits;
+use synod_store::{KeyCount, RecordRef, StateMachine, Storage};
+
+use super::encoding::{self, CheckpointHeader, Write};
+use super::error::EngineError;
+use super::flush::metadata_chunks;
+use super::key_index::seal;
+use super::open::open;
+use super::options::Options;
+use super::room::free_bytes;
+use super::tables::Tables;
+use super::tree::{self, Tree};
+
+/// About how many bytes a write takes in a batch, beside its key and value.
+const WRITE_BYTES: u64 = 128;
+/// A larger batch would become several tables anyway.
+const MAX_BATCH_BYTES: u64 = 64 << 20;
+/// No block is read twice, so a larger cache would gain nothing.
+const MAX_CACHE_BYTES: u64 = 1 << 20;
+
+pub(super) struct BulkLoad {
+    folder: PathBuf,
+    limits: Limits,
+    options: Options,
+    tree: Tree,
+    /// Writes that the tree lacks, oldest first.
+    batch: Vec<Write>,
+    batch_bytes: u64,
+    /// Whether the batch continues a run whose beginning is in the tree.
+    continues_run: bool,
+    /// How many runs have ended.
+    ended_runs: u64,
+}
+
+impl BulkLoad {
+    pub(super) fn new(folder: &Path, limits: Limits, options: Options) -> Result<BulkLoad, EngineError> {
+        let options = Options { cache_bytes: options.cache_bytes.min(MAX_CACHE_BYTES), ..options };
+        let tree = Tree::open(folder, options, limits.key_bytes)?;
+        Ok(BulkLoad {
+            folder: folder.into(),
+            limits,
+            options,
+            tree,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            continues_run: false,
+            ended_runs: 0,
+        })
+    }
+
+    /// Forgets all changes.
+    pub(super) fn clear(&mut self) -> Result<(), EngineError> {
+        self.batch.clear();
+        self.batch_bytes = 0;
+        self.continues_run = false;
+        self.ended_runs = 0;
+        self.tree.clear()?;
+        self.tree.remove_obsolete_tables();
+        Ok(())
+    }
+
+    /// Sets or deletes a key.
+    pub(super) fn push(&mut self, key: &[u8], record: Option<RecordRef<'_>>) -> Result<(), EngineError> {
+        let value = record.map(|record| encoding::encode(key, record));
+        let key = encoding::record_key(key);
+
+        // Short runs share a batch. A long one ends its own, so that its tables don't overlap.
+        let is_next_run = self.batch.last().is_some_and(|(last, _)| *last >= key);
+        let is_full = self.batch_bytes >= self.options.spill_bytes.min(MAX_BATCH_BYTES);
+        if is_full || (is_next_run && self.continues_run) {
+            self.write_batch()?;
+            self.continues_run = !is_next_run;
+        }
+
+        self.ended_runs += u64::from(is_next_run);
+        self.batch_bytes += WRITE_BYTES + (key.len() + value.as_ref().map_or(0, Vec::len)) as u64;
+        self.batch.push((key, value));
+        Ok(())
+    }
+
+    fn write_batch(&mut self) -> Result<(), EngineError> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+
+        // The sort is stable, and the first write of each key stays.
+        self.batch.reverse();
+        self.batch.sort_by(|(one, _), (other, _)| one.cmp(other));
+        self.batch.dedup_by(|(one, _), (other, _)| one == other);
+
+        let key_bytes: usize = self.batch.iter().map(|(key, _)| key.len()).sum();
+        self.tree.fit_blocks(key_bytes / self.batch.len())?;
+        self.tree.write(self.batch.drain(..))?;
+        self.batch_bytes = 0;
+
+        // The first run's tables go to the last level as they are. Others need a merge, which the
+        // room that was checked doesn't include.
+        if self.ended_runs == 0
+            || (self.tree.has_backlog() && free_bytes(&self.folder) > 2 * self.tree.bytes())
+        {
+            self.tree.compact(0)?;
+            self.tree.remove_obsolete_tables();
+        }
+        Ok(())
+    }
+
+    /// Makes the keys a checkpoint, with the `rest` of their state, and verifies it.
+    pub(super) fn finish(mut self, rest: StateMachine<KeyCount>) -> Result<(), EngineError> {
+        self.write_batch()?;
+
+        let keys = rest.storage().len();
+        let chunks = metadata_chunks(&rest.snapshot());
+        let digest = seal(&chunks);
+        drop(rest);
+
+        let header = CheckpointHeader { keys, chunks: chunks.len() as u32 };
+        let header: Write = (encoding::HEADER_KEY.to_vec(), Some(header.bytes()));
+        let chunks = (0..)
+            .zip(chunks)
+            .map(|(number, chunk)| (encoding::metadata_key(number).to_vec(), Some(chunk.to_vec())));
+        self.tree.write(std::iter::once(header).chain(chunks))?;
+        drop(self.tree);
+
+        let files = tree::verify(&self.folder);
+        if let Some((file, why)) = files.flaws.iter().chain(&files.unread).next() {
+            return Err(EngineError::Damaged(format!("{file} of the new store {why}")));
+        }
+
+        let written = open(&self.folder, self.limits, self.options)?.snapshot();
+        if seal(&metadata_chunks(&written)) != digest
+            || count_records(&written.keys().tree().tables())? != keys
+        {
+            return Err(EngineError::Damaged("the new store has another state".into()));
+        }
+        Ok(())
+    }
+}
+
+/// Counts the keys, and checks each one's record.
+fn count_records(tables: &Tables) -> Result<u64, EngineError> {
+    let mut count = 0;
+    let mut last: Option<UserKey> = None;
+    for entry in tables.entries_under(encoding::RECORDS, Bound::Unbounded) {
+        let entry = entry?;
+        let is_newest = last.as_deref() != Some(&entry.key.user_key[..]);
+        if is_newest && !entry.key.is_tombstone() {
+            encoding::borrow(&entry.key.user_key[encoding::RECORDS.len()..], &entry.value)?;
+            count += 1;
+        }
+        last = Some(entry.key.user_key);
+    }
+    Ok(count)
+}

@@ -1,0 +1,280 @@
+//! Converts the memory engine's checkpoints into a store. A crash at any step leaves one whole
+//! state (I16), and the history isn't touched.
+//!
+//! | step | the state is in | release 0.1.3 |
+//! |---|---|---|
+//! | 1. Check the room. | the checkpoints | opens them |
+//! | 2. Write a store into `converting`, and sync it. | the checkpoints | opens them |
+//! | 3. Open that store anew, and read all of it. | the checkpoints | opens them |
+//! | 4. Write `owner`. | the checkpoints | opens them |
+//! | 5. Rename `converting` to `store-<number>`. | the store | refuses, and changes nothing |
+//! | 6. Remove the checkpoints. | the store | opens it, once all are gone |
+//!
+//! A checkpoint has no range tombstones, and all but its keys passes through the loader and the
+//! encoder of snapshots. So nothing here knows the parts of the state.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_full};
+use synod_journal::{Directory, Disk};
+use synod_protocol::cluster::Limits;
+use synod_protocol::{LearnerId, Slot};
+use synod_store::{KeyCount, SnapshotError, SnapshotLoader, StateMachine};
+
+use super::bulk_load::BulkLoad;
+use super::error::EngineError;
+use super::open::open;
+use super::options::Options;
+use super::owner::{OwnerFile, write_owner};
+use super::room::{Room, room};
+use super::storage::DiskStorage;
+use crate::checkpoint_files::{self, CheckpointError, QuarantinedFile, Target, VerifyReport};
+use crate::data_dir::{
+    CONVERSION_DIR, QUARANTINE_PREFIX, STORE_PREFIX, checkpoint_name, checkpoint_numbers, discard_conversion,
+};
+
+/// Progress is logged after this many bytes of checkpoints.
+const PROGRESS_BYTES: u64 = 128 << 20;
+
+/// Why the disk engine can't open a directory.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum ConversionError {
+    /// The disk is too small, or has filled up meanwhile. The memory engine can go on.
+    #[error(
+        "no space to convert the checkpoints for the disk engine, which takes about {} MiB, while {} MiB are free: they are unchanged; free \
+         space in the data directory, or start with --engine memory",
+        .0.needed_bytes.div_ceil(1 << 20),
+        .0.free_bytes >> 20
+    )]
+    NoRoom(Room),
+    /// Any other failure.
+    #[error(transparent)]
+    Other(#[from] ClassifiedError),
+}
+
+impl From<ConversionError> for ClassifiedError {
+    fn from(error: ConversionError) -> ClassifiedError {
+        match error {
+            ConversionError::NoRoom(_) => ClassifiedError::new(ErrorClass::Passing, error),
+            ConversionError::Other(error) => error,
+        }
+    }
+}
+
+/// Which side of a conversion has failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Checkpoints(#[from] CheckpointError),
+    #[error(transparent)]
+    Store(#[from] EngineError),
+}
+
+/// The cause of a failure of the new store, without the advice for a store that has the state.
+fn cause_of(error: EngineError) -> io::Error {
+    match error {
+        EngineError::Tree(lsm_tree::Error::Io(source)) | EngineError::Io { source, .. } => source,
+        EngineError::Halfway(error) => cause_of(*error),
+        EngineError::Uncompacted { .. } => io::ErrorKind::StorageFull.into(),
+        EngineError::Damaged(what) => io::Error::other(what),
+        EngineError::Tree(error) => io::Error::other(error.to_string()),
+        EngineError::Image(error) => io::Error::other(error),
+        error @ EngineError::KeysTooLong { .. } => io::Error::other(error.to_string()),
+    }
+}
+
+/// Steps 1 to 5, for the store with this `number`. Returns `None` if no checkpoint has a state.
+pub(super) fn convert(
+    locked: &mut Directory,
+    learner: LearnerId,
+    number: u64,
+    limits: Limits,
+    options: Options,
+) -> Result<Option<OwnerFile>, ConversionError> {
+    discard_conversion(locked.path());
+    // Mostly there is no unfinished checkpoint. One that stays only wastes space.
+    let _ = locked.remove(checkpoint_files::TEMPORARY_NAME);
+
+    let room = room(locked.path(), 0).map_err(unread)?;
+    if !room.is_enough() {
+        return Err(ConversionError::NoRoom(room));
+    }
+
+    let total_bytes = checkpoint_files::survey(locked.path()).map_err(unread)?.bytes;
+    tracing::info!(total_bytes, "converts its checkpoints into a store of the disk engine");
+    let switched = build_and_switch(locked, learner, number, limits, options);
+    discard_conversion(locked.path());
+
+    let cause = match switched {
+        Ok(owner) => return Ok(owner),
+        Err(Failure::Checkpoints(error)) => return Err(ConversionError::Other(error.into())),
+        Err(Failure::Store(error)) => cause_of(error),
+    };
+    if is_full(&cause) {
+        // A quota or another writer has taken what seemed to be free.
+        return Err(ConversionError::NoRoom(Room { free_bytes: 0, ..room }));
+    }
+    let text = format!(
+        "can't convert the checkpoints for the disk engine: {cause}; they are unchanged: start again, or with --engine memory"
+    );
+    Err(ClassifiedError::new(ErrorClass::of_write(&cause), text).into())
+}
+
+fn build_and_switch(
+    locked: &mut Directory,
+    learner: LearnerId,
+    number: u64,
+    limits: Limits,
+    options: Options,
+) -> Result<Option<OwnerFile>, Failure> {
+    let folder = locked.path().join(CONVERSION_DIR);
+    let Built { report, is_upgraded } = build(locked, Some(learner), &folder, limits, options)?;
+
+    // Step 6 must not remove a corrupt file (I12).
+    for QuarantinedFile { name, why, .. } in &report.flaws {
+        let renamed = format!("{QUARANTINE_PREFIX}{name}");
+        locked.rename(name, &renamed).map_err(CheckpointError::io(format!("set {name} aside")))?;
+        tracing::warn!(file = %name, %renamed, %why, "set an unusable checkpoint aside; what is missing is learned again");
+    }
+
+    let Some((_, cluster)) = report.owner else { return Ok(None) };
+    if report.applied == Slot::ZERO {
+        return Ok(None);
+    }
+
+    let owner = OwnerFile { learner, cluster, number, is_upgraded };
+    write_owner(locked, owner).map_err(EngineError::io("write the owner of", &folder))?;
+    locked
+        .rename(CONVERSION_DIR, &format!("{STORE_PREFIX}{number}"))
+        .map_err(EngineError::io("rename", &folder))?;
+    tracing::info!(slot = report.applied.0, keys = report.keys, "converted its checkpoints");
+    Ok(Some(owner))
+}
+
+/// Step 6, once the store of `owner` has opened at the slot `applied`.
+pub(super) fn remove_checkpoints(
+    locked: &mut Directory,
+    owner: Option<OwnerFile>,
+    applied: Slot,
+) -> Result<(), ClassifiedError> {
+    // Somebody may have copied two directories into one.
+    if let Some(newest) = checkpoint_files::survey(locked.path()).map_err(unread)?.newest
+        && (newest.applied > applied || owner.is_some_and(|owner| owner.cluster != newest.cluster))
+    {
+        return Err(ClassifiedError::new(
+            ErrorClass::Wrong,
+            "this directory holds a store, and checkpoints with a state that the store lacks: both are unchanged; move either store-* or \
+             checkpoint-* away",
+        ));
+    }
+
+    let mut remove = || -> io::Result<()> {
+        // The store's name must be durable first.
+        locked.sync_directory()?;
+        // From the newest on, so that the rest is a whole state too.
+        for number in checkpoint_numbers(&locked.names()?).into_iter().rev() {
+            locked.remove(&checkpoint_name(number))?;
+        }
+        locked.sync_directory()
+    };
+    remove().map_err(|error| {
+        let text = format!("can't remove the converted checkpoints: {error}; the store has their state");
+        ClassifiedError::new(ErrorClass::of_write(&error), text)
+    })
+}
+
+fn unread(source: io::Error) -> ClassifiedError {
+    CheckpointError::Unread { name: "the checkpoints".into(), source }.into()
+}
+
+/// Like [`checkpoint_files::read`], for a state that may not fit into memory: loads it into a new
+/// store in `folder`, which must be empty.
+#[doc(hidden)]
+pub fn copy<D: Disk>(
+    mut disk: D,
+    folder: &Path,
+    limits: Limits,
+    options: Options,
+) -> Result<(StateMachine<DiskStorage>, VerifyReport), CheckpointError> {
+    let built = build(&mut disk, None, folder, limits, options);
+    let copied = built.and_then(|built| Ok((open(folder, limits, options)?, built.report)));
+    copied.map_err(|failure| match failure {
+        Failure::Checkpoints(error) => error,
+        Failure::Store(error) => CheckpointError::Io {
+            what: format!("copy the state to {}", folder.display()),
+            source: cause_of(error),
+        },
+    })
+}
+
+/// A verified store.
+struct Built {
+    report: VerifyReport,
+    /// Whether its state has cluster version 3 or higher.
+    is_upgraded: bool,
+}
+
+/// Steps 2 and 3.
+fn build<D: Disk>(
+    disk: &mut D,
+    learner: Option<LearnerId>,
+    folder: &Path,
+    limits: Limits,
+    options: Options,
+) -> Result<Built, Failure> {
+    let mut target = IntoStore { load: Ok(BulkLoad::new(folder, limits, options)?), read_bytes: 0 };
+    let read = checkpoint_files::read_into(disk, learner, limits, &mut target)?;
+    let load = target.load?;
+    let (machine, report) = read.expect("only a failure of the store stops the reading");
+
+    let is_upgraded = machine.cluster_version().is_some();
+    tracing::info!(keys = report.keys, "has read its checkpoints, and verifies the new store");
+    load.finish(machine)?;
+    Ok(Built { report, is_upgraded })
+}
+
+/// Passes the keys of checkpoints on to a store.
+struct IntoStore {
+    /// The store, or its first failure.
+    load: Result<BulkLoad, EngineError>,
+    read_bytes: u64,
+}
+
+impl IntoStore {
+    fn run(&mut self, step: impl FnOnce(&mut BulkLoad) -> Result<(), EngineError>) {
+        if let Ok(load) = &mut self.load
+            && let Err(error) = step(load)
+        {
+            self.load = Err(error);
+        }
+    }
+}
+
+impl Target for IntoStore {
+    type Storage = KeyCount;
+
+    fn start(&mut self) -> KeyCount {
+        self.read_bytes = 0;
+        self.run(BulkLoad::clear);
+        KeyCount::default()
+    }
+
+    fn push(
+        &mut self,
+        loader: &mut SnapshotLoader<KeyCount>,
+        chunk: &[u8],
+    ) -> Result<ControlFlow<()>, SnapshotError> {
+        let mut changes = loader.stream_chunk(chunk)?;
+        self.run(|load| changes.try_for_each(|(key, record)| load.push(key, record)));
+
+        let logged = self.read_bytes / PROGRESS_BYTES;
+        self.read_bytes += chunk.len() as u64;
+        if self.read_bytes / PROGRESS_BYTES > logged {
+            tracing::info!(read_bytes = self.read_bytes, "goes on converting its checkpoints");
+        }
+        Ok(if self.load.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    }
+}

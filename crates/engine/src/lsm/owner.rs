@@ -1,0 +1,125 @@
+//! The file `owner`, which names the learner and its current store. It is replaced atomically
+//! (I16).
+
+use std::fs;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+
+use synod_journal::io_errors::{ClassifiedError, ErrorClass};
+use synod_journal::{Disk, DiskFile};
+use synod_protocol::{ClusterId, LearnerId};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::data_dir::{self, Format, OWNER, STORE_PREFIX, create_empty};
+
+/// How `owner` begins from cluster version 3 on, so that older releases refuse the directory.
+const UPGRADED_FORMAT: &str = "format 2 ";
+
+/// The content of `owner`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OwnerFile {
+    /// The learner that the stores belong to.
+    pub learner: LearnerId,
+    /// The cluster of the state.
+    pub cluster: ClusterId,
+    pub(super) number: u64,
+    /// Whether the state has cluster version 3 or higher.
+    pub(super) is_upgraded: bool,
+}
+
+impl OwnerFile {
+    /// The folder of the store with the state.
+    pub fn store_dir(&self, directory: &Path) -> PathBuf {
+        store_path(directory, self.number)
+    }
+
+    /// The text of `owner`, with a checksum.
+    fn line(&self) -> String {
+        let format = if self.is_upgraded { UPGRADED_FORMAT } else { "" };
+        let fields = format!("{format}{} {:032x} {}", self.learner, self.cluster.0, self.number);
+        format!("{fields} {:016x}\n", xxh3_64(fields.as_bytes()))
+    }
+
+    fn read(text: &str) -> Option<OwnerFile> {
+        let (fields, _) = text.trim_end().rsplit_once(' ')?;
+        let is_upgraded = fields.starts_with(UPGRADED_FORMAT);
+        let (learner, rest) = fields.trim_start_matches(UPGRADED_FORMAT).split_once(' ')?;
+        let (cluster, number) = rest.split_once(' ')?;
+        let learner = LearnerId(learner.strip_prefix('l')?.parse().ok()?);
+        let cluster = ClusterId(u128::from_str_radix(cluster, 16).ok()?);
+        let owned = OwnerFile { learner, cluster, number: number.parse().ok()?, is_upgraded };
+        (owned.line() == text).then_some(owned)
+    }
+}
+
+pub(super) fn store_path(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{STORE_PREFIX}{number}"))
+}
+
+pub(super) fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> ClassifiedError + 'a {
+    move |error| {
+        ClassifiedError::new(ErrorClass::of_read(&error), format!("can't {what} {}: {error}", path.display()))
+    }
+}
+
+/// Reads `owner`, if it exists. That of a conversion counts only once its store is in place.
+pub fn find_owner(directory: &Path) -> Result<Option<OwnerFile>, ClassifiedError> {
+    // Without an owner all stores are removed, so its absence must be certain. Only a directory
+    // listing proves it: opening a file also fails with "not found" while its volume is unmounted.
+    let names = data_dir::names(directory).map_err(failed("list", directory))?;
+    if names.iter().all(|name| name != OWNER) || Format::of(&names) == Some(Format::Checkpoints) {
+        return Ok(None);
+    }
+    let path = directory.join(OWNER);
+    let bytes = fs::read(&path).map_err(failed("read", &path))?;
+    OwnerFile::read(&String::from_utf8_lossy(&bytes)).map(Some).ok_or_else(|| {
+        let text = format!(
+            "{} is damaged or of a newer release, so the owner of this store is unknown: nothing was changed; move the directory away and start again: the \
+             state is fetched from a peer",
+            path.display()
+        );
+        ClassifiedError::new(ErrorClass::Damaged, text)
+    })
+}
+
+pub(super) fn write_owner(directory: &mut impl Disk, owner: OwnerFile) -> io::Result<()> {
+    const TEMPORARY_NAME: &str = "owner.new";
+    let mut file = create_empty(directory, TEMPORARY_NAME)?;
+    file.write_at(0, &mut [IoSlice::new(owner.line().as_bytes())])?;
+    file.sync()?;
+    directory.rename(TEMPORARY_NAME, OWNER)?;
+    directory.sync_directory()
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_journal::memory::{Fault, MemoryDisk};
+
+    use super::*;
+
+    #[test]
+    fn i16_a_loss_of_power_leaves_the_old_owner_or_the_new_one() {
+        let owner = |number| OwnerFile {
+            learner: LearnerId(1),
+            cluster: ClusterId(2),
+            number,
+            is_upgraded: number > 9,
+        };
+        let mut before = MemoryDisk::new();
+        write_owner(&mut before, owner(9)).unwrap();
+        for after in 0.. {
+            let mut disk = before.copy();
+            disk.plant(after, Fault::PowerLoss);
+            let is_written = write_owner(&mut disk, owner(10)).is_ok();
+            for keeps in [false, true] {
+                let left = disk.after_power_loss(|| keeps);
+                let found = OwnerFile::read(std::str::from_utf8(&left.content(OWNER)).unwrap());
+                let is_old = !is_written && found == Some(owner(9));
+                assert!(is_old || found == Some(owner(10)), "lost at operation {after}: {found:?}");
+            }
+            if is_written {
+                return;
+            }
+        }
+    }
+}
