@@ -17,10 +17,10 @@ use crate::support::{LIMITS, Log};
 
 const OPTIONS: Options = Options { cache_bytes: 1 << 20, spill_bytes: 1 << 20, most_overlay_bytes: 1 << 30 };
 
-struct Mounted(PathBuf);
+pub(crate) struct Mounted(pub(crate) PathBuf);
 
 impl Mounted {
-    fn new() -> Result<Mounted, String> {
+    pub(crate) fn new() -> Result<Mounted, String> {
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!(
             "full-disk-{}-{:?}",
             std::process::id(),

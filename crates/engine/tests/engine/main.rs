@@ -5,12 +5,14 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 mod checkpoint_files;
+mod conversion;
 mod corruption;
 mod crash;
 mod differential;
 mod full_disk;
 mod history;
 mod long_history;
+mod long_keys;
 mod range_delete;
 #[path = "../../../../tests/src/skip.rs"]
 mod skip;
