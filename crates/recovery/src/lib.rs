@@ -18,6 +18,7 @@
 
 mod ancestry;
 mod base;
+mod budget;
 mod conclusion;
 mod error;
 mod findings;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use synod_engine::checkpoint_files::{self, CheckpointError};
+use synod_engine::conversion::{self, Contents};
 use synod_engine::lsm;
 use synod_journal::directory::read_only::ReadOnly;
 use synod_operator::archive::{exact_moment, salvage};
@@ -190,9 +191,31 @@ fn generation_in<S: Storage>(machine: &StateMachine<S>) -> Generation {
 }
 
 fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
-    let read = ReadOnly::open(path).map(|disk| checkpoint_files::read(disk, survivors.limits));
-    let (time_us, generation, verified) = match read {
-        Ok(Ok((machine, verified))) => (machine.time_us(), generation_in(&machine), verified),
+    let is_large = match conversion::contents(path) {
+        // A conversion was interrupted while it removed the checkpoints.
+        Ok(Contents::Store) => return read_store(survivors, path, name),
+        Ok(Contents::Checkpoints { memory_bytes }) => !survivors.budget.holds_state(memory_bytes),
+        // Reading them says what is wrong.
+        Ok(Contents::Nothing) | Err(_) => false,
+    };
+
+    let copy = tempfile::tempdir_in(&survivors.scratch).map_err(RecoveryError::Scratch)?.keep();
+    let read = ReadOnly::open(path).map(|disk| -> Result<_, CheckpointError> {
+        if is_large {
+            let (machine, verified) =
+                conversion::copy(disk, &copy, survivors.limits, survivors.budget.store_options())?;
+            Ok((machine.time_us(), generation_in(&machine), verified, Source::Store(Box::new(machine))))
+        } else {
+            let (machine, verified) = checkpoint_files::read(disk, survivors.limits)?;
+            Ok((machine.time_us(), generation_in(&machine), verified, Source::Checkpoints(path.into())))
+        }
+    });
+    let (time_us, generation, verified, source) = match read {
+        Ok(Ok(read)) => read,
+        // The survivor is intact, so it must not be passed over.
+        Ok(Err(CheckpointError::Io { source, .. })) if is_large => {
+            return Err(RecoveryError::Scratch(source));
+        }
         Ok(Err(CheckpointError::OtherLimits)) => return Err(RecoveryError::OtherLimits(name.into())),
         Ok(Err(error)) => return Ok(Err(error.to_string())),
         Err(error) => return Ok(Err(error.to_string())),
@@ -205,8 +228,7 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
 
     survivors.identify(name, cluster)?;
     survivors.stopped.insert(learner.into());
-    let state =
-        Candidate::new(format!("{learner} in {name}"), Source::Checkpoints(path.into()), verified.applied);
+    let state = Candidate::new(format!("{learner} in {name}"), source, verified.applied);
     let state = Candidate { hash: Some(verified.chain), time_us: written_us(&path.join(file)), ..state };
     survivors.states.push(Candidate { generation, ..state }.dated(time_us));
     Ok(Ok(()))
@@ -224,7 +246,7 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
             return Err(format!("{file}: {why}").into());
         }
         copy_store(&store, &copy, false)?;
-        Ok((owner, lsm::open(&copy, survivors.limits, lsm::Options::default())?, written_us(&store)))
+        Ok((owner, lsm::open(&copy, survivors.limits, survivors.budget.store_options())?, written_us(&store)))
     };
     let (owner, machine, time_us) = match open() {
         Ok(opened) => opened,

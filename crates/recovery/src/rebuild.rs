@@ -11,7 +11,6 @@ use synod_operator::archive::KeylessState;
 use synod_operator::backup::{self, Reader, Target, Unpacked};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchHeader, Call, Command, Operation, SessionId, commands};
-use synod_protocol::metamorphic::Cap;
 use synod_protocol::{ClusterVersion, Revision, Slot, Value, is_for_load};
 use synod_store::history::Replay;
 use synod_store::{
@@ -29,8 +28,6 @@ use crate::rescue::Rescue;
 use crate::survivors::{Candidate, Earlier, Source, Survivors};
 use crate::votes::{AcceptorVotes, choose, has_quorum, newest_rosters};
 
-/// A larger backup is loaded into a temporary store on disk, in bytes.
-const MAX_IN_MEMORY_BYTES: Cap<u64> = Cap::size(256 << 20, 1..=2_000);
 /// The size of the chunks of the result, in bytes.
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Microseconds by which a later slot may have an earlier time, since leaders' clocks differ.
@@ -238,11 +235,10 @@ async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Un
     };
 
     file.rewind()?;
-    if file.metadata()?.len().max(bytes) > MAX_IN_MEMORY_BYTES.get() {
-        match lsm::open(&tempfile::tempdir_in(scratch)?.keep(), limits, lsm::Options::default()) {
-            Err(lsm::EngineError::KeysTooLong { .. }) => {}
-            empty => return Ok(Loaded::Disk(read(&file, changes, limits, empty?.into_storage())?.into())),
-        }
+    if !survivors.budget.holds_backup(file.metadata()?.len().max(bytes)) {
+        let empty =
+            lsm::open(&tempfile::tempdir_in(scratch)?.keep(), limits, survivors.budget.store_options())?;
+        return Ok(Loaded::Disk(read(&file, changes, limits, empty.into_storage())?.into()));
     }
     Ok(Loaded::Memory(read(&file, changes, limits, MemoryStorage::default())?.into()))
 }

@@ -14,6 +14,7 @@ use synod_store::{SnapshotOrigin, StateMachine};
 use tempfile::TempDir;
 
 use crate::base::Base;
+use crate::budget::Budget;
 use crate::conclusion::Conclusion;
 use crate::error::RecoveryError;
 use crate::generations::{ClusterName, Generation, Stranger};
@@ -139,6 +140,7 @@ pub(crate) struct PassedOver {
 
 pub(crate) struct Survivors {
     pub(crate) limits: Limits,
+    pub(crate) budget: Budget,
     /// The old cluster, and the first survivor that named it.
     pub(crate) cluster: Option<(ClusterId, String)>,
     pub(crate) states: Vec<Candidate>,
@@ -179,6 +181,7 @@ impl Survivors {
         let scratch = builder.prefix("synod-recover-").permissions(Permissions::from_mode(0o700)).tempdir();
         Ok(Survivors {
             limits,
+            budget: Budget::of_process(),
             cluster: None,
             states: Vec::new(),
             acceptors: Vec::new(),

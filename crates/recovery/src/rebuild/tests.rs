@@ -4,11 +4,15 @@
 use std::fs;
 use std::path::PathBuf;
 
-use synod_protocol::ClusterId;
+use synod_engine::CheckpointWriter;
+use synod_engine::checkpoint_files::CheckpointFiles;
+use synod_journal::Directory;
 use synod_protocol::command::{BatchBuilder, BatchVersion};
+use synod_protocol::{ClusterId, LearnerId};
 use tempfile::TempDir;
 
 use super::*;
+use crate::budget::Budget;
 use crate::votes::tests::acceptor;
 
 /// The id of the cluster that is recovered.
@@ -280,4 +284,25 @@ async fn a_base_that_can_not_be_loaded_gives_way_to_the_next() {
     let scene = Scene::new().learner(&own, 3).learner(&own, 1).acceptor(&own, 2, 4);
     fs::write(scene.folder.path().join("0.backup"), "damaged").unwrap();
     scene.says(&["not used   l1", "base       l2", "everything up to revision 4 "]).await;
+}
+
+#[tokio::test]
+async fn checkpoints_that_do_not_fit_the_memory_are_recovered_through_a_store() {
+    for (memory_bytes, is_stored) in [(1 << 30, false), (100, true)] {
+        let mut scene = Scene::new();
+        scene.survivors.budget = Budget(memory_bytes);
+        let path = scene.folder.path().join("l1");
+
+        let options = checkpoint_files::Options::new(LearnerId(1), Limits::default(), 0);
+        let (mut files, _) = CheckpointFiles::open(Directory::open(&path).unwrap(), options).unwrap();
+        files.begin(log(&PUTS).state(2).snapshot(), ClusterId(OWN.into()), false).unwrap();
+        while files.is_writing() {
+            files.step().unwrap();
+        }
+        drop(files);
+
+        let scene = scene.file(path).quorum(&log(&PUTS), 1, 4);
+        assert_eq!(matches!(scene.survivors.states[0].source, Source::Store(_)), is_stored);
+        scene.says(&["everything up to revision 4 "]).await;
+    }
 }
