@@ -14,6 +14,7 @@
 //! corrupt page is never served: the history then begins after its segment (D9). The caller
 //! provides threads and clocks.
 
+mod backfill;
 mod backpressure;
 mod frame;
 mod retention;
@@ -31,7 +32,9 @@ use synod_journal::io_errors::is_missing;
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::{ClusterVersion, Revision, Slot};
-use synod_store::history::{HistoryPosition, HistoryReadError, HistoryStore, Page, ResumeState, SeekTarget};
+use synod_store::history::{
+    HistoryPosition, HistoryReadError, HistoryStore, OlderEnd, Page, ResumeState, SeekTarget,
+};
 use tracing::warn;
 
 use backpressure::{Backpressure, MAX_PENDING_BYTES, PAUSE_MS};
@@ -40,6 +43,8 @@ use retention::Retention;
 
 /// The subdirectory of a learner's data directory that holds the segments.
 pub const HISTORY_DIR: &str = "past";
+/// A segment of a peer's pages, while it is written.
+const UNFINISHED_FILE: &str = "older.new";
 /// The writer is woken once this many bytes are pending.
 const WRITE_BYTES: u64 = 1 << 20;
 /// Bytes between two entries of the sparse index. From an entry on, a page is found by reading one
@@ -83,6 +88,10 @@ struct FileSet {
     /// The pages that have not been written yet. They follow those in the segments.
     pending: VecDeque<Page>,
     pending_bytes: u64,
+    /// A peer's pages that have not been written yet, newest first. They precede the segments.
+    older: Vec<Page>,
+    /// Whether pages were dropped or refused for lack of room, so that older ones are of no use.
+    is_full: bool,
     /// The numbers of the segments whose files are still to be removed.
     dropped: Vec<u64>,
     /// The segment that retention dropped last. The next segment overwrites its file, since new
@@ -134,8 +143,12 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         max_bytes: u64,
         wake_writer: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<(HistoryFiles<D>, ResumeState)> {
+        let names = disk.names()?;
+        if names.iter().any(|name| name == UNFINISHED_FILE) {
+            disk.remove(UNFINISHED_FILE)?;
+        }
         let mut numbers: Vec<u64> =
-            disk.names()?.iter().filter_map(|name| name.strip_prefix("pages-")?.parse().ok()).collect();
+            names.iter().filter_map(|name| name.strip_prefix("pages-")?.parse().ok()).collect();
         numbers.sort_unstable();
         let mut file_set = FileSet { retention: Retention::read(&mut disk)?, ..FileSet::default() };
         let (end, mut resume) = ((applied.next(), 0), None);
@@ -255,6 +268,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         while file_set.pending_bytes > MAX_PENDING_BYTES {
             file_set.drop_files(u64::MAX);
             file_set.pop_pending();
+            file_set.is_full = true;
             if file_set.backpressure.on_dropped() {
                 file_set.truncations += 1;
                 warn!(
@@ -286,15 +300,28 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         lock(&self.file_set).listed = oldest;
     }
 
+    fn older_end(&self) -> Option<OlderEnd> {
+        lock(&self.file_set).older_end()
+    }
+
+    fn prepend(&self, pages: Vec<Page>) {
+        let mut file_set = lock(&self.file_set);
+        if !file_set.is_full && file_set.older.is_empty() {
+            file_set.older = pages;
+            (self.wake_writer)();
+        }
+    }
+
     fn clear(&self) {
         let mut file_set = lock(&self.file_set);
         file_set.drop_files(u64::MAX);
         (file_set.pending, file_set.pending_bytes) = (VecDeque::new(), 0);
+        file_set.older.clear();
+        file_set.is_full = false;
     }
 
     fn first(&self) -> Option<HistoryPosition> {
-        let file_set = lock(&self.file_set);
-        file_set.files.front().map(|file| file.from).or(file_set.pending.front().map(|page| page.head.from))
+        lock(&self.file_set).first()
     }
 
     fn find(&self, start: SeekTarget) -> Result<Page, HistoryReadError> {
@@ -347,6 +374,10 @@ impl<D> fmt::Debug for HistoryFiles<D> {
 }
 
 impl FileSet {
+    fn first(&self) -> Option<HistoryPosition> {
+        self.files.front().map(|file| file.from).or(self.pending.front().map(|page| page.head.from))
+    }
+
     /// Whether more than `max_bytes` are pending, and the writer is worth waiting for.
     fn must_wait(&mut self, max_bytes: u64, waited_ms: u64) -> bool {
         self.pending_bytes > max_bytes

@@ -9,6 +9,7 @@
 //! [`UndoScans`] rolls the current keys back to an older revision. [`Replay`] rolls a backup
 //! forward.
 
+mod backfill;
 mod entry;
 mod holes;
 mod page;
@@ -28,6 +29,8 @@ use synod_protocol::metamorphic::Cap;
 use synod_protocol::{Revision, Slot};
 
 use crate::storage::RecordRef;
+#[doc(hidden)]
+pub use backfill::OlderEnd;
 pub use entry::{Change, HistoryEntry};
 use holes::{Holes, KeySpan, overlaps};
 use page::{Entries, IndexedPage, OpenPage};
@@ -107,6 +110,17 @@ pub trait HistoryStore: Debug + Send + Sync {
     /// A list is under way at this revision, so the changes after it stay beyond the budget.
     #[doc(hidden)]
     fn keep_for_lists(&self, _oldest: Option<Revision>) {}
+
+    /// Where older pages can be added. `None` if the store is empty, or has no room for them.
+    #[doc(hidden)]
+    fn older_end(&self) -> Option<OlderEnd> {
+        None
+    }
+
+    /// Adds consecutive pages, newest first, at the older end, as far as there is room. They can be
+    /// read once they are durable.
+    #[doc(hidden)]
+    fn prepend(&self, _pages: Vec<Page>) {}
 
     /// Forgets all pages.
     fn clear(&self);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use synod_journal::io_errors::is_full;
 use synod_journal::{Capacity, Disk, DiskFile};
+use synod_protocol::Slot;
 use synod_protocol::metamorphic::Cap;
 use synod_store::history::{Page, PageHeader};
 use tracing::warn;
@@ -28,6 +29,9 @@ const SHORT_LIVED_US: u64 = 60_000_000;
 const MAX_REUSE_AGE_S: u64 = 15;
 /// The number of expired segments that one write removes. Removing takes time, in which pages wait.
 const MAX_REMOVALS: usize = 4;
+/// The least number of the first segment of a history that lacks its beginning. Lower numbers are
+/// left for a backfill.
+const MIDWAY_NUMBER: u64 = 1_000_000_000;
 
 /// How much history is retained.
 #[derive(Clone, Copy)]
@@ -40,7 +44,7 @@ struct Budget {
 }
 
 /// On a small disk, votes and checkpoints need the space more than the history does.
-fn disk_share(capacity: Capacity) -> u64 {
+pub(super) fn disk_share(capacity: Capacity) -> u64 {
     capacity.total_bytes / 8
 }
 
@@ -73,6 +77,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let mut pages = &*pages.make_contiguous();
         while let Some(page) = pages.first() {
             let last = lock(&self.file_set).files.back().copied();
+            if last.is_none() && page.head.from.spot > (Slot::FIRST, 0) {
+                *next = MIDWAY_NUMBER.max(*next);
+            }
             let mut file =
                 last.filter(|last| last.is_open && last.page_bytes < file_bytes).unwrap_or_else(|| {
                     (*next, *packer) = (*next + 1, Packer::default());
@@ -162,7 +169,11 @@ impl<D: Disk + Clone> HistoryFiles<D> {
 }
 
 /// The frames of pages that are written from `offset` on.
-fn frames<'a>(pages: &'a [Page], mut offset: u64, mut packer: Option<&mut Packer>) -> Vec<Frame<'a>> {
+pub(super) fn frames<'a>(
+    pages: &'a [Page],
+    mut offset: u64,
+    mut packer: Option<&mut Packer>,
+) -> Vec<Frame<'a>> {
     let frame = |page| {
         let frame = packer.as_mut().map_or_else(|| Frame::plain(page, offset), |it| it.pack(page, offset));
         offset += frame.bytes();
@@ -238,6 +249,7 @@ impl FileSet {
                 }
             }
             self.truncations += u64::from(is_early);
+            self.is_full = true;
             match self.files.pop_front() {
                 Some(oldest) => {
                     // An oversized file is not recycled, since it would never shrink.

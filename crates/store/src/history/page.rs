@@ -156,6 +156,37 @@ impl Page {
     pub fn entries(&self) -> impl Iterator<Item = (HistoryPosition, HistoryEntry<'_>)> {
         Entries::new(self.head.from, &self.body)
     }
+
+    /// Whether a page that begins at `next` follows this one. Learners may differ in the times of
+    /// one position.
+    #[doc(hidden)]
+    pub fn ends_at(&self, next: HistoryPosition) -> bool {
+        self.head.to.spot == next.spot && self.head.to.revision == next.revision
+    }
+
+    /// The part after the revision `floor` and before `end`, which lies within this page. It has no
+    /// resume state, since that belongs to one learner's checkpoints.
+    pub(super) fn cut(&self, floor: Revision, end: EntryOffset) -> Page {
+        let mut from = self.head.from;
+        let mut to = from;
+        let mut kept = 0..0;
+        let mut entries = Entries::new(from, &self.body);
+        while entries.next().is_some_and(|(before, _)| before.spot < end) {
+            to = entries.at;
+            kept.end = self.body.len() - entries.rest.0.len();
+            if to.revision <= floor {
+                from = to;
+                kept.start = kept.end;
+            }
+        }
+        to.spot = end;
+
+        let bytes = (PageHeader::BYTES + kept.len()) as u64;
+        Page {
+            head: PageHeader { from, to, bookmark: ResumeState::default(), bytes },
+            body: self.body.slice(kept),
+        }
+    }
 }
 
 /// A page in memory with a sparse index, like the restart points in LevelDB's blocks. The first

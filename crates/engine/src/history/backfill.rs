@@ -1,0 +1,155 @@
+//! Puts a peer's pages before the oldest segment, as far as retention would keep them.
+//!
+//! Each run of pages becomes an ordinary segment with the next lower number. It gets its name only
+//! once it is synced, so a crash leaves no gap (I22), and earlier releases read it like any other.
+//! Its age is that of its changes, not of its arrival.
+
+use std::io::Result;
+use std::sync::atomic::Ordering::Relaxed;
+
+use synod_journal::{Capacity, Disk, DiskFile};
+use synod_store::history::{OlderEnd, Page};
+use tracing::warn;
+
+use super::frame::Packer;
+use super::writer::{disk_share, frames};
+use super::{FileSet, HistoryFiles, Segment, UNFINISHED_FILE, WRITE_BYTES, if_exists, lock, segment_name};
+
+impl<D: Disk + Clone> HistoryFiles<D> {
+    /// Writes the pages that were prepended. Call it after each [`HistoryFiles::write`]. If it
+    /// fails, the next call tries again.
+    #[doc(hidden)]
+    pub fn write_older(&self, now_s: u64) -> Result<()> {
+        if lock(&self.file_set).older.is_empty() {
+            return Ok(());
+        }
+
+        let _only_writer = lock(&self.next);
+        let Some((mut segment, pages)) = self.plan_older(self.disk.capacity(), now_s) else { return Ok(()) };
+        let mut disk = self.disk.clone();
+        segment.bytes = self.write_segment(&mut disk, segment.number, &pages).inspect_err(|_| {
+            // The space is worth freeing, and the next attempt does so anyway.
+            let _ = disk.remove(UNFINISHED_FILE);
+        })?;
+        segment.synced_bytes = segment.bytes;
+
+        // A segment that was dropped may have had this number.
+        lock(&self.indexes).retain(|((number, _), _)| *number != segment.number);
+        lock(&self.file_set).record_prepended(segment);
+        Ok(())
+    }
+
+    /// The segment to write, and its pages, oldest first.
+    fn plan_older(&self, capacity: Capacity, now_s: u64) -> Option<(Segment, Vec<Page>)> {
+        let mut file_set = lock(&self.file_set);
+        let next = *file_set.files.front()?;
+
+        // The history may have lost its oldest pages meanwhile.
+        if !file_set.older.first()?.ends_at(next.from) {
+            file_set.older.clear();
+            return None;
+        }
+
+        // Some slots have no time. They are no younger than those after them.
+        let newest_s = file_set.older.iter().find_map(time_s).unwrap_or(next.written_s).min(now_s);
+        let count = if next.number == 0 { 0 } else { self.count_kept(&file_set, newest_s, capacity, now_s) };
+        file_set.is_full |= count < file_set.older.len();
+        file_set.older.truncate(count);
+
+        let pages = Vec::from_iter(file_set.older.iter().rev().cloned());
+        let from = pages.first()?.head.from;
+        let segment = Segment {
+            number: next.number - 1,
+            from,
+            bytes: 0,
+            page_bytes: pages.iter().map(|page| page.head.bytes).sum(),
+            is_open: false,
+            synced_bytes: 0,
+            created_s: 0,
+            written_s: newest_s,
+        };
+        Some((segment, pages))
+    }
+
+    /// How many of the prepended pages retention would keep. The newest is from `changed_s`.
+    fn count_kept(&self, file_set: &FileSet, mut changed_s: u64, capacity: Capacity, now_s: u64) -> usize {
+        let FileSet { files, pending_bytes, older, .. } = file_set;
+        let page_bytes = pending_bytes + files.iter().map(|file| file.page_bytes).sum::<u64>();
+        let disk_bytes = pending_bytes + files.iter().map(|file| file.bytes).sum::<u64>();
+
+        let mut added_bytes = 0;
+        for (count, page) in older.iter().enumerate() {
+            added_bytes += page.head.bytes;
+            changed_s = time_s(page).unwrap_or(changed_s);
+            let is_young = now_s.saturating_sub(changed_s) < self.min_age_s;
+            if !is_young && page_bytes + added_bytes > self.max_bytes {
+                return count;
+            }
+
+            let room_bytes = disk_share(capacity).min(capacity.free_bytes.saturating_sub(added_bytes));
+            if disk_bytes + added_bytes > room_bytes {
+                warn!(
+                    after = %page.head.to.revision,
+                    "its history has reached an eighth of its disk, or the size of the free space: fetches no older \
+                     revisions from its peers; give it a larger disk, and restart it"
+                );
+                return count;
+            }
+        }
+        older.len()
+    }
+
+    /// Makes a whole segment durable. Returns its bytes.
+    fn write_segment(&self, disk: &mut D, number: u64, pages: &[Page]) -> Result<u64> {
+        if_exists(disk.remove(UNFINISHED_FILE))?;
+        let mut file = disk.create(UNFINISHED_FILE)?;
+
+        let mut packer = self.is_packing.load(Relaxed).then(Packer::default);
+        let mut bytes = 0;
+        let mut synced_bytes = 0;
+        for frame in frames(pages, 0, packer.as_mut()) {
+            // Votes on the same disk would queue behind one large sync.
+            if bytes >= synced_bytes + WRITE_BYTES {
+                file.sync()?;
+                synced_bytes = bytes;
+            }
+            file.write_at(bytes, &mut Vec::from_iter(frame.parts()))?;
+            bytes += frame.bytes();
+        }
+        file.sync()?;
+
+        disk.rename(UNFINISHED_FILE, &segment_name(number))?;
+        disk.sync_directory()?;
+        Ok(bytes)
+    }
+}
+
+/// When a page ends, in seconds since 1970, if its header has any time.
+fn time_s(page: &Page) -> Option<u64> {
+    let time_us = page.head.to.time_us.max(page.head.from.time_us);
+    (time_us > 0).then(|| time_us.div_ceil(1_000_000))
+}
+
+impl FileSet {
+    pub(super) fn older_end(&self) -> Option<OlderEnd> {
+        match self.older.last() {
+            Some(oldest) => Some(OlderEnd { position: oldest.head.from, is_writing: true }),
+            None if self.is_full => None,
+            None => Some(OlderEnd { position: self.first()?, is_writing: false }),
+        }
+    }
+
+    fn record_prepended(&mut self, segment: Segment) {
+        self.older.clear();
+        if self.files.front().is_none_or(|next| next.number != segment.number + 1) {
+            // What it precedes was dropped while it was written.
+            self.dropped.push(segment.number);
+            return;
+        }
+
+        self.dropped.retain(|number| *number != segment.number);
+        self.recycled.take_if(|recycled| recycled.number == segment.number);
+        self.sparse_index.retain(|((number, _), _)| *number > segment.number);
+        self.files.push_front(segment);
+    }
+}

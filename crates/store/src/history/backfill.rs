@@ -1,0 +1,83 @@
+//! The history's two ends of a backfill: reading pages backwards for a peer, and putting a peer's
+//! pages before the own ones. Nothing that was compacted is passed on (D9).
+
+use synod_protocol::Revision;
+use synod_protocol::metamorphic::Cap;
+
+use super::{EntryOffset, History, HistoryPosition, HistoryReadError, Page, SeekTarget};
+
+/// The most pages that are read at once. Each costs a read of the disk, however small it is.
+const MAX_PAGES: Cap<usize> = Cap::size(64, 2..=5);
+
+/// The older end of a history store that has room for more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OlderEnd {
+    /// Where the next pages must end.
+    pub position: HistoryPosition,
+    /// Whether the pages before are still being written. Until then the store takes no others.
+    pub is_writing: bool,
+}
+
+impl History {
+    /// About `max_bytes` of the pages that end at `end`, newest first, without the changes up to
+    /// the revision `floor`. There is at least one.
+    #[doc(hidden)]
+    pub fn pages_before(
+        &self,
+        mut end: EntryOffset,
+        floor: Revision,
+        max_bytes: u64,
+    ) -> Result<Vec<Page>, HistoryReadError> {
+        let mut pages = Vec::new();
+        let mut bytes = 0;
+        loop {
+            let page = match self.page_before(end, floor) {
+                Ok(page) => page,
+                Err(error) if pages.is_empty() => return Err(error),
+                // The next request meets this error again.
+                Err(_) => return Ok(pages),
+            };
+            end = page.head.from.spot;
+            bytes += page.head.bytes;
+            pages.push(page);
+            if bytes >= max_bytes || pages.len() >= MAX_PAGES.get() {
+                return Ok(pages);
+            }
+        }
+    }
+
+    fn page_before(&self, end: EntryOffset, floor: Revision) -> Result<Page, HistoryReadError> {
+        let last = SeekTarget::At(match end {
+            (slot, 0) => (slot.previous(), u64::MAX),
+            (slot, entry) => (slot, entry - 1),
+        });
+        if last.is_at_or_after(self.end_position()) || self.holes.deferred_page(last).is_some() {
+            return Err(HistoryReadError::Failed);
+        }
+
+        let whole = if last.is_at_or_after(self.open.from) {
+            self.open.clone().close(self.resume)
+        } else if last.is_at_or_after(self.first_in_memory()) {
+            self.pages[self.pages.partition_point(|it| last.is_at_or_after(it.page.head.to))].page.clone()
+        } else {
+            self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(last)?
+        };
+
+        let page = whole.cut(floor, end);
+        if page.head.to.revision > floor { Ok(page) } else { Err(HistoryReadError::Forgotten) }
+    }
+
+    /// See [`HistoryStore::older_end`](super::HistoryStore::older_end).
+    #[doc(hidden)]
+    pub fn older_end(&self) -> Option<OlderEnd> {
+        self.store.as_ref()?.older_end()
+    }
+
+    /// See [`HistoryStore::prepend`](super::HistoryStore::prepend).
+    #[doc(hidden)]
+    pub fn prepend(&self, pages: Vec<Page>) {
+        if let Some(store) = &self.store {
+            store.prepend(pages);
+        }
+    }
+}
