@@ -75,6 +75,9 @@ impl Service {
             while !is_closed() {
                 host::sleep(CLOSE_POLL).await;
             }
+            // It may hold the lock that `open` takes.
+            drop(is_closed);
+
             let span = Span::current();
             let opened = host::spawn_blocking(move || span.in_scope(open)).await;
             opened.unwrap_or_else(|error| Err(Failure::fatal(error)))

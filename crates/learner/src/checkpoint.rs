@@ -124,6 +124,12 @@ impl Checkpoints {
         self.released
     }
 
+    /// Bytes of the slots that were applied since the last checkpoint that wasn't timed.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn since_bytes(&self) -> u64 {
+        self.since_bytes
+    }
+
     #[cfg(test)]
     pub(crate) fn set_synced(&mut self, slot: Slot) {
         (self.synced, self.released) = (slot, slot);

@@ -1,130 +1,162 @@
 //! What the daemon runs around the deterministic role: the threads and files through which a
-//! learner's checkpoints, history and suspected divergence reach the disk.
+//! learner's checkpoints, history and suspected divergence reach the disk, and its engine.
 
 mod checkpoint_thread;
 mod divergence_file;
+mod engine_choice;
+mod engine_move;
 mod history_thread;
 mod legacy_version;
 mod rate_limit;
 mod restart_files;
+mod upkeep;
 
 use std::path::Path;
 
-use synod_daemon::{Failure, Maintenance, Service, Setup};
-use synod_engine::checkpoint_files::CheckpointFiles;
-use synod_engine::{checkpoint_files, lsm};
-use synod_journal::Disk;
-use synod_protocol::role::{Never, Persist};
-use synod_protocol::{ClusterVersion, LearnerId};
+use synod_console::memory::{MemoryGauge, Usage};
+use synod_daemon::{Failure, Service, Setup};
+use synod_engine::checkpoint_files::{CheckpointError, CheckpointFiles, RecoveredState};
+use synod_engine::conversion::{self, Contents, InMemory};
+use synod_engine::{CheckpointWriter, checkpoint_files, lsm};
+use synod_journal::io_errors::ClassifiedError;
+use synod_journal::{Directory, Disk};
+use synod_protocol::LearnerId;
 use synod_store::{MemoryStorage, Storage};
 
 use crate::config::Config;
 use crate::learner::Learner;
 use checkpoint_thread::CheckpointThread;
 use divergence_file::{DivergenceFile, refuse_wrong_state};
+pub use engine_choice::Engine;
+use engine_choice::max_loaded_bytes;
+use engine_move::EngineMove;
 use history_thread::HistoryThread;
 use restart_files::RestartFiles;
+use upkeep::Upkeep;
 
-/// Where a learner keeps its keys.
-#[allow(missing_docs, reason = "comments on the variants would appear in --help")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Engine {
-    Memory,
-    Disk,
-}
-
-impl<S: Storage> Persist<Never> for CheckpointThread<S> {
-    type Error = String;
-    fn persist(&mut self, _records: Vec<Never>) -> Result<(), String> {
-        Ok(())
-    }
-}
-
-impl<S: Storage> Maintenance<Learner<S>> for CheckpointThread<S> {
-    fn after_batch(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
-        self.after_batch(learner)
-    }
-    fn keep_cluster_version(
-        &mut self,
-        learner: &mut Learner<S>,
-        version: ClusterVersion,
-    ) -> Result<bool, String> {
-        Ok(learner.has_checkpointed(version))
-    }
-    fn on_shutdown(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
-        self.shut_down(learner)
-    }
+/// A directory that an engine has opened.
+enum Loaded {
+    /// With the seed of its hash table.
+    Memory(Box<(CheckpointFiles<Directory>, RecoveredState)>, u64),
+    Disk(Box<lsm::OpenedDataDir>),
 }
 
 /// The learner whose state lies in `data_dir`.
-pub fn open(setup: Setup, data_dir: &Path, engine: Engine) -> Result<Service, Failure> {
+pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service, Failure> {
     // S10: each start is a new incarnation, so that a reply to an earlier one's quorum read is
     // never counted.
-    let id = LearnerId(setup.id);
-    let mut config = Config::new(id, synod_daemon::random_u64(), &setup.cluster);
+    let config = Config::new(LearnerId(setup.id), synod_daemon::random_u64(), &setup.cluster);
+    let gauge = synod_daemon::memory_gauge(&setup.settings);
     refuse_wrong_state(data_dir).map_err(Failure::data)?;
-    let setup = setup
+
+    let unopened = setup
         .at_cluster_version(legacy_version::cluster_version(data_dir, synod_daemon::CLUSTER_VERSION_FILE));
-    let retention = (config.tuning.history_bytes, setup.settings.history_s);
-    match engine {
-        Engine::Memory => {
-            let seed = synod_daemon::random_u64();
-            let options = checkpoint_files::Options::new(id, config.limits, seed);
-            let (setup, (writer, recovered)) =
-                setup.open_data(data_dir, |directory| CheckpointFiles::open(directory, options))?;
-            for aside in &recovered.set_aside {
-                tracing::warn!(
-                    file = aside.name,
-                    renamed = aside.renamed,
-                    why = aside.why,
-                    "set an unusable checkpoint aside; what is missing is learned again"
-                );
-            }
-            warn_of_small_disk(&writer);
-            let mut learner = Learner::recovered(config, recovered.machine, recovered.cluster);
-            if !setup.settings.has_join_rate {
-                learner.join_by_load();
-            }
-            let history = HistoryThread::open(data_dir, &mut learner, retention).map_err(Failure::fatal)?;
-            let divergence = DivergenceFile::open(data_dir, &mut learner).map_err(Failure::fatal)?;
-            let restart = RestartFiles::open(data_dir, &mut learner);
-            let new_storage = move |_: &MemoryStorage| Ok(Some(MemoryStorage::seeded(seed)));
-            Ok(setup.service(
-                learner,
-                CheckpointThread::start(writer, history, divergence, restart, new_storage)
-                    .map_err(Failure::fatal)?,
-            ))
-        }
-        Engine::Disk => {
-            config.engine = "disk";
-            let options = synod_engine::Options::with_cache(config.tuning.engine_cache_bytes);
-            let open = |directory| lsm::open_stores(directory, id, config.limits, options);
-            let (setup, mut opened) = setup.open_data(data_dir, open)?;
-            if !synod_daemon::host::is_virtual() {
-                opened.stores.merge_in_background();
-            }
-            if let Some((renamed, why)) = &opened.set_aside {
-                tracing::warn!(
-                    renamed = %renamed.display(),
-                    why,
-                    "set an unusable store aside; the state is fetched from a peer"
-                );
-            }
-            let mut learner = Learner::recovered(config, opened.machine, opened.cluster);
-            if !setup.settings.has_join_rate {
-                learner.join_by_load();
-            }
-            let history = HistoryThread::open(data_dir, &mut learner, retention).map_err(Failure::fatal)?;
-            let divergence = DivergenceFile::open(data_dir, &mut learner).map_err(Failure::fatal)?;
-            let restart = RestartFiles::open(data_dir, &mut learner);
-            let new_storage = move |state: &_| opened.folders.create_empty(state);
-            Ok(setup.service(
-                learner,
-                CheckpointThread::start(opened.stores, history, divergence, restart, new_storage)
-                    .map_err(Failure::fatal)?,
-            ))
-        }
+    let (setup, loaded) = unopened
+        .clone()
+        .open_data(data_dir, |directory| load(directory, &config, &mut engine, gauge.usage()))?;
+    let ((writer, recovered), seed) = match loaded {
+        Loaded::Memory(opened, seed) => (*opened, seed),
+        Loaded::Disk(opened) => return on_disk(setup, data_dir, config, *opened, gauge),
+    };
+
+    for aside in &recovered.set_aside {
+        tracing::warn!(
+            file = aside.name,
+            renamed = aside.renamed,
+            why = aside.why,
+            "set an unusable checkpoint aside; what is missing is learned again"
+        );
     }
+    warn_of_small_disk(&writer);
+
+    let directory = writer.disk().share();
+    let mut learner = Learner::recovered(config, recovered.machine, recovered.cluster);
+    let new_storage = move |_: &MemoryStorage| Ok(Some(MemoryStorage::seeded(seed)));
+    let checkpoints = start_threads(&setup, data_dir, &mut learner, writer, new_storage)?;
+    let is_history_closed = checkpoints.history().closed_check();
+    let upkeep = Upkeep::new(checkpoints, gauge, Some(EngineMove::new(engine, directory.share())));
+
+    let data_dir = data_dir.to_path_buf();
+    Ok(setup.service(learner, upkeep).reopened_by(
+        move || !directory.is_shared() && is_history_closed(),
+        move || open(unopened, &data_dir, Engine::Disk),
+    ))
+}
+
+/// Loads the state with the engine that is named, or else with the one that it needs. If that is
+/// the disk engine, `engine` says so from then on, also to an attempt that follows an error.
+fn load(
+    mut directory: Directory,
+    config: &Config,
+    engine: &mut Engine,
+    usage: Usage,
+) -> Result<Loaded, ClassifiedError> {
+    let unread = |source| CheckpointError::Unread { name: "the directory".into(), source };
+    if *engine == Engine::Auto && conversion::contents(directory.path()).map_err(unread)? == Contents::Store {
+        *engine = Engine::Disk;
+    }
+
+    if *engine != Engine::Disk {
+        let seed = synod_daemon::random_u64();
+        let options = checkpoint_files::Options::new(config.id, config.limits, seed);
+        let max_bytes = max_loaded_bytes(*engine, usage.limit_bytes, usage.used_bytes);
+        directory = match conversion::open_in_memory(directory, options, max_bytes)? {
+            InMemory::Opened(opened) => return Ok(Loaded::Memory(opened, seed)),
+            InMemory::TooLarge(directory) => directory,
+        };
+        tracing::warn!(
+            limit_bytes = usage.limit_bytes,
+            "its keys don't fit its memory: moves to the disk engine"
+        );
+        *engine = Engine::Disk;
+    }
+
+    let options = lsm::Options::with_cache(config.tuning.engine_cache_bytes);
+    Ok(Loaded::Disk(Box::new(lsm::open_stores(directory, config.id, config.limits, options)?)))
+}
+
+/// The learner over an opened store.
+fn on_disk(
+    setup: Setup,
+    data_dir: &Path,
+    config: Config,
+    mut opened: lsm::OpenedDataDir,
+    gauge: MemoryGauge,
+) -> Result<Service, Failure> {
+    if !synod_daemon::host::is_virtual() {
+        opened.stores.merge_in_background();
+    }
+    if let Some((renamed, why)) = &opened.set_aside {
+        tracing::warn!(
+            renamed = %renamed.display(),
+            why,
+            "set an unusable store aside; the state is fetched from a peer"
+        );
+    }
+
+    let mut learner = Learner::recovered(Config { engine: "disk", ..config }, opened.machine, opened.cluster);
+    let new_storage = move |state: &_| opened.folders.create_empty(state);
+    let checkpoints = start_threads(&setup, data_dir, &mut learner, opened.stores, new_storage)?;
+    Ok(setup.service(learner, Upkeep::new(checkpoints, gauge, None)))
+}
+
+/// Opens the files beside the state for a learner that hasn't started, and starts their threads.
+fn start_threads<S: Storage>(
+    setup: &Setup,
+    data_dir: &Path,
+    learner: &mut Learner<S>,
+    writer: impl CheckpointWriter<Snapshot = S::Snapshot> + Send + 'static,
+    new_storage: impl FnMut(&S) -> Result<Option<S>, String> + Send + 'static,
+) -> Result<CheckpointThread<S>, Failure> {
+    if !setup.settings.has_join_rate {
+        learner.join_by_load();
+    }
+
+    let retention = (setup.cluster.tuning.history_bytes, setup.settings.history_s);
+    let history = HistoryThread::open(data_dir, learner, retention).map_err(Failure::fatal)?;
+    let divergence = DivergenceFile::open(data_dir, learner).map_err(Failure::fatal)?;
+    let restart = RestartFiles::open(data_dir, learner);
+    CheckpointThread::start(writer, history, divergence, restart, new_storage).map_err(Failure::fatal)
 }
 
 /// Warns if the file system is too small for checkpoints.

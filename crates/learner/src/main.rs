@@ -30,9 +30,9 @@ struct Flags {
     /// Directory for this learner's state; created if missing. Each learner needs its own
     #[arg(long, env = "SYNOD_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
-    /// Where the keys are: in memory, with checkpoints on disk; or on disk, for data larger than
-    /// memory. Learners of one cluster may differ. Another engine needs an empty --data-dir
-    #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Memory)]
+    /// Where the keys are. auto takes what the directory has, begins in memory, and moves to disk
+    /// before memory runs out. disk converts the memory engine's directory, for good
+    #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Auto)]
     engine: Engine,
 }
 

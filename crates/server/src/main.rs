@@ -58,9 +58,9 @@ struct Flags {
     /// set, except before a restore
     #[arg(long, env = "SYNOD_NEW_CLUSTER")]
     new_cluster: bool,
-    /// Where the keys are: in memory, with checkpoints on disk; or on disk, for data larger than
-    /// memory
-    #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Memory)]
+    /// Where the keys are. auto takes what the directory has, begins in memory, and moves to disk
+    /// before memory runs out. disk converts the memory engine's directory, for good
+    #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Auto)]
     engine: Engine,
     /// Set a tuning key, over environment and file; may be repeated. synod-learner --help lists the
     /// keys

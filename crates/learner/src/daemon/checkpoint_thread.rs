@@ -108,7 +108,11 @@ impl<S: Storage> CheckpointThread<S> {
         })
     }
 
-    /// Reports a finished checkpoint to the learner, and begins the next if one is due.
+    pub(crate) fn history(&self) -> &HistoryThread {
+        &self.history
+    }
+
+    /// Reports a finished checkpoint to the learner, and updates the files beside its state.
     pub(crate) fn after_batch(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         match self.done.try_recv() {
             Ok(done) => learner.on_checkpoint(done?),
@@ -118,11 +122,29 @@ impl<S: Storage> CheckpointThread<S> {
         self.divergence.update(learner);
         self.restart.update(learner);
         self.history.after_batch(learner);
-        self.rate.set(learner.checkpoint_bytes_per_s());
         if learner.needs_storage() {
             self.supply_storage(learner)?;
         }
+        Ok(())
+    }
+
+    /// Sets the rate that the learner asks for, and begins the next checkpoint if one is due.
+    #[inline]
+    pub(crate) fn begin_if_due(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
+        self.rate.set(learner.checkpoint_bytes_per_s());
         learner.next_checkpoint().map_or(Ok(()), |next| self.begin(next))
+    }
+
+    /// Begins a checkpoint that builds on no earlier one. Returns false if none can begin.
+    pub(crate) fn begin_full(&mut self, learner: &mut Learner<S>) -> Result<bool, String> {
+        let Some(checkpoint) = learner.last_checkpoint() else { return Ok(false) };
+        // A peer's snapshot is written in just that way.
+        self.begin(Checkpoint { is_other: true, ..checkpoint }).map(|()| true)
+    }
+
+    /// Lifts the rate limit.
+    pub(crate) fn hurry(&self) {
+        self.rate.set(u64::MAX);
     }
 
     /// Supplies the learner with an empty storage for a peer's snapshot. If the disk is full, the
@@ -146,15 +168,19 @@ impl<S: Storage> CheckpointThread<S> {
     }
 
     /// Makes a last checkpoint, if there is time for it.
-    pub(crate) fn shut_down(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
-        self.rate.set(u64::MAX);
+    pub(crate) fn write_last(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
+        self.hurry();
         self.wait(learner)?;
         if let Some(last) = learner.last_checkpoint() {
             self.begin(last)?;
             self.wait(learner)?;
         }
-        self.restart.close(learner);
         Ok(())
+    }
+
+    /// The learner ends.
+    pub(crate) fn close(&self, learner: &Learner<S>) {
+        self.restart.close(learner);
     }
 
     fn wait(&mut self, learner: &mut Learner<S>) -> Result<(), String> {

@@ -216,6 +216,19 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.download.as_ref().is_some_and(|download| download.backoff.is_full())
     }
 
+    /// Bytes of the chunks that have arrived of a snapshot.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn fetched_bytes(&self) -> u64 {
+        self.download.as_ref().map_or(0, |download| download.bytes)
+    }
+
+    /// The keys in those chunks.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn fetched_keys(&self) -> Option<&S> {
+        let (_, loader) = self.download.as_ref()?.building.as_ref()?;
+        Some(loader.storage())
+    }
+
     pub(crate) fn status(&self) -> Option<SnapshotProgress> {
         let Download { source, building, bytes, .. } = self.download.as_ref()?;
         let slot = building.as_ref().map(|(slot, _)| *slot);

@@ -64,7 +64,7 @@ impl MemberConfig {
             joins: flags.initial_cluster_state == Some(ClusterState::Existing),
             peer_urls: plan::peer_urls(&flags),
             overrides,
-            engine: choice(variables, "SYNOD_ENGINE")?.unwrap_or(Engine::Memory),
+            engine: choice(variables, "SYNOD_ENGINE")?.unwrap_or(Engine::Auto),
             max_learners: flags.max_learners.unwrap_or(1),
             quota_bytes: flags.quota_backend_bytes.map_or(0, |QuotaBytes(bytes)| bytes),
             compaction: AutoCompaction::of(&flags)?,

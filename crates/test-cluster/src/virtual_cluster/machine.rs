@@ -59,7 +59,7 @@ pub(super) struct Run {
 
 impl Machine {
     pub(super) fn new(host: Host, directory: Option<PathBuf>) -> Machine {
-        Machine { host, directory, engine: Engine::Memory, port: FIRST_PORT, votes: None, run: None }
+        Machine { host, directory, engine: Engine::Auto, port: FIRST_PORT, votes: None, run: None }
     }
 
     pub(super) fn address(&self) -> String {

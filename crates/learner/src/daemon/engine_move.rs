@@ -1,0 +1,281 @@
+//! Moves a running learner from the memory engine to the disk engine, when
+//! [`engine_choice`](super::engine_choice) says so.
+//!
+//! The learner writes a full checkpoint, and serves on while another thread converts that. It
+//! writes no further one, so acceptors keep the later slots (S11). Then it opens again with the
+//! store, and learns those slots as after a crash. Its clients wait only for that, and not for the
+//! whole conversion. If memory gets tight before, it closes at once, and the opening does the rest.
+
+use std::sync::mpsc::{Receiver, channel};
+
+use synod_console::memory::{MemoryGauge, Usage};
+use synod_daemon::host;
+use synod_engine::conversion::{self, Contents};
+use synod_engine::lsm;
+use synod_journal::Directory;
+use synod_store::Storage;
+use tracing::{Span, info, warn};
+
+use super::checkpoint_thread::CheckpointThread;
+use super::engine_choice::{Choice, Engine, Facts, Obstacle, choose};
+use crate::learner::Learner;
+
+/// Memory is measured whenever this part of it has arrived as slots or chunks. Tiny keys take ten
+/// times their bytes, which is still only a percent.
+const MEASURE_DIVISOR: u64 = 1_024;
+/// The conversion's cache is at most this part of the memory, since the keys are still there.
+const CACHE_DIVISOR: u64 = 32;
+/// Ticks, of about a second, until the disk's room is checked again, and until a move that has
+/// failed is tried again.
+const ROOM_TICKS: u32 = 3;
+const RETRY_TICKS: u32 = 30;
+
+enum Stage {
+    Staying,
+    /// The full checkpoint has yet to begin.
+    Due,
+    Checkpointing,
+    /// The result comes from the converting thread.
+    Converting(Receiver<Result<(), String>>),
+    /// The learner is to be opened again.
+    Closing,
+}
+
+/// The move of one learner with the memory engine.
+pub(super) struct EngineMove {
+    /// What its operator has asked for.
+    engine: Engine,
+    directory: Directory,
+    stage: Stage,
+    /// The bytes that had arrived at the last measurement, and how many more make the next one due.
+    measured_at_bytes: u64,
+    measure_after_bytes: u64,
+    /// Why the disk allows no conversion, and the ticks for which that answer stands.
+    disk_trouble: Option<String>,
+    disk_ticks: u32,
+    /// What keeps it from moving, once it should.
+    obstacle: Option<Obstacle>,
+}
+
+impl EngineMove {
+    pub(super) fn new(engine: Engine, directory: Directory) -> EngineMove {
+        EngineMove {
+            engine,
+            directory,
+            stage: Stage::Staying,
+            measured_at_bytes: 0,
+            measure_after_bytes: 0,
+            disk_trouble: None,
+            disk_ticks: 0,
+            obstacle: None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_under_way(&self) -> bool {
+        !matches!(self.stage, Stage::Staying)
+    }
+
+    #[inline]
+    pub(super) fn is_closing(&self) -> bool {
+        matches!(self.stage, Stage::Closing)
+    }
+
+    /// Whether the directory may have a store, beside which no checkpoint may be written.
+    pub(super) fn forbids_checkpoints(&self) -> bool {
+        matches!(self.stage, Stage::Converting(_) | Stage::Closing)
+    }
+
+    /// Why the learner doesn't move although it should, and the remedy.
+    pub(super) fn warning(&self) -> Option<String> {
+        let rest = match self.obstacle? {
+            Obstacle::NamedEngine => {
+                "--engine memory (SYNOD_ENGINE) keeps them there until the process dies: restart it without that, or give it more memory"
+            }
+            Obstacle::Disk => self.disk_trouble.as_deref()?,
+            Obstacle::WayBack => {
+                "below cluster version 6 they move to the disk engine only at the last moment: run `synod admin upgrade`, restart it with \
+                 --engine disk (SYNOD_ENGINE), or give it more memory"
+            }
+        };
+        Some(format!("its keys are outgrowing its memory, and {rest}"))
+    }
+
+    pub(super) fn on_tick(&mut self) {
+        self.measure_after_bytes = 0;
+        self.disk_ticks = self.disk_ticks.saturating_sub(1);
+    }
+
+    /// Measures the memory if that is due, and takes the next step. Begins all checkpoints.
+    #[inline]
+    pub(super) fn after_batch<S: Storage>(
+        &mut self,
+        learner: &mut Learner<S>,
+        checkpoints: &mut CheckpointThread<S>,
+        gauge: &MemoryGauge,
+    ) -> Result<(), String> {
+        // Both counts start over now and then, which only brings a measurement forward.
+        let arrived_bytes = learner.checkpoints.since_bytes() + learner.snapshot_receiver.fetched_bytes();
+        if arrived_bytes.abs_diff(self.measured_at_bytes) >= self.measure_after_bytes {
+            self.measured_at_bytes = arrived_bytes;
+            self.measure(learner, gauge.usage());
+        }
+
+        if self.is_under_way() {
+            self.advance(learner, checkpoints, gauge)
+        } else {
+            checkpoints.begin_if_due(learner)
+        }
+    }
+
+    #[cold]
+    fn measure<S: Storage>(&mut self, learner: &Learner<S>, usage: Usage) {
+        let Usage { limit_bytes, used_bytes } = usage;
+        self.measure_after_bytes = limit_bytes / MEASURE_DIVISOR;
+
+        // The disk is asked only once its answer matters.
+        let facts = facts_of(learner, self.engine, usage);
+        if self.disk_ticks == 0 && !self.is_under_way() && choose(facts) != Choice::Stay {
+            self.disk_trouble = self.lack_of_room(learner);
+            self.disk_ticks = ROOM_TICKS;
+        }
+        let choice = choose(Facts { can_convert: self.disk_trouble.is_none(), ..facts });
+
+        let before = self.obstacle.take();
+        match choice {
+            Choice::Warn(obstacle) => self.obstacle = Some(obstacle),
+            Choice::Move if !self.is_under_way() => {
+                info!(
+                    used_bytes,
+                    limit_bytes, "its keys are outgrowing its memory: moves to the disk engine"
+                );
+                self.stage = Stage::Due;
+            }
+            Choice::MoveAtOnce => {
+                warn!(
+                    used_bytes,
+                    limit_bytes, "memory is short: moves to the disk engine, and serves nobody until then"
+                );
+                self.stage = Stage::Closing;
+            }
+            Choice::Stay | Choice::Move => {}
+        }
+
+        if self.obstacle != before
+            && let Some(warning) = self.warning()
+        {
+            warn!(used_bytes, limit_bytes, "{warning}");
+        }
+    }
+
+    fn lack_of_room<S: Storage>(&self, learner: &Learner<S>) -> Option<String> {
+        // If the files can't be read, the conversion says so.
+        let room = conversion::room(self.directory.path(), 0).ok()?;
+
+        // The checkpoints may lack most of the keys yet.
+        let needed_bytes = room.needed_bytes.max(learner.machine().storage().bytes());
+        (room.free_bytes < needed_bytes).then(|| {
+            format!(
+                "a move to the disk engine needs {} MiB of disk, of which {} are free: free space in its data directory, or give it more \
+                 memory, before the process dies",
+                needed_bytes.div_ceil(1 << 20),
+                room.free_bytes >> 20
+            )
+        })
+    }
+
+    #[cold]
+    fn advance<S: Storage>(
+        &mut self,
+        learner: &mut Learner<S>,
+        checkpoints: &mut CheckpointThread<S>,
+        gauge: &MemoryGauge,
+    ) -> Result<(), String> {
+        checkpoints.hurry();
+        if learner.is_writing_checkpoint() {
+            return Ok(());
+        }
+
+        match &self.stage {
+            Stage::Due => {
+                // A full checkpoint converts fastest, and relies on no file that may have decayed.
+                if checkpoints.begin_full(learner)?
+                    || learner.checkpoints.synced() == learner.machine().applied()
+                {
+                    self.stage = Stage::Checkpointing;
+                }
+            }
+            Stage::Checkpointing if learner.checkpoints.is_disk_full() => {
+                self.postpone("no space for a checkpoint")
+            }
+            Stage::Checkpointing => self.convert(learner, gauge.usage().limit_bytes),
+            Stage::Converting(result) => match result.try_recv() {
+                Ok(Err(why)) if self.has_checkpoints() => self.postpone(&why),
+                // The store has taken over, and the state of the disk is unknown (S3).
+                Ok(Err(why)) => return Err(why),
+                Ok(Ok(())) => self.stage = Stage::Closing,
+                Err(_) => {}
+            },
+            Stage::Staying | Stage::Closing => {}
+        }
+        Ok(())
+    }
+
+    /// Starts the thread that converts the checkpoints. A virtual host does that in no time.
+    fn convert<S: Storage>(&mut self, learner: &Learner<S>, limit_bytes: u64) {
+        let config = learner.state.config.clone();
+        let options =
+            lsm::Options::with_cache(config.tuning.engine_cache_bytes.min(limit_bytes / CACHE_DIVISOR));
+        let directory = self.directory.share();
+        let span = Span::current();
+
+        let (report, result) = channel();
+        let work = move || {
+            // `directory` outlives the store, so that nobody opens that while it is still open.
+            let converted = span.in_scope(|| {
+                lsm::open_stores(directory.share(), config.id, config.limits, options).map(drop)
+            });
+            // The learner may have closed meanwhile.
+            let _ = report.send(converted.map_err(|error| error.text));
+        };
+
+        self.stage = Stage::Converting(result);
+        if host::is_virtual() {
+            work();
+        } else if let Err(error) = std::thread::Builder::new().name("conversion".into()).spawn(work) {
+            self.postpone(&format!("can't start a thread: {error}"));
+        }
+    }
+
+    fn has_checkpoints(&self) -> bool {
+        matches!(conversion::contents(self.directory.path()), Ok(Contents::Checkpoints { .. }))
+    }
+
+    /// Goes on with the memory engine for a while.
+    fn postpone(&mut self, why: &str) {
+        self.stage = Stage::Staying;
+        self.disk_trouble = Some(format!(
+            "its move to the disk engine has failed, and is tried again: check its disk and free space there, or give it more memory ({why})"
+        ));
+        self.disk_ticks = RETRY_TICKS;
+    }
+}
+
+/// The facts, if the disk allows a conversion.
+fn facts_of<S: Storage>(learner: &Learner<S>, engine: Engine, usage: Usage) -> Facts {
+    let state = &learner.state;
+    let own: &S = state.machine.storage();
+    let fetched = learner.snapshot_receiver.fetched_keys();
+    Facts {
+        engine,
+        version: state.version,
+        rank: state.peers().filter(|peer| *peer < state.config.id).count() as u64,
+        peers: state.peers().count() as u64,
+        limit_bytes: usage.limit_bytes,
+        used_bytes: usage.used_bytes,
+        state_bytes: own.memory_bytes(),
+        fetched_bytes: fetched.map_or(0, S::memory_bytes),
+        keys: own.len() + fetched.map_or(0, S::len),
+        can_convert: true,
+    }
+}

@@ -1,0 +1,79 @@
+//! What a learner's event loop does between two batches: it keeps checkpoints going, and watches
+//! the memory.
+
+use synod_console::memory::{MemoryGauge, Usage};
+use synod_daemon::Maintenance;
+use synod_protocol::role::{Never, Persist};
+use synod_protocol::{ClusterVersion, MemoryReport};
+use synod_store::Storage;
+
+use super::checkpoint_thread::CheckpointThread;
+use super::engine_move::EngineMove;
+use crate::learner::Learner;
+
+pub(super) struct Upkeep<S: Storage> {
+    checkpoints: CheckpointThread<S>,
+    gauge: MemoryGauge,
+    /// Absent with the disk engine.
+    engine_move: Option<EngineMove>,
+}
+
+impl<S: Storage> Upkeep<S> {
+    pub(super) fn new(
+        checkpoints: CheckpointThread<S>,
+        gauge: MemoryGauge,
+        engine_move: Option<EngineMove>,
+    ) -> Self {
+        Upkeep { checkpoints, gauge, engine_move }
+    }
+}
+
+impl<S: Storage> Persist<Never> for Upkeep<S> {
+    type Error = String;
+
+    fn persist(&mut self, _records: Vec<Never>) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
+    fn after_batch(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
+        self.checkpoints.after_batch(learner)?;
+        match &mut self.engine_move {
+            Some(engine_move) => engine_move.after_batch(learner, &mut self.checkpoints, &self.gauge),
+            None => self.checkpoints.begin_if_due(learner),
+        }
+    }
+
+    fn on_tick(&mut self) {
+        self.gauge.refresh();
+        self.engine_move.iter_mut().for_each(EngineMove::on_tick);
+    }
+
+    fn memory(&self) -> Option<MemoryReport> {
+        let Usage { limit_bytes, used_bytes } = self.gauge.usage();
+        let is_moving = self.engine_move.as_ref().is_some_and(EngineMove::is_under_way);
+        let warning = self.engine_move.as_ref().and_then(EngineMove::warning);
+        (limit_bytes < u64::MAX).then_some(MemoryReport { used_bytes, limit_bytes, is_moving, warning })
+    }
+
+    fn wants_reopening(&self) -> bool {
+        self.engine_move.as_ref().is_some_and(EngineMove::is_closing)
+    }
+
+    fn keep_cluster_version(
+        &mut self,
+        learner: &mut Learner<S>,
+        version: ClusterVersion,
+    ) -> Result<bool, String> {
+        Ok(learner.has_checkpointed(version))
+    }
+
+    fn on_shutdown(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
+        if !self.engine_move.as_ref().is_some_and(EngineMove::forbids_checkpoints) {
+            self.checkpoints.write_last(learner)?;
+        }
+        self.checkpoints.close(learner);
+        Ok(())
+    }
+}
