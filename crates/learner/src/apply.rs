@@ -184,6 +184,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
             self.checkpoints.on_upgrade(slot, machine.revision());
         }
         self.state.machine = machine;
+        self.history.on_installed(self.state);
 
         let state = &*self.state;
         self.replication.on_installed(slot);
@@ -191,7 +192,6 @@ impl<S: Storage> ApplyLoop<'_, S> {
         self.snapshot_sender.on_installed();
         self.snapshot_receiver.on_installed();
         self.divergence.on_installed(slot, state.machine.state_hash());
-        self.history.on_installed(&state.machine);
         self.tombstones.on_installed();
         self.range_queries.on_installed();
         self.watches.on_installed(state, effects);

@@ -1,9 +1,10 @@
 //! MVCC history: this learner's recent changes, in revision order.
 //!
 //! Watches, range queries at older revisions and [history fetches](fetch) all read from it. It is
-//! local, not replicated state: learners retain different amounts, and a snapshot carries none. A
-//! revision that isn't retained is refused, never skipped (D9).
+//! local, not replicated state: learners retain different amounts, and a snapshot carries none, so
+//! a [backfill] follows it. A revision that isn't retained is refused, never skipped (D9).
 
+mod backfill;
 mod fetch;
 mod scan;
 
@@ -12,12 +13,18 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use synod_protocol::{ClientId, Revision, Value};
+use synod_protocol::{BackfillNote, ClientId, HistoryExtent, LearnerId, Revision, Slot, Value};
 use synod_store::history::{EntryOffset, History, HistoryPosition, HistoryStore, ResumeState};
 use synod_store::{StateMachine, Storage};
 
+use crate::state::State;
+use crate::timer::Out;
+use backfill::Backfill;
+pub(crate) use backfill::{BACKFILL_TIMER, Readiness};
 pub(crate) use fetch::on_history_fetch;
-pub(crate) use scan::{cursor_after, hide_compacted, max_scan_bytes, read_error_result, unchanged_until};
+pub(crate) use scan::{
+    cursor_after, defer_miss, hide_compacted, max_scan_bytes, read_error_result, unchanged_until,
+};
 
 /// The store's history, as a part of a learner. It dereferences to the history for reading.
 #[derive(Clone, Debug)]
@@ -25,18 +32,81 @@ pub(crate) struct LocalHistory {
     history: History,
     /// For each connected archiver, where the last page that it was sent ends.
     page_cursors: BTreeMap<ClientId, EntryOffset>,
+    /// Absent unless the host has a store that takes older pages.
+    backfill: Option<Backfill>,
 }
 
 impl LocalHistory {
     /// An empty history that starts at the applied slot, and retains about `max_bytes`.
     pub(crate) fn new<S: Storage>(machine: &StateMachine<S>, max_bytes: u64) -> LocalHistory {
         let start = HistoryPosition::after_slot(machine.applied(), machine.revision());
-        LocalHistory { history: History::new(start, max_bytes), page_cursors: BTreeMap::new() }
+        LocalHistory {
+            history: History::new(start, max_bytes),
+            page_cursors: BTreeMap::new(),
+            backfill: None,
+        }
     }
 
     /// Continues the history that `store` has on disk.
     pub(crate) fn attach_store(&mut self, store: Arc<dyn HistoryStore>, resume: ResumeState) {
         self.history.attach_store(store, resume);
+    }
+
+    /// Lets the attached store be filled from the peers' histories.
+    pub(crate) fn enable_backfill<S: Storage>(&mut self, state: &mut State<S>) {
+        let machine = &state.machine;
+        if machine.applied() == Slot::ZERO {
+            return self.begin_backfill(Readiness::Fetching(0), state);
+        }
+
+        // A store that has lost all pages needs one to which older ones can lead.
+        if self.history.older_end().is_none() {
+            self.history.close_page(machine.state_hash());
+        }
+        self.begin_backfill(Readiness::Ready, state);
+    }
+
+    fn begin_backfill<S: Storage>(&mut self, readiness: Readiness, state: &mut State<S>) {
+        // D9: this learner may not have applied the last compaction itself.
+        self.history.compact(state.machine.compacted());
+        let backfill = self.backfill.insert(Backfill::new(readiness));
+        state.expects_history = backfill.is_under_way(&self.history, state);
+    }
+
+    /// Passes an event to the backfill, and lets it act.
+    pub(crate) fn drive_backfill<S: Storage>(
+        &mut self,
+        state: &mut State<S>,
+        effects: &mut Out,
+        event: impl FnOnce(&mut Backfill, &State<S>),
+    ) {
+        let Some(backfill) = &mut self.backfill else { return };
+        event(backfill, state);
+        backfill.advance(&self.history, state, effects);
+        state.expects_history = backfill.is_under_way(&self.history, state);
+    }
+
+    pub(crate) fn on_backfill_note<S: Storage>(
+        &mut self,
+        from: LearnerId,
+        note: BackfillNote,
+        state: &mut State<S>,
+        effects: &mut Out,
+    ) {
+        let Some(backfill) = &mut self.backfill else { return };
+        match note {
+            BackfillNote::Ask(end) => backfill.on_ask(from, end, &self.history, state, effects),
+            BackfillNote::Pages(end, pages) => {
+                backfill.on_pages(from, end, &pages, &self.history, state, effects);
+                self.drive_backfill(state, effects, |_, _| {});
+            }
+            // It is meant for clients.
+            BackfillNote::TryPeer => {}
+        }
+    }
+
+    pub(crate) fn extent<S: Storage>(&self, state: &State<S>) -> Option<HistoryExtent> {
+        Some(self.backfill.as_ref()?.extent(&self.history, state))
     }
 
     /// A slot with this value is about to be applied. Returns where its changes are to be recorded.
@@ -52,8 +122,12 @@ impl LocalHistory {
     }
 
     /// A snapshot was installed. The changes that it skipped are unknown, so the history restarts.
-    pub(crate) fn on_installed<S: Storage>(&mut self, machine: &StateMachine<S>) {
-        self.history.reset(HistoryPosition::after_slot(machine.applied(), machine.revision()));
+    pub(crate) fn on_installed<S: Storage>(&mut self, state: &mut State<S>) {
+        let applied = state.machine.applied();
+        self.history.reset(HistoryPosition::after_slot(applied, state.machine.revision()));
+        if self.backfill.is_some() {
+            self.begin_backfill(Readiness::Behind(applied), state);
+        }
     }
 
     /// A checkpoint with this state hash begins. After a restart from it, the history resumes here.

@@ -13,7 +13,7 @@ use crate::apply::Stall;
 use crate::checkpoint::{Checkpoint, Checkpoints};
 use crate::config::Config;
 use crate::divergence::DivergenceDetector;
-use crate::history::LocalHistory;
+use crate::history::{LocalHistory, Readiness};
 use crate::lease_expiry::LeaseExpiry;
 use crate::outbox::Outbox;
 use crate::range_delete::TombstoneCollector;
@@ -102,6 +102,32 @@ impl<S: Storage> Learner<S> {
     /// Keeps the history in this store, whose pages end at `resume`. Call it before the start.
     pub fn keep_history_on(&mut self, store: Arc<dyn HistoryStore>, resume: ResumeState) {
         self.history.attach_store(store, resume);
+    }
+
+    /// Lets this learner fetch the history that it lacks from its peers, and send them its own.
+    /// Call it after [`Learner::keep_history_on`].
+    #[doc(hidden)]
+    pub fn enable_backfill(&mut self) {
+        self.history.enable_backfill(&mut self.state);
+    }
+
+    /// The keys need link and disk before the history does.
+    pub(crate) fn readiness_for_backfill(&self) -> Readiness {
+        let applied = self.state.machine.applied();
+        let transfer = self.snapshot_receiver.status();
+        let is_unsaved = self.checkpoints.is_unsaved();
+        if transfer.is_some() || applied == Slot::ZERO {
+            Readiness::Fetching(transfer.map_or(0, |transfer| transfer.bytes))
+        } else if is_unsaved && (self.checkpoints.is_disk_full() || self.state.suspects_divergence) {
+            // New slots bring its checkpoint no nearer.
+            Readiness::Behind(self.checkpoints.synced())
+        } else if is_unsaved && self.checkpoints.is_writing() {
+            Readiness::Saving
+        } else if is_unsaved || self.snapshot_receiver.is_joining() {
+            Readiness::Behind(applied)
+        } else {
+            Readiness::Ready
+        }
     }
 
     /// Sets how this learner survives crashes, and what it knows from before. Call it before the

@@ -66,6 +66,7 @@ pub use checkpoint::Checkpoint;
 use checkpoint::TIMED_CHECKPOINT;
 pub use config::Config;
 use divergence::MAX_CHAINS_PER_MESSAGE;
+use history::BACKFILL_TIMER;
 pub use learner::Learner;
 use read::{GetHandler, PendingRead, QueryContext, QuorumReply, RangeQueries, ReadKind};
 use replication::RELAY_TIMER;
@@ -186,6 +187,9 @@ impl<S: Storage> Learner<S> {
         self.apply_loop().run(effects);
         self.demand.on_subscribe_tick(self.sessions.has_clients());
         self.lease_expiry.on_subscribe_tick(&self.state);
+        let readiness = self.readiness_for_backfill();
+        self.history
+            .drive_backfill(&mut self.state, effects, |backfill, state| backfill.on_tick(readiness, state));
         self.subscribe_to_all(effects);
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }
@@ -233,6 +237,7 @@ impl<S: Storage> Learner<S> {
                     self.demand.on_read();
                 }
             }
+            Control::Backfill(note) => self.history.on_backfill_note(from, note, &mut self.state, effects),
             Control::HearsLeader => self.relay.on_hears_leader(from, &self.state),
             Control::AskReadSlot(round, roster) if self.state.is_trusted_source(from) => {
                 self.quorum_reads.on_peer_request(from, round, roster)
@@ -536,8 +541,9 @@ impl<S: Storage> Role for Learner<S> {
         let NodeId::Client(from) = from else { return Ok(()) };
         match control {
             Control::AskFreshness => {
-                effects
-                    .send_control(from, Control::Freshness(restart::freshness(&self.state, &self.history)));
+                let mut freshness = restart::freshness(&self.state, &self.history);
+                freshness.history = self.history.extent(&self.state);
+                effects.send_control(from, Control::Freshness(freshness));
                 return Ok(());
             }
             Control::AskKeylessState => {
@@ -647,6 +653,8 @@ impl<S: Storage> Role for Learner<S> {
             self.on_relay_timer(effects);
         } else if timer == TIMED_CHECKPOINT {
             self.checkpoints.on_interval(&self.state.machine, effects);
+        } else if timer == BACKFILL_TIMER {
+            self.history.drive_backfill(&mut self.state, effects, |backfill, _| backfill.on_pause_over());
         }
     }
 
@@ -665,6 +673,9 @@ impl<S: Storage> Role for Learner<S> {
             true => self.state.connected.insert(peer),
             false => self.state.connected.remove(&peer),
         };
+        if let NodeId::Learner(peer) = peer {
+            self.history.drive_backfill(&mut self.state, effects, |backfill, _| backfill.on_link(peer));
+        }
         match (peer, up) {
             (NodeId::Client(client), false) => self.on_client_disconnect(client),
             (NodeId::Learner(learner), false) => self.snapshot_sender.on_disconnect(learner),

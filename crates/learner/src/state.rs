@@ -31,6 +31,8 @@ pub(crate) struct State<S: Storage> {
     pub(crate) machine: StateMachine<S>,
     /// Whether the replicated state may be wrong (S7). If so, it is revealed to nobody.
     pub(crate) suspects_divergence: bool,
+    /// Whether a backfill is worth waiting for.
+    pub(crate) expects_history: bool,
     /// What the proposers were told: the handicap of a leader that has only this learner.
     pub(crate) handicap: Handicap,
     /// The cluster to which this learner's state belongs. Absent until it is known.
@@ -56,6 +58,7 @@ impl<S: Storage> State<S> {
             version: machine.cluster_version(),
             machine,
             suspects_divergence: false,
+            expects_history: false,
             handicap: Handicap::None,
             cluster,
             leader: Ballot::NONE,

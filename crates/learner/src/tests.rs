@@ -2,6 +2,7 @@
 //! files by subject.
 
 mod admission;
+mod backfill;
 mod backups;
 mod checkpoints;
 mod cluster_version;

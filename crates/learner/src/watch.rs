@@ -26,7 +26,7 @@ use synod_store::Storage;
 use synod_store::history::History;
 
 use crate::admission::{Admission, Rejection, Request, may_serve};
-use crate::history::{cursor_after, read_error_result};
+use crate::history::{cursor_after, defer_miss, read_error_result};
 use crate::query::{busy, send_result, truncate_bounds};
 use crate::read::QuorumReads;
 use crate::replication::Demand;
@@ -129,7 +129,10 @@ impl Watches {
             admission.charge_history_scan(from, after.revision, state);
             match unsynced::scan(&keys, after, shared, history, state) {
                 Ok(found) => found.or_else(no_events),
-                Err(error) => Some(read_error_result(error, history, state)),
+                Err(error) => {
+                    let result = read_error_result(error, history, state);
+                    Some(defer_miss(result, after.revision.next(), from, history, state, effects))
+                }
             }
         };
         match result.inspect(|result| admission.charge_result(from, result)) {
@@ -251,15 +254,15 @@ impl Watches {
     }
 
     /// A snapshot was installed. The changes that it skipped aren't known here, so the watches that
-    /// need them must go to another learner.
+    /// need them must go to another learner, or wait for the backfill.
     pub(crate) fn on_installed<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         let oldest = state.machine.revision();
-        self.end_synced(
-            |_, cursor| cursor.revision < oldest,
-            &QueryResult::Elsewhere { oldest },
-            state,
-            effects,
-        );
+        let result = if state.expects_history {
+            QueryResult::RETRY_AT_ONCE
+        } else {
+            QueryResult::Elsewhere { oldest }
+        };
+        self.end_synced(|_, cursor| cursor.revision < oldest, &result, state, effects);
         if state.machine.is_restored() {
             self.end_synced(
                 |_, cursor| cursor.revision > oldest,

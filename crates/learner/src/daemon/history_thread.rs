@@ -50,12 +50,14 @@ impl HistoryThread {
             let files = Arc::new(files);
             host::spawn(write_as_task(Arc::clone(&files), wakeups));
             learner.keep_history_on(files.clone(), resume);
+            learner.enable_backfill();
             return Ok(HistoryThread(files));
         }
         let files = Arc::new(files.pausing_with(std::thread::sleep));
         // In a server, the process may outlive this learner.
         let written = Arc::downgrade(&files);
         std::thread::Builder::new().name(HISTORY_DIR.into()).spawn(move || {
+let mut is_backfill_failing = false;
             while wakeups.recv_timeout(EXPIRY_INTERVAL) != Err(RecvTimeoutError::Disconnected)
                 && let Some(written) = written.upgrade()
             {
@@ -68,9 +70,16 @@ impl HistoryThread {
                 }
                 // The sync before the next checkpoint tries again, and reports an error.
                 let _tried = written.write_back(now_s());
+
+let older = written.write_older(now_s());
+if !is_backfill_failing && let Err(error) = &older {
+warn!(%error, "can't write the older revisions that it has fetched: tries again");
+}
+is_backfill_failing = older.is_err();
             }
         })?;
         learner.keep_history_on(files.clone(), resume);
+        learner.enable_backfill();
         Ok(HistoryThread(files))
     }
 
@@ -94,7 +103,7 @@ async fn write_as_task(files: Arc<HistoryFiles<Folder>>, wakeups: Receiver<()>) 
     loop {
         host::sleep(RETRY_PAUSE).await;
         let is_due = wakeups.try_recv().is_ok() || host::unix_time() >= written_at + EXPIRY_INTERVAL;
-        if is_due && files.write(now_s()).is_ok() {
+        if is_due && files.write(now_s()).is_ok() && files.write_older(now_s()).is_ok() {
             written_at = host::unix_time();
         }
     }

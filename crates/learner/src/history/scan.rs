@@ -1,14 +1,15 @@
 //! What all scans of the history share: their limit, their shortcut for a single key, and how they
 //! treat revisions that are compacted or not retained (D9).
 
-use synod_protocol::Revision;
 use synod_protocol::message::{KeyRange, QueryResult, WatchCursor, WatchEvent};
 use synod_protocol::metamorphic::Cap;
+use synod_protocol::{BackfillNote, ClientId, Control, Revision};
 use synod_store::Storage;
 use synod_store::history::{History, HistoryReadError};
 
 use crate::query::busy;
 use crate::state::State;
+use crate::timer::Out;
 
 /// Maximum bytes of changes that are scanned for one request. No reply is larger.
 const MAX_SCAN_BYTES: Cap<u64> = Cap::size(4 << 20, 300..=3_000);
@@ -54,4 +55,22 @@ pub(crate) fn read_error_result<S: Storage>(
         HistoryReadError::Forgotten => QueryResult::unavailable_before(history.oldest_readable()),
         HistoryReadError::Failed => busy(state),
     }
+}
+
+/// Turns a miss of the history into a wait, if a backfill may yet bring the revision `needed`. A
+/// client gives up after as many misses as there are learners, even if the first has it by then.
+pub(crate) fn defer_miss<S: Storage>(
+    result: QueryResult,
+    needed: Revision,
+    client: ClientId,
+    history: &History,
+    state: &State<S>,
+    effects: &mut Out,
+) -> QueryResult {
+    let may_come = state.expects_history && needed >= history.compacted();
+    if !may_come || !matches!(result, QueryResult::Elsewhere { .. }) {
+        return result;
+    }
+    effects.send_control(client, Control::Backfill(BackfillNote::TryPeer));
+    QueryResult::Busy { retry_ms: state.config.tuning.times.resend_ms }
 }

@@ -27,7 +27,7 @@ use super::list_cursors::ListCursors;
 use super::page::{Keys, MAX_PAGE_KEYS, OldRecords, PageBuilder, build_page};
 use super::quorum_read::QuorumReads;
 use crate::admission::{Admission, Request};
-use crate::history::{read_error_result, unchanged_until};
+use crate::history::{defer_miss, read_error_result, unchanged_until};
 use crate::lease_expiry::LeaseExpiry;
 use crate::query::{busy, send_result, truncate_bounds};
 use crate::replication::Demand;
@@ -153,7 +153,7 @@ impl<S: Storage> RangeQueries<S> {
                 if matches!(&result, QueryResult::Part(page) if page.revision < history.compacted()) {
                     effects.send_control(client, Control::Compacted(history.compacted()));
                 }
-                result
+                defer_miss(result, query.revision.unwrap_or_default(), client, history, state, effects)
             }
         };
         admission.charge_result(client, &result);
