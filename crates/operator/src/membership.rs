@@ -5,6 +5,7 @@
 
 mod edit;
 mod gateways;
+mod last_history;
 mod lost_host;
 mod reconfiguration;
 
@@ -19,6 +20,8 @@ use crate::scoped_cluster::ScopedCluster;
 pub use edit::{AcceptorList, Edit, EditError, MemberAddress, next_roster, parse_node};
 #[doc(hidden)]
 pub use gateways::{current_gateways, gateway_address};
+#[doc(hidden)]
+pub use last_history::{LastHistory, wait_for_backfill};
 #[doc(hidden)]
 pub use lost_host::{HostError, HostReplacement};
 pub use reconfiguration::reconfigure;

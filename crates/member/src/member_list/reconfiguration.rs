@@ -10,10 +10,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_link::host;
+use synod_operator::membership::{LastHistory, wait_for_backfill};
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigReply, ReconfigRequest, Status};
 use synod_protocol::quorum::QuorumSystem;
-use synod_protocol::{AcceptorId, ClusterVersion, DiskId, NodeId, Roster, Rosters, Slot};
+use synod_protocol::{AcceptorId, ClusterVersion, DiskId, LearnerId, NodeId, Roster, Rosters, Slot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::list::{Change, ChangeError, Entry, MemberList, precondition};
@@ -26,6 +27,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 const MAX_LAG_SLOTS: u64 = 1_000;
 /// How long the leader may fail to reach a new acceptor. Other changes wait meanwhile.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a removal waits for a backfill before it fails. etcdctl gives up after 5 seconds.
+const BACKFILL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The replies of a quorum that a change waits for, one after the other, with its checks.
 const REPLIES_PER_CHANGE: u32 = 8;
 
@@ -204,6 +207,7 @@ async fn next_roster(
     if roster.disks.len() != now.disks.len() {
         let quorums = QuorumSystem::majority(roster.disks.keys().copied());
         roster.quorums = quorums.map_err(|error| precondition(&error.to_string()))?;
+        check_history(registry, list, now, &roster).await?;
         check_quorum(registry, &roster, None).await?;
     } else if moved.is_some() && roster.quorums.failures_survived() > 0 {
         check_quorum(registry, &roster, moved).await?;
@@ -234,6 +238,26 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
         Ok((Formation::Open { disk, .. }, None)) if !status.leader.is_none() => Ok(disk),
         Ok(_) | Err(_) => Err(not_in_sync()),
     }
+}
+
+/// Refuses to remove the last member with some history while another is fetching it.
+async fn check_history(
+    registry: &Registry,
+    list: &MemberList,
+    now: &Roster,
+    next: &Roster,
+) -> Result<(), ChangeError> {
+    let file =
+        now.nodes().fold(registry.file().clone(), |file, (node, address)| file.with_node(*node, address));
+    let mut reason = None;
+    let wait = wait_for_backfill(&file, now, next, |latest| reason = Some(latest));
+    if timeout(BACKFILL_TIMEOUT, wait).await.is_ok() {
+        return Ok(());
+    }
+
+    let LastHistory { holder, fetcher } = reason.ok_or(ChangeError::Unhealthy)?;
+    let name = |id: LearnerId| list.with_role(id.into()).map_or(id.to_string(), |member| member.name.clone());
+    Err(ChangeError::LastHistory { holder: name(holder), fetcher: name(fetcher) })
 }
 
 /// Refuses a roster of which no quorum answers at its addresses, where the `moved` one may not be

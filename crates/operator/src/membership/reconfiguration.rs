@@ -19,10 +19,12 @@ use synod_protocol::{
 use tokio::time::{Instant, sleep};
 
 use super::edit::{self, AcceptorList, Edit, next_roster};
+use super::last_history::{LastHistory, wait_for_backfill};
 use super::{Membership, RPC_TIMEOUT, ReconfigurationError, SHORT_TIMEOUT, discover};
 use crate::poller::wait_until_listening;
 use crate::rpc;
 use crate::scoped_cluster::ScopedCluster;
+use crate::waiter::Waiter;
 
 /// Time between two requests to the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -92,6 +94,16 @@ pub(super) async fn reconfigure_and_move(
             reported_number = Some(target.number);
             report(&edit::difference(now, &target));
         }
+
+        let mut waiter = Waiter::new();
+        let explain = |LastHistory { holder, fetcher }| {
+            let reason = format!(
+                "{fetcher} is still fetching the history of {holder}; to do without it, stop {holder}"
+            );
+            waiter.explain(&reason, &mut report);
+        };
+        wait_for_backfill(current, now, &target, explain).await;
+
         if let Some(rosters) =
             drive_reconfiguration(current, &membership.rosters, target, edit, timeout, &mut report).await?
         {
