@@ -7,7 +7,7 @@
 //! | How much memory do the keys take meanwhile? | `Storage::memory_bytes` |
 //! | Is there disk space for a move? | [`room`] |
 //! | How does it move? | [`open_or_convert`], or [`copy`] to leave the directory unchanged |
-//! | How much memory does the disk engine take? | [`with_cache`](crate::Options::with_cache) says. |
+//! | What memory does the disk engine take? | [`with_cache`](crate::Options::with_cache) says. |
 //!
 //! The disk engine takes every `key_bytes` that a cluster may have.
 

@@ -1,9 +1,9 @@
 //! Keys that are up to two bytes longer than the tree takes, stored as in a trie of two levels.
 //!
-//! The first [`STEM_BYTES`] of such a key are its *stem*. The tree's entry for a stem is a *bucket*,
-//! which lists the rest of each key with the address of its record. So keys stay in order, and no
-//! entry holds more than one value. Only a cluster whose limit allows such keys has buckets, and
-//! releases before 0.1.4 refuse its store.
+//! The first [`STEM_BYTES`] of such a key are its *stem*. The tree's entry for a stem is a
+//! *bucket*, which lists the rest of each key with the address of its record. So keys stay in
+//! order, and no entry holds more than one value. Only a cluster whose limit allows such keys has
+//! buckets, and releases before 0.1.4 refuse its store.
 
 use std::collections::BTreeMap;
 use std::io;
