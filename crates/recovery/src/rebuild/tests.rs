@@ -303,6 +303,6 @@ async fn checkpoints_that_do_not_fit_the_memory_are_recovered_through_a_store() 
 
         let scene = scene.file(path).quorum(&log(&PUTS), 1, 4);
         assert_eq!(matches!(scene.survivors.states[0].source, Source::Store(_)), is_stored);
-        scene.says(&["everything up to revision 4 "]).await;
+        scene.says(&["nothing: a quorum"]).await;
     }
 }
