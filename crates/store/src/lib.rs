@@ -56,5 +56,7 @@ pub use snapshot::{
     BackupError, BackupReader, BackupWriter, Chunk, Cursor, DeltaBase, SnapshotDelta, SnapshotError,
     SnapshotLoader, SnapshotOrigin, SnapshotReader, SnapshotSummary, StateSnapshot,
 };
+#[doc(hidden)]
+pub use snapshot::{KeyCount, SnapshotHead};
 pub use state_machine::{ApplyResult, StateMachine};
 pub use storage::{KeylessSnapshot, Record, RecordRef, Snapshot, Storage};

@@ -255,6 +255,10 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
         self.engine.bytes()
     }
 
+    fn memory_bytes(&self) -> u64 {
+        self.engine.memory_bytes()
+    }
+
     fn is_full(&self) -> bool {
         self.engine.is_full()
     }

@@ -16,6 +16,7 @@ mod backup;
 mod format;
 mod loader;
 mod reader;
+mod streaming;
 
 use std::ops::{Bound, ControlFlow};
 
@@ -35,6 +36,7 @@ pub use backup::{BackupError, BackupReader, BackupWriter};
 use format::{Base, Encoder, Header};
 pub use loader::{SnapshotError, SnapshotLoader};
 pub use reader::{SnapshotReader, SnapshotSummary};
+pub use streaming::{KeyCount, SnapshotHead};
 
 /// The maximum bytes of tombstones and older versions that are skipped for one chunk. So a chunk
 /// may have no items.
