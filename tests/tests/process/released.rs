@@ -98,11 +98,12 @@ async fn the_readmes_program_puts_gets_and_deletes() {
     assert_eq!(daemons.client().get("greeting").await.unwrap().value, None);
 }
 
-/// Each learner answers alone, so that it can't take the other one's state.
+/// Each learner answers alone, so that it can't take the other one's state. That of l1 is in
+/// checkpoints, which the disk engine converts.
 #[tokio::test]
 async fn data_of_earlier_releases_opens_whole_with_each_engine() {
     for release in releases() {
-        for (learner, other, engine) in [(1, 2, "memory"), (2, 1, "disk")] {
+        for (learner, other, engine) in [(1, 2, "memory"), (2, 1, "disk"), (1, 2, "disk")] {
             let mut daemons = Daemons::prepare("released-data", (3, 1, 2), "[tuning]");
             let text = read_to_string(&daemons.file).unwrap().replace("process-test", "released");
             std::fs::write(&daemons.file, &text).unwrap();

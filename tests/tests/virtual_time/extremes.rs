@@ -53,8 +53,7 @@ async fn works(mut values: Vec<(&'static str, i64)>) {
     if values.iter().all(|(key, _)| *key != "segment_bytes") {
         values.push(("segment_bytes", 1 << 20));
     }
-    // The disk engine refuses the longest keys.
-    let mut daemons = Daemons::prepare_with("extremes", (3, 1, 2), &tables(&values), |builder| builder);
+    let mut daemons = Daemons::prepare("extremes", (3, 1, 2), &tables(&values));
     daemons.start_all();
     daemons.form().await;
     let (limits, client) = (daemons.cluster.limits, daemons.client());
