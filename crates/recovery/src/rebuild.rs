@@ -263,6 +263,7 @@ fn read<S: Storage>(
 
         let rights = reader.rights().clone();
         let etcd_passwords = reader.etcd_passwords();
+        let raised_value_bytes = reader.raised_value_bytes();
         let SnapshotSummary { applied, revision, .. } = reader.finish()?.summary;
         let mut machine = match keyless.flatten() {
             Some(keyless) => loader.finish_exactly(limits, &keyless.chunks)?,
@@ -270,6 +271,7 @@ fn read<S: Storage>(
             None => loader.finish(limits, (end.unwrap_or(applied), revision), rights, None),
         };
         machine.add_etcd_passwords(etcd_passwords);
+        machine.assume_value_limit(raised_value_bytes);
         if machine.revision() != revision {
             return Err("its state file has another revision than its changes".into());
         }

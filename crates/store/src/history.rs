@@ -13,6 +13,7 @@ mod backfill;
 mod entry;
 mod holes;
 mod page;
+mod raised_limit;
 mod replay;
 mod undo;
 
@@ -35,6 +36,7 @@ pub use entry::{Change, HistoryEntry};
 use holes::{Holes, KeySpan, overlaps};
 use page::{Entries, IndexedPage, OpenPage};
 pub use page::{EntryOffset, HistoryPosition, Page, PageHeader, ResumeState};
+pub(crate) use raised_limit::RaisedLimit;
 pub use replay::{RecoveryTarget, Replay, ReplayError};
 pub use undo::{UndoRecords, UndoScans};
 

@@ -11,6 +11,7 @@ use synod_protocol::rights::Rights;
 use synod_protocol::{LeaseId, Revision, Slot, wire};
 
 use super::entry::HistoryEntry;
+use super::raised_limit::RaisedLimit;
 use super::{HistoryPosition, Page};
 
 /// The target of a point-in-time recovery.
@@ -57,6 +58,7 @@ pub struct Replay {
     /// valid state.
     partial_slot: Vec<Page>,
     changed: BTreeMap<Bytes, Option<Record>>,
+    raised_value_bytes: u64,
     /// The leases, each with its time to live in milliseconds.
     pub leases: BTreeMap<LeaseId, u64>,
     /// Users and roles.
@@ -80,6 +82,7 @@ impl Replay {
             untimed: None,
             partial_slot: Vec::new(),
             changed: BTreeMap::new(),
+            raised_value_bytes: 0,
             leases,
             rights,
         }
@@ -153,12 +156,24 @@ impl Replay {
                 self.changed.insert(Bytes::copy_from_slice(change.key), change.record_after());
             }
             HistoryEntry::Granted(lease, ttl_ms) => drop(self.leases.insert(lease, ttl_ms)),
-            HistoryEntry::Ended(lease) => drop(self.leases.remove(&lease)),
+            HistoryEntry::Ended(lease) => {
+                if self.leases.remove(&lease).is_none()
+                    && let Some(raised) = RaisedLimit::of_unknown_lease(lease)
+                {
+                    self.raised_value_bytes = raised.value_bytes;
+                }
+            }
             HistoryEntry::Rights(change) => {
                 self.rights.apply(wire::decode_opaque(change).map_err(|_| hole)?).map_err(|_| hole)?;
             }
         }
         Ok(())
+    }
+
+    /// The bytes to which the replayed slots have raised the limit of a value, or 0.
+    #[doc(hidden)]
+    pub fn raised_value_bytes(&self) -> u64 {
+        self.raised_value_bytes
     }
 
     /// Whether the pages so far reach the target.
