@@ -302,7 +302,7 @@ impl Request<'_> {
     fn reveals_keys(self) -> bool {
         match self {
             Request::Gets | Request::Watch(_) => true,
-            Request::RangeQuery(query) => query.want != QueryKind::Gateways,
+            Request::RangeQuery(query) => query.want != QueryKind::Gateways && !query.wants_value_limit(),
             Request::HistoryFetch(request) => !matches!(request, HistoryRequest::Hold { .. }),
             Request::Attach
             | Request::Get(_)

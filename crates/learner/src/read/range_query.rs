@@ -115,6 +115,12 @@ impl<S: Storage> RangeQueries<S> {
             return send_result(client, query.id, rejection.into_result(state), state, effects);
         }
         let result = match query.want {
+            QueryKind::Count if query.wants_value_limit() => QueryResult::Part(RangePage {
+                revision: state.machine.revision(),
+                count: state.machine.raised_value_bytes(),
+                found: Vec::new(),
+                next: None,
+            }),
             QueryKind::Rights => {
                 let mut rights = admission.visible_rights(client, query.keys.single(), state);
                 if query.wants_etcd_passwords()
