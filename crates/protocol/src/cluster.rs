@@ -25,6 +25,7 @@ use crate::version::ClusterVersion;
 
 pub use crate::compat::in_cluster::*;
 pub use crate::limits::Limits;
+use crate::limits::MAX_VALUE_BYTES;
 pub use file::{ReadError, tables};
 use nodes::{check_address, nodes};
 pub use nodes::{is_loopback, port_of};
@@ -245,7 +246,7 @@ impl Cluster {
             None => QuorumSystem::majority(acceptors.keys().copied())?,
         };
         check_numbers(&file.limits, &tuning)?;
-        tuning.clamp_to_effective(&file.limits);
+        tuning.clamp_to_effective();
         tuning.times = Timeouts::new(tuning.election_timeout_ms, RoundTrips::default());
         file.settings.check()?;
         let cluster = Cluster {
@@ -318,10 +319,9 @@ fn check_numbers(limits: &Limits, tuning: &Tuning) -> Result<(), ClusterError> {
             return number(&format!("[tuning] {key}"), value, format!("{max_chunk} or less, to fit a frame"));
         }
     }
-    let max_value = (codec::CAP_CLIENT / 2) as u64;
     let ranges = [
         ("key_bytes", limits.key_bytes, 1, 64 << 10),
-        ("value_bytes", limits.value_bytes, 1, max_value),
+        ("value_bytes", limits.value_bytes, 1, MAX_VALUE_BYTES),
         ("session_window", limits.session_window, 1, 1 << 20),
         ("sessions", limits.sessions, 1, 10_000_000),
     ];

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::Limits;
+use crate::limits::MAX_VALUE_BYTES;
 use crate::transport::timeouts::Timeouts;
 
 /// Minimum bytes that a slot may cost in an acceptor's journal, which is written in whole blocks.
@@ -24,8 +24,9 @@ pub fn journal_bytes(value_bytes: u64) -> u64 {
 const HUGE: u64 = 1 << 50;
 /// The same for a time in milliseconds: about a month.
 const MONTH_MS: u64 = 30 * 24 * 3_600_000;
-/// The leader's queue must hold one proposal, which exceeds the largest value by less than this.
-const PROPOSAL_MARGIN_BYTES: u64 = 2 << 20;
+/// The leader's queue must hold one proposal, which exceeds its largest value by less than 2 MiB.
+/// A leader doesn't know how far the limit of a value was raised.
+const MIN_QUEUE_BYTES: u64 = MAX_VALUE_BYTES + (2 << 20);
 
 macro_rules! tuning {
     ($($(#[doc = $doc:literal])+ $name:ident = $default:expr, $min:expr, $effective:expr;)+) => {
@@ -59,10 +60,9 @@ macro_rules! tuning {
 
             /// Moves each value into its effective range. Returns `key = value` for those that
             /// moved.
-            pub(crate) fn clamp_to_effective(&mut self, limits: &Limits) -> Vec<String> {
+            pub(crate) fn clamp_to_effective(&mut self) -> Vec<String> {
                 let given = self.clone();
                 $(self.$name = self.$name.clamp(*$effective.start(), *$effective.end());)+
-                self.queue_bytes = self.queue_bytes.max(limits.value_bytes.saturating_add(PROPOSAL_MARGIN_BYTES));
                 let moved = [$((stringify!($name), given.$name, self.$name),)+].into_iter().filter(|(_, old, new)| old != new);
                 moved.map(|(key, _, value)| format!("{key} = {value}")).collect()
             }
@@ -91,7 +91,7 @@ tuning! {
     batch_bytes = 64 << 10, 1, 1..=HUGE;
     /// Maximum bytes of commands queued at the leader. Beyond that, or beyond what it can propose
     /// in about 200 ms, clients are refused as Busy (backpressure).
-    queue_bytes = 64 << 20, 1, 1..=HUGE;
+    queue_bytes = 64 << 20, 1, MIN_QUEUE_BYTES..=HUGE;
     /// Maximum bytes of chosen values that a leader keeps for acceptors and learners that are
     /// behind. Beyond that, clients are refused as Busy.
     retained_bytes = 256 << 20, 1, 1..=HUGE;

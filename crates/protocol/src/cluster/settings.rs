@@ -74,7 +74,7 @@ impl Settings {
     pub fn parse_with(text: &str, overrides: &[Override]) -> Result<Settings, ClusterError> {
         let file: File = toml::from_str(text)?;
         let placement = file.placement()?;
-        let File { mut settings, mut tuning, limits, .. } = file;
+        let File { mut settings, mut tuning, .. } = file;
         settings.placement = placement;
         overrides.iter().try_for_each(|setting| apply_override(&mut tuning, &mut settings, setting))?;
 
@@ -85,7 +85,7 @@ impl Settings {
         }
 
         tuning.retain(|key, _| !RETIRED.contains(&key));
-        settings.clamped_tuning = tuning.try_into::<Tuning>()?.clamp_to_effective(&limits);
+        settings.clamped_tuning = tuning.try_into::<Tuning>()?.clamp_to_effective();
         settings.check().map(|()| settings)
     }
 
@@ -180,7 +180,7 @@ mod tests {
         let file = format!("name = \"x\"\n{tables}{tuning}");
         assert_eq!(Cluster::parse(&file, &[]).unwrap().tuning.times.election_timeout_ms, 50);
         let clamped = Settings::parse(&file).unwrap().clamped_tuning;
-        assert_eq!(clamped, ["election_timeout_ms = 50", "queue_bytes = 3145728"]);
+        assert_eq!(clamped, ["election_timeout_ms = 50", "queue_bytes = 6291456"]);
     }
 
     #[test]
