@@ -29,6 +29,7 @@ mod log_outputs;
 mod own_roles;
 pub mod plan;
 mod quota;
+mod request_size;
 mod roles;
 mod serving;
 mod whereabouts;

@@ -127,6 +127,7 @@ fn examine_snapshot(database: &Path, value_bytes: u64) -> Result<(u128, Vec<Clus
     hash = wire::hash_of(&(hash, reader.leases(), reader.rights()));
 
     let sources = reader.sources();
+    let value_bytes = value_bytes.max(reader.raised_value_bytes());
     let verified = reader.finish()?;
     if verified.longest_value > value_bytes {
         bail!(

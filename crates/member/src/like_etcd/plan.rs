@@ -13,7 +13,7 @@ use crate::member_list::{Entry, MemberList};
 use crate::syntax::{address, host, is_connectable, socket_path};
 
 /// etcd's default request size, and the largest that a cluster supports.
-const VALUE_BYTES: (u64, u64) = (3 << 19, 4 << 20);
+const VALUE_BYTES: (u64, u64) = (3 << 19, synod_protocol::MAX_VALUE_BYTES);
 /// etcd's default peer URL.
 pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 /// etcd's default client URL.
@@ -87,7 +87,7 @@ pub(super) fn founders(cluster_id: u64, mut members: Vec<Entry>, own: u64) -> Re
     Ok((list, number))
 }
 
-/// The largest value of a new cluster.
+/// The largest value that these flags ask for.
 pub(super) fn value_bytes(flags: &Flags) -> u64 {
     (flags.max_request_bytes.unwrap_or(0) as u64).clamp(VALUE_BYTES.0, VALUE_BYTES.1)
 }

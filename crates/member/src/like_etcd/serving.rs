@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use super::config::MemberConfig;
 use super::home::Home;
 use super::roles::{MemberRoles, POLL_INTERVAL};
-use super::{plan, quota};
+use super::{plan, quota, request_size};
 use crate::composition::announce;
 use crate::gateway::{ClientPorts, Gateway};
 use crate::member_list::{Change, ChangeError, Entry, REQUEST_TIMEOUT, Registry, SILENCE_TIMEOUT, change};
@@ -43,10 +43,7 @@ pub(super) fn warn_of_flags(config: &MemberConfig, home: &Home) {
         );
     }
 
-    let limit = home.record.value_bytes;
-    if config.flags.max_request_bytes.is_some_and(|wanted| wanted as u64 != limit) {
-        warn!("--max-request-bytes is {limit} here: 1.5 to 4 MiB, fixed at the first start");
-    }
+    request_size::warn_of_flag(&config.flags, home);
 }
 
 pub(super) async fn serve(
@@ -72,7 +69,13 @@ async fn serve_clients(
 ) -> Result<Infallible> {
     let MemberRoles { server, home, registry, .. } = roles;
     let quota_bytes = config.flags.quota_backend_bytes.map(|_| config.quota_bytes);
-    let mut own = Entry { name: plan::name(&config.flags).into(), quota_bytes, ..home.record.own().clone() };
+    let request_bytes = request_size::wanted(&config.flags, home);
+    let mut own = Entry {
+        name: plan::name(&config.flags).into(),
+        quota_bytes,
+        request_bytes,
+        ..home.record.own().clone()
+    };
     if !own.is_admitted && !own.is_learner {
         insist(registry, &Change::Publish(own.clone())).await;
         insist(registry, &Change::Admit(own.id)).await;
@@ -91,6 +94,10 @@ async fn serve_clients(
     // Whoever finds the port open finds this member's URLs in the list, if the cluster serves.
     let is_published =
         is_served && timeout(LEADER_WAIT, change(registry, &publish)).await.is_ok_and(|it| it.is_ok());
+    if is_published {
+        // If this takes longer, it happens beside the clients' calls.
+        let _ = timeout(LEADER_WAIT, request_size::raise_if_agreed(roles, &client)).await;
+    }
 
     let start = async {
         if !is_served {
@@ -99,12 +106,12 @@ async fn serve_clients(
         become_ready(registry, gateway, (!is_published).then_some(&publish)).await;
         match config.compaction {
             Some(compaction) if !home.is_legacy => {
-                tokio::join!(biased; follow_quota(roles), compaction.run(&client, gateway)).0
+                tokio::join!(biased; follow_limits(roles), compaction.run(&client, gateway)).0
             }
             Some(_) | None => {
                 // Otherwise its session expires.
                 let _ = client.close().await;
-                follow_quota(roles).await
+                follow_limits(roles).await
             }
         }
     };
@@ -113,6 +120,10 @@ async fn serve_clients(
         never = gateway.serve() => Ok(never),
         never = start => Ok(never),
     }
+}
+
+async fn follow_limits(roles: &MemberRoles) -> Infallible {
+    tokio::join!(biased; follow_quota(roles), request_size::follow(roles)).0
 }
 
 /// Keeps the quota in line with the voters' flags, as they come and go.

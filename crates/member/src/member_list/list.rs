@@ -34,6 +34,10 @@ pub struct Entry {
     /// The size quota that its flags name, 0 for none. Releases before 0.1.3 drop it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
+    /// The limit of a value that its flags name, if that is above the one of the formation.
+    /// Releases before 0.1.4 drop it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub request_bytes: Option<u64>,
 }
 
 impl Entry {
@@ -294,6 +298,7 @@ impl MemberList {
                 let member = next.by_number_mut(own.number).ok_or_else(not_found)?;
                 member.id = own.id;
                 member.quota_bytes = own.quota_bytes;
+                member.request_bytes = own.request_bytes;
                 member.name.clone_from(&own.name);
                 member.client_urls.clone_from(&own.client_urls);
                 if self.is_sole_voter(own.number) {
