@@ -65,6 +65,7 @@ mod strangers;
 #[path = "../shared/turnover.rs"]
 mod turnover;
 mod unfinished_change;
+mod value_limit;
 
 use daemons::Daemons;
 use seeds::{for_seeds, seed, small_caps};

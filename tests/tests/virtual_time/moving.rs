@@ -301,6 +301,23 @@ fn an_import_refuses_a_gateway_of_its_own_cluster() {
 }
 
 #[test]
+fn an_import_follows_a_raised_limit() {
+    for_seeds(async || {
+        let site = Move::prepare("[limits]\nvalue_bytes = 1024").await;
+        site.old.put("copied", vec![0; 2_000]).await.unwrap();
+        site.new.raise_value_limit(2_000).await.unwrap();
+        let import = site.import("", false);
+        site.wait_for("copied").await;
+
+        site.new.raise_value_limit(100_000).await.unwrap();
+        site.old.put("followed", vec![0; 100_000]).await.unwrap();
+        site.wait_for("followed").await;
+        import.stop().await;
+        assert!(site.is_same(true).await);
+    });
+}
+
+#[test]
 fn a_value_above_the_limit_stops_an_import_until_it_is_changed() {
     for_seeds(async || {
         let site = Move::prepare("[limits]\nvalue_bytes = 1024").await;

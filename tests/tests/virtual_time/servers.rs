@@ -15,6 +15,7 @@ mod neighbours;
 mod pace;
 mod peer_port;
 mod quiet;
+mod request_size;
 #[path = "../../src/restored.rs"]
 mod restored;
 mod slowness;

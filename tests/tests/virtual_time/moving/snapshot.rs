@@ -179,6 +179,22 @@ fn a_snapshot_that_is_damaged_or_does_not_fit_is_refused_before_anything_is_writ
 }
 
 #[test]
+fn a_snapshot_fits_if_either_cluster_has_raised_its_limit() {
+    for_seeds(async || {
+        for raises_old in [true, false] {
+            let site = Move::prepare("[limits]\nvalue_bytes = 1024").await;
+            site.old.put("large", vec![0; 1_025]).await.unwrap();
+            let raising = if raises_old { &site.old } else { &site.new };
+            raising.raise_value_limit(2_000_000).await.unwrap();
+
+            site.to.restore(&save(&site).await).await;
+            assert_eq!(site.new.value_limit().await, Ok(2_000_000));
+            assert!(site.is_same(true).await);
+        }
+    });
+}
+
+#[test]
 fn the_last_survivor_gives_a_snapshot_that_says_that_it_is_stale_and_may_be_packed() {
     for_seeds(async || {
         let site = Move::prepare("").await;
