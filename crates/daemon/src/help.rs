@@ -22,7 +22,8 @@ pub(crate) fn after(kind: RoleKind) -> String {
          can be set by --set KEY=VALUE, by the variable SYNOD_<KEY> in capitals\n\
          (SYNOD_THRIFTY_MS=5), or under [tuning] in the file. Unknown keys are refused\n\
          in flags and file; unknown variables are named in the log. [limits] are fixed when\n\
-         the cluster is formed. `synod admin change` changes members and quorums.\n\n\
+         the cluster is formed, but `synod admin limit` allows larger values.\n\
+         `synod admin change` changes members and quorums.\n\n\
          Below 4 GiB of memory, the defaults of caches and queues shrink. The memory is the least\n\
          of the cgroup's limit, the rlimits and the machine's, unless --set memory_bytes=N says.\n\n\
          SIGTERM and SIGINT stop the process cleanly. Exit codes: 0 stopped as asked, 1 failed,\n\
