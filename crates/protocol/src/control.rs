@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::Rosters;
+use crate::backfill::{BackfillNote, HistoryExtent};
 use crate::command::SessionId;
 use crate::fair_scheduling::CallerId;
 use crate::handover::{Handicap, HandoverNote, MoveReply};
@@ -164,6 +165,9 @@ pub enum Control {
     /// The milliseconds that slow disks add to a write. A client gets it with a pong.
     #[doc(hidden)]
     DiskDelay(u64),
+    /// A learner fetches the older history that it lacks.
+    #[doc(hidden)]
+    Backfill(BackfillNote),
 }
 
 /// One control message in a daemon's trace, or a run of messages of one kind.
@@ -223,6 +227,9 @@ impl Control {
             Control::SyncTime(0) => "the disk is quick again",
             Control::SyncTime(_) => "the disk is slow",
             Control::DiskDelay(_) => "replies wait for slow disks",
+            Control::Backfill(BackfillNote::Ask(_)) => "backfill: asks for older revisions",
+            Control::Backfill(BackfillNote::Pages(..)) => "backfill: older revisions",
+            Control::Backfill(BackfillNote::TryPeer) => "backfill: a request waits for it",
             Control::AskVotes(_) => "recovery: asks for the votes",
             Control::SerializableReads => "asks for serializable reads",
             Control::AskVersions
@@ -297,6 +304,9 @@ pub struct Freshness {
     pub stage: Option<Stage>,
     /// What the state is loaded from, if it records that.
     pub lineage: Option<Lineage>,
+    /// How far back its history reaches. Release 0.1.3 doesn't say.
+    #[doc(hidden)]
+    pub history: Option<HistoryExtent>,
 }
 
 /// What a daemon reports of its release and its cluster version.

@@ -24,6 +24,7 @@
 #[doc(hidden)]
 pub mod advice;
 mod attachment;
+mod backfill;
 mod backoff;
 pub mod cluster;
 mod codec;
@@ -57,6 +58,8 @@ pub mod value;
 mod version;
 pub mod wire;
 
+#[doc(hidden)]
+pub use backfill::{BackfillNote, HistoryExtent};
 pub use backoff::Backoff;
 pub use cluster::Cluster;
 #[doc(hidden)]

@@ -201,6 +201,9 @@ fn controls() -> Vec<Control> {
         Control::ReadSlot(7, Slot(5), None),
         Control::SyncTime(7),
         Control::DiskDelay(7),
+        Control::Backfill(crate::BackfillNote::Ask((Slot(5), 1))),
+        Control::Backfill(crate::BackfillNote::Pages((Slot(5), 1), vec![Bytes::from_static(b"k")])),
+        Control::Backfill(crate::BackfillNote::TryPeer),
     ]
 }
 
