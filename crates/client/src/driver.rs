@@ -264,6 +264,7 @@ impl Driver {
             }
             Event::Message(message) => self.session.on_message(node, message, now),
             Event::Receipt(receipt) => self.on_receipt(*receipt),
+            Event::TryPeer => self.session.on_try_peer(node),
             Event::Compacted(revision) => self.session.on_compacted(node, revision),
             Event::KeepaliveReply => self.session.on_keepalive_reply(node, now),
             Event::Progress => {

@@ -8,7 +8,9 @@ use synod_link::{Affiliation, Frame, FrameReader, Outbox, Received, Scope, quest
 use synod_protocol::Receipt;
 use synod_protocol::message::ToClient;
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, Control, Layout, NodeId, Profile, Revision};
+use synod_protocol::{
+    BackfillNote, Backoff, ClientId, Cluster, ClusterId, Control, Layout, NodeId, Profile, Revision,
+};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -38,6 +40,8 @@ pub(super) enum Event {
     Receipt(Box<Receipt>),
     /// The history before this revision is compacted at every learner.
     Compacted(Revision),
+    /// A request waits for older history, which another learner may have.
+    TryPeer,
     /// The socket takes bytes again after it was full.
     Writable,
     /// The cluster file or the certificate doesn't match the peer's. `Down` follows.
@@ -158,6 +162,7 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
                 Control::Delayed => Event::Delayed,
                 Control::DiskDelay(ms) => Event::DiskDelay(ms),
                 Control::Receipt(receipt) => Event::Receipt(Box::new(receipt)),
+                Control::Backfill(BackfillNote::TryPeer) => Event::TryPeer,
                 Control::Compacted(revision) => Event::Compacted(revision),
                 Control::Members(members) => Event::Members(members),
                 _ => continue,

@@ -138,6 +138,13 @@ impl<T> Session<T> {
         self.queries.fail_watches(&Failure::OTHER_HISTORY, &mut self.effects);
     }
 
+    /// Reports that a request waits for the backfill of `learner`.
+    pub(crate) fn on_try_peer(&mut self, learner: NodeId) {
+        if self.router.is_attached_learner(learner) && self.router.learner_count() > 1 {
+            self.queries.request_failover();
+        }
+    }
+
     /// Reports the word of `learner` that the history before this revision is compacted.
     pub(crate) fn on_compacted(&mut self, learner: NodeId, revision: Revision) {
         let known = self.compactions.entry(learner).or_default();

@@ -483,6 +483,11 @@ impl<T> Queries<T> {
         None
     }
 
+    /// Looks for a longer history without counting a miss, since this learner may yet get it.
+    pub(super) fn request_failover(&mut self) {
+        self.wants_failover = true;
+    }
+
     /// Whether to leave the attached learner now, because another may serve a request. This has a
     /// rate limit, since very many requests may want it.
     pub(super) fn take_failover_request(&mut self, now: Duration) -> bool {
