@@ -18,6 +18,7 @@ macro_rules! in_both_programs {
     };
 }
 
+mod backfill;
 mod backups;
 mod client;
 mod daemons;

@@ -12,6 +12,7 @@ mod from_file;
 mod member_calls;
 mod mishaps;
 mod neighbours;
+mod new_hosts;
 mod pace;
 mod peer_port;
 mod quiet;

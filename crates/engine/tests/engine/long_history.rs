@@ -1,5 +1,7 @@
 //! A history that retains changes by their age, and its packed pages.
 
+mod backfill;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Result;

@@ -25,6 +25,8 @@ pub(super) struct Etcd {
     pub(super) name: String,
     pub(super) host: Host,
     pub(super) segment_bytes: Cell<u64>,
+    /// Further variables of its next starts.
+    pub(super) tuning: Cell<&'static [(&'static str, &'static str)]>,
     /// The flags of the last start, beyond its name and addresses.
     flags: RefCell<String>,
     running: RefCell<Option<Running>>,
@@ -35,6 +37,7 @@ pub(super) fn hosts<const N: usize>() -> [Etcd; N] {
         name: format!("m{}", index + 1),
         host: Host::add(),
         segment_bytes: SEGMENT_BYTES.into(),
+        tuning: Cell::default(),
         flags: RefCell::default(),
         running: RefCell::default(),
     })
@@ -96,8 +99,9 @@ impl Etcd {
         );
         let mut arguments = Vec::from_iter(line.split_whitespace().map(String::from));
         arguments.push(self.directory().to_str().unwrap().into());
-        let variables =
+        let mut variables: BTreeMap<String, String> =
             BTreeMap::from([("SYNOD_SEGMENT_BYTES".into(), self.segment_bytes.get().to_string())]);
+        variables.extend(self.tuning.get().iter().map(|(name, value)| (name.to_string(), value.to_string())));
         let config = MemberConfig::read(&arguments, &variables).unwrap();
         let running = Running::start(&self.host, |stop| like_etcd::run(config, stop));
         self.running.replace(Some(running));
