@@ -105,7 +105,10 @@ fn default_address(gateways: &[String]) -> &str {
 }
 
 async fn run(flags: Flags) -> Result<()> {
-    let (cluster, settings) = flags.cluster.load_with_settings(&[])?;
+    let memory = synod_console::memory::environment_override();
+    let (mut cluster, settings) = flags.cluster.load_with_settings(memory.as_slice())?;
+    synod_daemon::fit_to_memory(&mut cluster, &settings);
+
     let mut stop = Shutdown::listen()?;
     if flags.lifeline {
         stop.watch_stdin();

@@ -41,9 +41,10 @@ impl Drop for LockedFile {
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
-    handle: LockedFile,
+    handle: Arc<LockedFile>,
     direct: Support,
-    _lock: LockedFile,
+    /// It is dropped last, so its count shows when the other handles are gone.
+    lock: Arc<LockedFile>,
 }
 
 impl Directory {
@@ -62,7 +63,26 @@ impl Directory {
             return Err(locked(&path));
         }
         let lock = LockedFile(lock_file(&path)?);
-        Ok(Directory { path, handle, direct: Support::default(), _lock: lock })
+        Ok(Directory { path, handle: handle.into(), direct: Support::default(), lock: lock.into() })
+    }
+
+    /// Another handle. The directory stays locked until all are dropped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn share(&self) -> Directory {
+        Directory {
+            path: self.path.clone(),
+            handle: Arc::clone(&self.handle),
+            direct: self.direct.clone(),
+            lock: Arc::clone(&self.lock),
+        }
+    }
+
+    /// Whether there is another handle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.lock) > 1
     }
 
     /// Where the directory is.

@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 
-use synod_protocol::ClusterVersion;
 use synod_protocol::role::{Never, NothingToPersist, Persist, Role};
+use synod_protocol::{ClusterVersion, MemoryReport};
 
 /// A disk that makes a role's records durable, and has hooks for background work. A hook may pass
 /// its outcome to the role.
@@ -34,6 +34,22 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
     /// isn't durable yet: then the host calls it again later.
     fn keep_cluster_version(&mut self, _role: &mut R, _version: ClusterVersion) -> Result<bool, Self::Error> {
         Ok(true)
+    }
+
+    /// About a second has passed.
+    #[doc(hidden)]
+    fn on_tick(&mut self) {}
+
+    /// The memory of the process, if the role's data may fill it.
+    #[doc(hidden)]
+    fn memory(&self) -> Option<MemoryReport> {
+        None
+    }
+
+    /// Whether the role is to be shut down and opened again, within this process.
+    #[doc(hidden)]
+    fn wants_reopening(&self) -> bool {
+        false
     }
 
     /// The process ends; nothing is persisted after this call.

@@ -75,7 +75,7 @@ pub use handover::Handicap;
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 pub use health::{HealthReport, Symptom};
 #[doc(hidden)]
-pub use health::{Trouble, TroubleKind};
+pub use health::{MemoryReport, Trouble, TroubleKind};
 #[doc(hidden)]
 pub use identity::{
     ClusterName, Introduction, Layout, Profile, Relation, Sightings, Starts, policy, relation,

@@ -41,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // The store defines the format of backups, for `synod backup` and `synod restore`.
     ("operator", &["protocol", "journal", "link", "store", "client"]),
     // Recovery reads the files of acceptors and learners with their own code.
-    ("recovery", &["protocol", "journal", "store", "engine", "acceptor", "client", "operator"]),
+    ("recovery", &["protocol", "journal", "store", "engine", "acceptor", "client", "operator", "console"]),
     ("synod", &["protocol", "link", "operator", "recovery", "client", "console"]),
     // The three roles in the daemons' event loop, inside a user's test.
     ("test-cluster", &["protocol", "console", "store", "acceptor", "proposer", "learner", "daemon", "client", "operator"]),

@@ -3,8 +3,8 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use synod_daemon::host;
@@ -48,7 +48,7 @@ impl HistoryThread {
         let files = files.retaining_for(min_age_s);
         if host::is_virtual() {
             let files = Arc::new(files);
-            host::spawn(write_as_task(Arc::clone(&files), wakeups));
+            host::spawn(write_as_task(Arc::downgrade(&files), wakeups));
             learner.keep_history_on(files.clone(), resume);
             learner.enable_backfill();
             return Ok(HistoryThread(files));
@@ -83,6 +83,12 @@ is_backfill_failing = older.is_err();
         Ok(HistoryThread(files))
     }
 
+    /// Returns a check whether the learner and all threads have let go of the files.
+    pub(crate) fn closed_check(&self) -> impl Fn() -> bool + Send + use<> {
+        let files = Arc::downgrade(&self.0);
+        move || files.strong_count() == 0
+    }
+
     /// Passes on the cluster version, which decides the format of pages.
     #[inline]
     pub(crate) fn after_batch<S: Storage>(&self, learner: &Learner<S>) {
@@ -98,10 +104,11 @@ is_backfill_failing = older.is_err();
 }
 
 /// The thread's work on a virtual host, which has no threads.
-async fn write_as_task(files: Arc<HistoryFiles<Folder>>, wakeups: Receiver<()>) {
+async fn write_as_task(files: Weak<HistoryFiles<Folder>>, wakeups: Receiver<()>) {
     let mut written_at = host::unix_time();
     loop {
         host::sleep(RETRY_PAUSE).await;
+        let Some(files) = files.upgrade() else { return };
         let is_due = wakeups.try_recv().is_ok() || host::unix_time() >= written_at + EXPIRY_INTERVAL;
         if is_due && files.write(now_s()).is_ok() && files.write_older(now_s()).is_ok() {
             written_at = host::unix_time();

@@ -184,6 +184,12 @@ impl<S: Storage> SnapshotLoader<S> {
         &mut self.storage
     }
 
+    /// The keys that have come so far.
+    #[doc(hidden)]
+    pub fn storage(&self) -> &S {
+        &self.storage
+    }
+
     /// Whether the storage must write to disk before it can take more.
     pub fn is_full(&self) -> bool {
         self.storage.is_full()

@@ -152,6 +152,12 @@ fn controls() -> Vec<Control> {
             troubles: vec![crate::TroubleKind::NoSpace.because("r")],
             claimed_by: Some(ClusterId(7)),
             disk_delay_ms: 8,
+            memory: Some(crate::MemoryReport {
+                used_bytes: 1,
+                limit_bytes: 2,
+                is_moving: true,
+                warning: Some("w".into()),
+            }),
         })),
         Control::Relay(
             p2,
