@@ -259,3 +259,36 @@ async fn acceptors_on_small_disks_take_writes_without_end() {
     daemons.kill_all();
     drop(mounted);
 }
+
+#[tokio::test]
+async fn a_learner_without_room_to_move_says_so_and_moves_once_there_is() {
+    let mut daemons = Daemons::prepare("full-move", (1, 1, 2), "");
+    let directory = daemons.data_dir(L2);
+    std::fs::create_dir_all(&directory).unwrap();
+    let mounted = match Mounted::over(&directory, DISK_BYTES) {
+        Ok(mounted) => mounted,
+        Err(why) => {
+            return synod_tests::skip(format!("a full disk needs root, mkfs.ext4 and a loop device: {why}"));
+        }
+    };
+    let ballast = directory.join("ballast");
+    fill(&ballast, 1 << 20);
+    daemons.start_with(L2, &["--set", "memory_bytes=17000000"]);
+    daemons.bring_up().await;
+
+    let client = daemons.client();
+    for number in 0..100 {
+        client.put(format!("k{number}"), vec![1; VALUE_BYTES]).await.unwrap();
+    }
+    let warns =
+        async |daemons: &Daemons| daemons.log(L2).contains("a move to the disk engine needs").then_some(());
+    daemons.wait_for("the warning", warns).await;
+    assert_eq!(daemons.wait_for("l2 to answer", l2).await.engine, "memory");
+
+    std::fs::remove_file(&ballast).unwrap();
+    let has_moved =
+        async |daemons: &Daemons| l2(daemons).await.filter(|it| it.engine == "disk" && it.keys == 100);
+    daemons.wait_for("the move", has_moved).await;
+    daemons.kill_all();
+    drop(mounted);
+}

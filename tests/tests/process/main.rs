@@ -30,6 +30,7 @@ mod console;
 mod data_directory;
 mod disk_engine;
 mod earlier;
+mod engine_move;
 mod entry_points;
 mod etcd;
 mod examples;

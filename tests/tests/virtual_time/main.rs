@@ -25,6 +25,7 @@ mod daemons;
 mod data_model;
 mod disk_engine;
 mod encrypted;
+mod engine_move;
 mod entry_points;
 mod extremes;
 #[path = "../shared/frames.rs"]

@@ -9,6 +9,7 @@ mod etcds;
 mod flag_values;
 mod flags;
 mod from_file;
+mod growth;
 mod member_calls;
 mod mishaps;
 mod neighbours;
