@@ -59,7 +59,6 @@ pub fn contents(directory: &Path) -> io::Result<Contents> {
 }
 
 /// The result of [`open_in_memory`].
-#[derive(Debug)]
 pub enum InMemory {
     /// What [`CheckpointFiles::open`] returns.
     Opened(Box<(CheckpointFiles<Directory>, RecoveredState)>),

@@ -298,7 +298,7 @@ impl DiskFile for RealFile {
 fn a_directory_is_free_again_although_a_child_has_inherited_its_descriptors() {
     let path = std::env::current_exe().unwrap().with_file_name(format!("inherited-{}", std::process::id()));
     let directory = Directory::open(&path).unwrap();
-    let _inherited = [&directory.handle, &directory._lock].map(|file| file.0.try_clone().unwrap());
+    let _inherited = [&directory.handle, &directory.lock].map(|file| file.0.try_clone().unwrap());
     assert!(Directory::open(&path).is_err());
     drop(directory);
     Directory::open(&path).expect("the lock has outlived its owner");

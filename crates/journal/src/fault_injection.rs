@@ -104,6 +104,20 @@ impl FaultyDisk<directory::Directory> {
     pub fn path(&self) -> &Path {
         self.disk.path()
     }
+
+    /// Another handle, which injects no faults, and sees only what is synced.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn share(&self) -> Self {
+        FaultyDisk { disk: self.disk.share(), unsynced: None }
+    }
+
+    /// Whether there is another handle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
+        self.disk.is_shared()
+    }
 }
 
 impl<D: Disk> FaultyDisk<D> {
