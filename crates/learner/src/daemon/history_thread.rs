@@ -57,7 +57,7 @@ impl HistoryThread {
         // In a server, the process may outlive this learner.
         let written = Arc::downgrade(&files);
         std::thread::Builder::new().name(HISTORY_DIR.into()).spawn(move || {
-let mut is_backfill_failing = false;
+            let mut is_backfill_failing = false;
             while wakeups.recv_timeout(EXPIRY_INTERVAL) != Err(RecvTimeoutError::Disconnected)
                 && let Some(written) = written.upgrade()
             {
@@ -71,11 +71,11 @@ let mut is_backfill_failing = false;
                 // The sync before the next checkpoint tries again, and reports an error.
                 let _tried = written.write_back(now_s());
 
-let older = written.write_older(now_s());
-if !is_backfill_failing && let Err(error) = &older {
-warn!(%error, "can't write the older revisions that it has fetched: tries again");
-}
-is_backfill_failing = older.is_err();
+                let older = written.write_older(now_s());
+                if !is_backfill_failing && let Err(error) = &older {
+                    warn!(%error, "can't write the older revisions that it has fetched: tries again");
+                }
+                is_backfill_failing = older.is_err();
             }
         })?;
         learner.keep_history_on(files.clone(), resume);

@@ -32,7 +32,7 @@ const RUN_BYTES: u64 = 8 << 20;
 /// The least time after which the next peer is asked.
 const MIN_TIMEOUT_MS: u64 = 1_000;
 /// After this many timeouts without progress, neither clients nor removals wait any longer.
-const PATIENCE_TIMEOUTS: u64 = 8;
+const STALLED_TIMEOUTS: u64 = 8;
 /// Timeouts are this many times longer while a reply may be trickling in. They don't stop, because
 /// the transfer may be of other messages.
 const TRANSFER_FACTOR: u64 = 32;
@@ -107,7 +107,7 @@ impl Backfill {
 
     /// Whether older history is worth waiting for.
     pub(super) fn is_under_way<S: Storage>(&self, history: &History, state: &State<S>) -> bool {
-        if self.idle_ms >= PATIENCE_TIMEOUTS * timeout_ms(state) {
+        if self.idle_ms >= STALLED_TIMEOUTS * timeout_ms(state) {
             return false;
         }
         if self.readiness != Readiness::Ready || self.is_receiving(history) {

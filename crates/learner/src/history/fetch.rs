@@ -18,7 +18,7 @@ use crate::timer::Out;
 pub(crate) fn on_history_fetch<S: Storage>(
     from: ClientId,
     request: HistoryRequest,
-    LocalHistory { history, page_cursors }: &mut LocalHistory,
+    LocalHistory { history, page_cursors, .. }: &mut LocalHistory,
     admission: &mut Admission,
     state: &State<S>,
     effects: &mut Out,
