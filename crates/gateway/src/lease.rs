@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture, join4};
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
-use synod_client::{Consistency, KeyRange, LeaseId, LeaseInfo};
+use synod_client::{CallError, Consistency, Failure, KeyRange, LeaseId, LeaseInfo, Refusal};
 use synod_link::host;
 use synod_protocol::command::{Operation, encode_lease_ids};
 use synod_protocol::metamorphic::Cap;
@@ -51,8 +51,19 @@ impl CallContext {
             return Err(EtcdError::new(Code::OutOfRange, "too large lease TTL"));
         }
         let ttl = request.ttl.max(*TTL_SECONDS.start());
-        let id = parse_lease_id(request.id).unwrap_or_else(new_lease_id);
-        let header = self.write(Operation::Grant { lease: id, ttl_ms: ttl.unsigned_abs() * 1_000 }).await?;
+
+        let named = parse_lease_id(request.id);
+        let (id, (outcome, receipt)) = loop {
+            let id = named.unwrap_or_else(new_lease_id);
+            let grant = Operation::Grant { lease: id, ttl_ms: ttl.unsigned_abs() * 1_000 };
+            match self.client.write_with_receipt(grant).await {
+                // Another grant of the same microsecond has drawn this id.
+                Err(CallError::Failed(Failure::Refused(Refusal::LeaseExists))) if named.is_none() => {}
+                written => break (id, written?),
+            }
+        };
+
+        let header = self.header_of_write(outcome, receipt).await?;
         Ok(LeaseGrantResponse { header, id: etcd_lease_id(Some(id)), ttl, error: String::new() })
     }
 

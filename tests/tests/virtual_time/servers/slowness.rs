@@ -213,3 +213,20 @@ fn a_joiner_that_nobody_reaches_blocks_neither_other_changes_nor_its_removal() {
         }
     });
 }
+
+#[test]
+fn grants_of_one_instant_get_different_ids_unless_they_name_one() {
+    for_seeds(async || {
+        let all = hosts::<1>();
+        found(&all, "").await;
+        for _ in 0..10 {
+            for answer in join_all((0..100).map(|_| all[0].call("lease/grant", json!({"TTL": 60})))).await {
+                assert_eq!(error_of(&answer), "", "a drawn id was taken");
+            }
+        }
+
+        grant(&all[0], 7).await;
+        let again = all[0].call("lease/grant", json!({"ID": 7, "TTL": 5})).await;
+        assert!(error_of(&again).contains("lease already exists"), "{again}");
+    });
+}
