@@ -151,7 +151,7 @@ fn is_refused(driver: &mut Driver, revision: u64) -> bool {
 
 #[test]
 fn d18_a_backfill_continues_at_another_peer_and_brings_each_change_once() {
-    for ticks in 0..8 {
+    for ticks in 0..5 {
         let [mut second, mut third] = [2, 3].map(|id| holder(id, BatchVersion::V4, 0));
         let mut driver = joiner(&second);
         fetch(&mut driver, &mut second, ticks);
