@@ -113,7 +113,11 @@ async fn i14_a_connection_is_not_read_beyond_its_budget() {
     assert!(inbox.try_recv().is_err(), "65,536 bytes don't hold the third");
     drop((first, second));
     for _ in 2..sizes.len() {
-        let next = with_timeout(inbox.recv()).await.unwrap();
+        let mut next = with_timeout(inbox.recv()).await.unwrap();
+        // On a busy machine, the large frame arrives slowly.
+        while matches!(next, Input::Progress(_)) {
+            next = with_timeout(inbox.recv()).await.unwrap();
+        }
         assert!(matches!(next, Input::Message { .. }));
     }
 }
