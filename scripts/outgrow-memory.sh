@@ -17,7 +17,7 @@ dir=$(mktemp -d target/outgrow-memory.XXXXXX) || exit 2
 unset "${!SYNOD_@}"
 export SYNOD_CLUSTER=$dir/cluster.toml
 ulimit -c 0
-trap 'jobs -pr | xargs -r kill -KILL; wait 2> /dev/null; rm -rf "$dir"/data*' EXIT
+trap 'exec 2> /dev/null; jobs -pr | xargs -r kill -KILL; wait; rm -rf "$dir"/data*' EXIT
 
 fail() { echo "failed: $*; the logs are in $dir"; exit 1; }
 within_a_minute() {
