@@ -234,7 +234,7 @@ table! {
     } "The most conditions, or operations, in one list of a transaction.";
     Obeyed {
         "max-request-bytes" => max_request_bytes: Option<usize>,
-    } "1.5 to 4 MiB, [raised](settings.md#limits) for good once all voters name the same.";
+    } "1.5 to 4 MiB, raised for good once all voters name the same.";
     Obeyed {
         "quota-backend-bytes" => quota_backend_bytes: Option<QuotaBytes>,
     } "The size quota of current keys and values. The cluster has one: while the voters' flags differ, \
