@@ -6,6 +6,8 @@
 //! Linux; elsewhere nothing is measured.
 
 #[cfg(target_os = "linux")]
+mod allocator;
+#[cfg(target_os = "linux")]
 mod linux;
 
 use synod_protocol::cluster::{Override, Settings};
@@ -68,6 +70,14 @@ impl MemoryGauge {
         }
         Usage { limit_bytes: self.given_bytes.unwrap_or(u64::MAX), used_bytes: 0 }
     }
+}
+
+/// Fits the allocator to the memory. Call it before the program has done anything that can't be
+/// repeated: it may begin again.
+pub fn fit_allocator() {
+    #[cfg(target_os = "linux")]
+    allocator::restart_with_settings(MemoryGauge::of_tool().usage().limit_bytes);
+    crate::reuse_large_buffers();
 }
 
 /// The setting in the environment, for a program that takes no tuning from there.
