@@ -37,7 +37,7 @@ use synod_store::history::{
 };
 use tracing::warn;
 
-use backpressure::{Backpressure, MAX_PENDING_BYTES, PAUSE_MS};
+use backpressure::{Backpressure, MAX_PENDING_BYTES, MIN_PENDING_BYTES, PAUSE_MS};
 use frame::{FrameHeader, Packer};
 use retention::Retention;
 
@@ -59,6 +59,8 @@ pub struct HistoryFiles<D> {
     max_bytes: u64,
     /// Changes that are younger than this many seconds are retained beyond `max_bytes`.
     min_age_s: u64,
+    /// The limit on the bytes that wait for the writer.
+    max_pending_bytes: u64,
     /// Whether pages are packed. Releases that don't know cluster version 3 can't read them.
     is_packing: AtomicBool,
     /// Makes the learner wait for the writer.
@@ -197,6 +199,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             disk,
             max_bytes,
             min_age_s: 0,
+            max_pending_bytes: MAX_PENDING_BYTES,
             is_packing: false.into(),
             pause: |_| {},
             wake_writer: Box::new(wake_writer),
@@ -212,6 +215,16 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     #[must_use]
     pub fn retaining_for(self, seconds: u64) -> HistoryFiles<D> {
         HistoryFiles { min_age_s: seconds, ..self }
+    }
+
+    /// Lets fewer pages wait for the writer, if the process has little memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fitted_to(self, memory_bytes: u64) -> HistoryFiles<D> {
+        HistoryFiles {
+            max_pending_bytes: (memory_bytes / 16).clamp(MIN_PENDING_BYTES, MAX_PENDING_BYTES),
+            ..self
+        }
     }
 
     /// Sets the cluster version of the state, which decides the format of further pages.
@@ -260,12 +273,12 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         if file_set.pending_bytes >= WRITE_BYTES.min(self.max_bytes / 4) {
             (self.wake_writer)();
         }
-        while file_set.must_wait(MAX_PENDING_BYTES, PAUSE_MS) {
+        while file_set.must_wait(self.max_pending_bytes, PAUSE_MS) {
             drop(file_set);
             (self.pause)(Duration::from_millis(PAUSE_MS));
             file_set = lock(&self.file_set);
         }
-        while file_set.pending_bytes > MAX_PENDING_BYTES {
+        while file_set.pending_bytes > self.max_pending_bytes {
             file_set.drop_files(u64::MAX);
             file_set.pop_pending();
             file_set.is_full = true;
@@ -283,7 +296,7 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
     }
 
     fn is_congested(&self, waited_ms: u64) -> bool {
-        lock(&self.file_set).must_wait(MAX_PENDING_BYTES / 2, waited_ms)
+        lock(&self.file_set).must_wait(self.max_pending_bytes / 2, waited_ms)
     }
 
     fn truncations(&self) -> u64 {

@@ -34,6 +34,9 @@ use history_thread::HistoryThread;
 use restart_files::RestartFiles;
 use upkeep::Upkeep;
 
+/// Buffers that the largest messages need don't shrink. Below this, they may fill the memory.
+const AMPLE_MEMORY_BYTES: u64 = 256 << 20;
+
 /// A directory that an engine has opened.
 enum Loaded {
     /// With the seed of its hash table.
@@ -134,6 +137,15 @@ fn on_disk(
         );
     }
 
+    let limit_bytes = gauge.usage().limit_bytes;
+    if limit_bytes < AMPLE_MEMORY_BYTES {
+        tracing::warn!(
+            limit_bytes,
+            "many large writes at once may exhaust so little memory, even with the disk engine: give it {} MiB or more",
+            AMPLE_MEMORY_BYTES >> 20
+        );
+    }
+
     let mut learner = Learner::recovered(Config { engine: "disk", ..config }, opened.machine, opened.cluster);
     let new_storage = move |state: &_| opened.folders.create_empty(state);
     let checkpoints = start_threads(&setup, data_dir, &mut learner, opened.stores, new_storage)?;
@@ -153,7 +165,8 @@ fn start_threads<S: Storage>(
     }
 
     let retention = (setup.cluster.tuning.history_bytes, setup.settings.history_s);
-    let history = HistoryThread::open(data_dir, learner, retention).map_err(Failure::fatal)?;
+    let memory_bytes = synod_daemon::memory_gauge(&setup.settings).usage().limit_bytes;
+    let history = HistoryThread::open(data_dir, learner, retention, memory_bytes).map_err(Failure::fatal)?;
     let divergence = DivergenceFile::open(data_dir, learner).map_err(Failure::fatal)?;
     let restart = RestartFiles::open(data_dir, learner);
     CheckpointThread::start(writer, history, divergence, restart, new_storage).map_err(Failure::fatal)

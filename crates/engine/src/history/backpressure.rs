@@ -9,6 +9,8 @@
 
 /// The limit on pending bytes. The learner waits at half of it, or else drops the oldest pages.
 pub(super) const MAX_PENDING_BYTES: u64 = 64 << 20;
+/// The limit with little memory. Its half holds the largest value and the one that it replaces.
+pub(super) const MIN_PENDING_BYTES: u64 = 20 << 20;
 /// Milliseconds of one pause within a slot.
 pub(super) const PAUSE_MS: u64 = 1;
 /// The budget in milliseconds while an archive needs the pages. Any progress refills it.

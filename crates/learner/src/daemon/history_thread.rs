@@ -34,6 +34,7 @@ impl HistoryThread {
         data_dir: &Path,
         learner: &mut Learner<S>,
         (max_bytes, min_age_s): (u64, u64),
+        memory_bytes: u64,
     ) -> io::Result<HistoryThread> {
         let (wake, wakeups) = sync_channel(1);
         let state = (learner.machine().applied(), learner.machine().state_hash());
@@ -45,7 +46,7 @@ impl HistoryThread {
         let advice = "if that stays so, remove this folder: it has only older revisions";
         let (files, resume) =
             opened.map_err(|error| io::Error::other(format!("{}: {error}; {advice}", folder.display())))?;
-        let files = files.retaining_for(min_age_s);
+        let files = files.retaining_for(min_age_s).fitted_to(memory_bytes);
         if host::is_virtual() {
             let files = Arc::new(files);
             host::spawn(write_as_task(Arc::downgrade(&files), wakeups));
