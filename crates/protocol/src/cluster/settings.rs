@@ -96,7 +96,8 @@ impl Settings {
         // Each gets a part of the memory, but some MiB in any case: the largest messages must pass,
         // and so must the windows of peers that have more memory.
         for (key, size, divisor, least_mib) in [
-            ("held_bytes", &mut tuning.held_bytes, 8, 64),
+            // Callers notice this quota, so it shrinks only where they couldn't use it anyway.
+            ("held_bytes", &mut tuning.held_bytes, 2, 64),
             ("engine_cache_bytes", &mut tuning.engine_cache_bytes, 16, 8),
             ("retained_bytes", &mut tuning.retained_bytes, 16, 16),
             ("peer_queue_bytes", &mut tuning.peer_queue_bytes, 32, 32),
@@ -156,6 +157,7 @@ mod tests {
         assert_eq!(fitted(4 << 30), Tuning::default());
         assert_eq!(fitted(1 << 30).engine_cache_bytes, 64 << 20);
         assert_eq!(fitted(1 << 30).retained_bytes, 256 << 20, "a given size is obeyed");
+        assert_eq!(fitted(512 << 20).held_bytes, Tuning::default().held_bytes);
         assert!(fitted(0).queue_bytes >= crate::codec::CAP_CLIENT as u64);
     }
 
