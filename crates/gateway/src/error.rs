@@ -128,7 +128,7 @@ impl From<ChangeError> for EtcdError {
             ChangeError::Invalid(_) => Code::InvalidArgument,
             ChangeError::NotFound => Code::NotFound,
             ChangeError::Precondition(_) => Code::FailedPrecondition,
-            ChangeError::Unhealthy | ChangeError::LastHistory { .. } => Code::Unavailable,
+            ChangeError::Unhealthy => Code::Unavailable,
             ChangeError::TimedOut => return EtcdError::TimedOut,
         };
         EtcdError::new(code, &error.to_string())

@@ -118,16 +118,6 @@ pub enum ChangeError {
     /// It would leave no working quorum.
     #[error("unhealthy cluster")]
     Unhealthy,
-    /// It would cut a backfill short. It begins with the words after which etcd's managers retry.
-    #[error(
-        "unhealthy cluster: {fetcher} is still fetching the history of {holder}; try again, or stop {holder} to do without it"
-    )]
-    LastHistory {
-        /// The name of the member that is to leave.
-        holder: String,
-        /// The name of one that stays.
-        fetcher: String,
-    },
     /// It may still take effect.
     #[error("request timed out")]
     TimedOut,

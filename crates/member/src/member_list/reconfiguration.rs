@@ -257,7 +257,14 @@ async fn check_history(
 
     let LastHistory { holder, fetcher } = reason.ok_or(ChangeError::Unhealthy)?;
     let name = |id: LearnerId| list.with_role(id.into()).map_or(id.to_string(), |member| member.name.clone());
-    Err(ChangeError::LastHistory { holder: name(holder), fetcher: name(fetcher) })
+    tracing::warn!(
+        holder = name(holder),
+        fetcher = name(fetcher),
+        "refuses to remove the last member with some history while another is fetching it: try again later"
+    );
+
+    // Go's client recognizes the error after which managers retry by its exact text.
+    Err(ChangeError::Unhealthy)
 }
 
 /// Refuses a roster of which no quorum answers at its addresses, where the `moved` one may not be

@@ -97,9 +97,7 @@ pub(super) async fn reconfigure_and_move(
 
         let mut waiter = Waiter::new();
         let explain = |LastHistory { holder, fetcher }| {
-            let reason = format!(
-                "{fetcher} is still fetching the history of {holder}; to do without it, stop {holder}"
-            );
+            let reason = format!("{fetcher} is still fetching the history of {holder}");
             waiter.explain(&reason, &mut report);
         };
         wait_for_backfill(current, now, &target, explain).await;

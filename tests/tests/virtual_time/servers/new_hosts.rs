@@ -32,10 +32,7 @@ async fn replace_two(all: &[Etcd; 3]) {
         last.bring_in(member).await;
     }
     let refused = all[0].change("remove", last.id_of(last).await).await;
-    assert!(
-        refused.starts_with("14 unhealthy cluster") && refused.contains("history of m3"),
-        "not held: {refused}"
-    );
+    assert!(refused == "14 unhealthy cluster", "not held: {refused}");
 }
 
 async fn first_value(member: &Etcd) -> Value {
