@@ -94,13 +94,14 @@ fn d9_a_watch_goes_on_from_its_compact_revision_after_a_trim_or_a_compaction() {
             Daemons::prepare("trim", (1, 1, 1), "[tuning]\nhistory_bytes = 1048576").serving().await;
         write(&daemons, 40, 150_000).await;
         // Each checkpoint trims a little more, until the history is within its budget.
+        // The keys that the checks overwrite become small, or their old values would trim it again.
         for _ in 0..3 {
-            write(&daemons, 1, 1).await;
+            write(&daemons, 2, 1).await;
             sleep(Duration::from_secs(30)).await;
         }
         expect_start(&daemons, &[1, 2]).await;
 
-        daemons.client().compact(Revision(43)).await.unwrap();
+        daemons.client().compact(Revision(46)).await.unwrap();
         expect_start(&daemons, &[1, 2]).await;
     });
 }
