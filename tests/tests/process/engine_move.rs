@@ -29,6 +29,11 @@ async fn under_an_rlimit_a_learner_moves_without_a_restart_unless_its_engine_is_
         client.put(format!("big/{number}"), vec![7; 1_000_000]).await.unwrap();
         assert_eq!(get(&daemons, free, "/livez").await.0, 200);
     }
+    for step in ["converts its checkpoints", "verifies the new store"] {
+        daemons
+            .wait_for(step, async |daemons: &Daemons| daemons.log(free).contains(step).then_some(()))
+            .await;
+    }
     shows(free, "synod_learner_engine{engine=\"disk\"} 1").await;
     shows(free, "synod_learner_keys 100").await;
     shows(named, "synod_learner_move_blocked 1").await;
