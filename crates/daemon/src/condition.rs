@@ -4,6 +4,7 @@
 //! The rule: if every member calls itself healthy, the cluster survives the loss of any one. So an
 //! acceptor is healthy only while a leader gets its votes, however well its server answers.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use synod_process::Network;
@@ -29,6 +30,8 @@ pub struct RoleReport {
     /// What slow disks add to a quorum's votes, as a proposer or learner knows it.
     #[doc(hidden)]
     pub disk_delay: Duration,
+    /// What a sync takes at each acceptor with a slow disk.
+    pub slow_syncs: BTreeMap<NodeId, Duration>,
     /// The trouble that lies in the role or its disk.
     own: Option<Trouble>,
     is_cut_off: bool,
@@ -129,6 +132,7 @@ impl Examiner {
             status,
             rosters: role.rosters().clone(),
             disk_delay: network.disk_delay(),
+            slow_syncs: network.reported_syncs().clone(),
             own,
             is_cut_off,
             is_out_of_quota: role.is_out_of_quota(),

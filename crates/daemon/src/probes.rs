@@ -84,10 +84,14 @@ impl Probes {
         let mut reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
 
         // Where syncs are known to be slow, several in a row are no hang: a new segment takes six.
-        let delay = reports.iter().flatten().map(|report| report.disk_delay).max().unwrap_or_default();
-        for (role, report) in self.roles.iter().zip(&mut reports) {
-            if matches!(report, Err(Silence::Busy)) && !delay.is_zero() {
-                *report = self.ask_within(2 * delay, role, Chore::Examine).await;
+        for (index, role) in self.roles.iter().enumerate() {
+            let delays = reports.iter().flatten().map(|report| {
+                let own_sync = report.slow_syncs.get(&role.node()).copied().unwrap_or_default();
+                report.disk_delay.max(2 * own_sync)
+            });
+            let delay = delays.max().unwrap_or_default();
+            if matches!(reports[index], Err(Silence::Busy)) && !delay.is_zero() {
+                reports[index] = self.ask_within(2 * delay, role, Chore::Examine).await;
             }
         }
 

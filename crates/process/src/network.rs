@@ -467,6 +467,12 @@ impl Network {
         self.sync_times.latest()
     }
 
+    /// What a sync takes at each connected acceptor that has reported a slow one.
+    #[doc(hidden)]
+    pub fn reported_syncs(&self) -> &BTreeMap<NodeId, Duration> {
+        self.sync_times.reported()
+    }
+
     pub(crate) fn disk_rested_at(&self) -> Duration {
         self.sync_times.rested_at()
     }

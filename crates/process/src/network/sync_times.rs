@@ -89,6 +89,10 @@ impl SyncTimes {
         !self.reported.is_empty()
     }
 
+    pub(super) fn reported(&self) -> &BTreeMap<NodeId, Duration> {
+        &self.reported
+    }
+
     pub(super) fn of(&self, peer: NodeId) -> Duration {
         self.reported.get(&peer).copied().unwrap_or_default()
     }
