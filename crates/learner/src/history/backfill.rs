@@ -123,7 +123,7 @@ impl Backfill {
         // A history that a snapshot is about to replace, or that nobody may read, counts as none.
         let after = if matches!(self.readiness, Readiness::Fetching(_)) || !may_serve(state) {
             HistoryExtent::NONE.after
-        } else if history.watchable_after() <= history.compacted() {
+        } else if history.watchable_after() < history.compacted() {
             Revision::ZERO
         } else {
             history.watchable_after()
