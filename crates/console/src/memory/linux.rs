@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use procfs_core::process::{MountInfo, StatM};
+use procfs_core::process::MountInfo;
 use procfs_core::{FromRead, ProcessCGroups};
 use rustix::process::{Resource, getrlimit};
 
@@ -41,12 +41,13 @@ impl System {
     }
 
     pub(super) fn usage(&self, given_bytes: Option<u64>) -> Usage {
-        let pages = StatM::from_file("/proc/self/statm").ok();
-        let bytes =
-            |count: fn(&StatM) -> u64| pages.as_ref().map_or(0, count) * rustix::param::page_size() as u64;
+        // `statm` counts pages, and rustix crashes under valgrind when it looks up their size.
+        let status = fs::read("/proc/self/status").unwrap_or_default();
+        let status = String::from_utf8_lossy(&status);
+        let bytes = |field: &str| field_bytes(&status, field).unwrap_or(0);
 
         // The kernel drops the pages of files when it needs to.
-        let used_bytes = bytes(|pages| pages.resident.saturating_sub(pages.shared));
+        let used_bytes = bytes("VmRSS:").saturating_sub(bytes("RssFile:"));
         if let Some(limit_bytes) = given_bytes {
             return Usage { limit_bytes, used_bytes };
         }
@@ -54,10 +55,16 @@ impl System {
         let rlimit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX);
         tightest(&[
             Usage { limit_bytes: self.resident_limit_bytes, used_bytes },
-            Usage { limit_bytes: rlimit(Resource::Data), used_bytes: bytes(|pages| pages.data) },
-            Usage { limit_bytes: rlimit(Resource::As), used_bytes: bytes(|pages| pages.size) },
+            Usage { limit_bytes: rlimit(Resource::Data), used_bytes: bytes("VmData:") },
+            Usage { limit_bytes: rlimit(Resource::As), used_bytes: bytes("VmSize:") },
         ])
     }
+}
+
+/// A size in the text of `/proc/self/status`, which gives it in KiB.
+fn field_bytes(status: &str, field: &str) -> Option<u64> {
+    let (_, rest) = status.split_once(field)?;
+    Some(rest.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
 /// The least limit, with no more room than any of them leaves.
