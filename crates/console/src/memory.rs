@@ -77,7 +77,6 @@ impl MemoryGauge {
 pub fn fit_allocator() {
     #[cfg(target_os = "linux")]
     allocator::restart_with_settings(MemoryGauge::of_tool().usage().limit_bytes);
-    crate::reuse_large_buffers();
 }
 
 /// The setting in the environment, for a program that takes no tuning from there.

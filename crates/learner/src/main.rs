@@ -39,6 +39,7 @@ struct Flags {
 fn main() -> ExitCode {
     synod_console::randomize_caps();
     synod_console::memory::fit_allocator();
+    synod_console::reuse_large_buffers();
     if std::env::args_os().nth(1).is_some_and(|word| word == store::SUBCOMMAND) {
         return store::main(std::env::args_os());
     }

@@ -21,6 +21,7 @@ pub type Stop = futures::future::BoxFuture<'static, ()>;
 pub fn run_program(name: &str, work: impl Future<Output = Result<()>>) -> ExitCode {
     synod_console::randomize_caps();
     synod_console::memory::fit_allocator();
+    synod_console::reuse_large_buffers();
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
