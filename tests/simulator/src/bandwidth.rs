@@ -32,9 +32,15 @@ pub(crate) struct Queues {
     queues: BTreeMap<(u64, usize), Queue>,
     /// The hash of each value that was sent, with its receiver and that receiver's incarnation.
     sent: HashSet<(usize, u64, u64)>,
+    /// How many reports of progress are planned. One message on a narrow link may have thousands.
+    planned_reports: usize,
 }
 
 impl Queues {
+    pub(crate) fn planned_reports(&self) -> usize {
+        self.planned_reports
+    }
+
     /// When a ping or pong leaves that is sent at `at`.
     pub(crate) fn free_at(&self, connection: u64, from: usize, at: Us) -> Us {
         self.queues.get(&(connection, from)).map_or(at, |queue| queue.busy_until.max(at))
@@ -104,6 +110,7 @@ impl<T: Tracer> World<T> {
         let way_us = self.plan.hosts.way(from, to).least_us;
         while queue.progress_at < queue.busy_until {
             self.after(queue.progress_at + way_us - self.now, Event::Progress { index: to, connection });
+            self.queues.planned_reports += 1;
             queue.progress_at += PROGRESS_US;
             // Until then, the transfer delays retries.
             self.held_until = self.held_until.max(queue.busy_until + way_us + LINGER.as_micros() as Us);
@@ -114,6 +121,7 @@ impl<T: Tracer> World<T> {
 
     /// The reader of a connection reports progress, unless a partition has stopped its bytes.
     pub(crate) fn on_progress(&mut self, index: usize, connection: u64) {
+        self.queues.planned_reports -= 1;
         let Some(socket) = self.network.socket(index, connection) else { return };
         if !self.network.is_cut(socket.peer, index) && !self.network.is_cut(index, socket.peer) {
             self.see(Happening::Progress);

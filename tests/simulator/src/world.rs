@@ -34,7 +34,8 @@ use crate::story::Tracer;
 use crate::transfers::Transfers;
 use crate::violation::{Check, Violation, check};
 
-/// Maximum number of events that are planned at once (I14). Usual runs stay below 6,000.
+/// Maximum number of events that are planned at once (I14). Usual runs stay below 6,000. A
+/// reader's reports of progress don't count: they follow from a link's rate, not from messages.
 const MAX_PLANNED: usize = 100_000;
 
 /// Something that happens at its time.
@@ -272,7 +273,7 @@ impl<T: Tracer> World<T> {
             let event = self.planned.remove(index);
             self.now = at;
             self.events += 1;
-            check(self.planned.len() <= MAX_PLANNED, "I14", || {
+            check(self.planned.len() <= MAX_PLANNED + self.queues.planned_reports(), "I14", || {
                 "there are ever more messages: some answer leads to more than one question".to_string()
             })?;
             self.on_event(number, event)?;
