@@ -221,15 +221,10 @@ impl Outbox {
     /// Writes as much as the kernel accepts. Returns whether that was everything.
     fn write(&mut self) -> io::Result<bool> {
         loop {
-            // A lone message needs no heap allocation for its slices.
-            let step = match self.segments.len() {
-                0 => self.half.try_flush().map(|()| None),
-                1 => self.half.try_write(&[self.slice(0)]).map(Some),
-                2 => self.half.try_write(&[self.slice(0), self.slice(1)]).map(Some),
-                many => {
-                    let slices: Vec<_> = (0..many.min(MAX_SLICES)).map(|at| self.slice(at)).collect();
-                    self.half.try_write(&slices).map(Some)
-                }
+            let step = if self.segments.is_empty() {
+                self.half.try_flush().map(|()| None)
+            } else {
+                self.try_write().map(Some)
             };
             match step {
                 Ok(None) => return Ok(true),
@@ -238,6 +233,20 @@ impl Outbox {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// One system call. Inlined into the loop, all three arms would be prepared in each round.
+    #[inline(never)]
+    fn try_write(&self) -> io::Result<usize> {
+        // A lone message needs no heap allocation for its slices.
+        match self.segments.len() {
+            1 => self.half.try_write(&[self.slice(0)]),
+            2 => self.half.try_write(&[self.slice(0), self.slice(1)]),
+            many => {
+                let slices: Vec<_> = (0..many.min(MAX_SLICES)).map(|at| self.slice(at)).collect();
+                self.half.try_write(&slices)
             }
         }
     }
