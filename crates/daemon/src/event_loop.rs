@@ -17,7 +17,9 @@
 mod slow_disk;
 
 use std::fmt::Display;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::Bytes;
 use synod_link::host::{self, Host};
@@ -269,11 +271,12 @@ where
                     timer_at = wake_at;
                     timer.as_mut().reset(self.recorder.start() + wake_at);
                 }
-                tokio::select! {
-                    biased;
-                    input = self.inbox.recv() => input,
-                    () = timer.as_mut() => None,
-                }
+                // Each call passes here, and `select!` would build a future for each branch.
+                poll_fn(|context| match self.inbox.poll_recv(context) {
+                    Poll::Pending => timer.as_mut().poll(context).map(|()| None),
+                    input @ Poll::Ready(_) => input,
+                })
+                .await
             };
 
             if self.virtual_sync_time().is_zero() {
@@ -356,7 +359,7 @@ where
     }
 
     /// Passes up to so many inputs to the process, as one batch.
-    #[inline]
+    #[inline(always)]
     fn gather(&mut self, now: Duration, mut first: Option<Input<R::Message>>, max_inputs: usize) -> Batch<R> {
         self.recorder.begin(now);
         if self.process.role.gives_way() {
