@@ -101,11 +101,21 @@ impl Service {
 /// Runs `first`, and then the reopened service if `first` asks for it.
 async fn run_in_turn(
     first: Running,
-    reopen: impl Future<Output = Result<Service, Failure>>,
-    mut stops: mpsc::UnboundedReceiver<&'static str>,
+    reopen: impl Future<Output = Result<Service, Failure>> + Send + 'static,
+    stops: mpsc::UnboundedReceiver<&'static str>,
 ) -> Result<Option<Listener>, Halt> {
     let Some(listener) = first.await? else { return Ok(None) };
 
+    // Behind a pointer, its large frame costs the first service's polls nothing.
+    let second: Running = Box::pin(run_reopened(listener, reopen, stops));
+    second.await
+}
+
+async fn run_reopened(
+    listener: Listener,
+    reopen: impl Future<Output = Result<Service, Failure>>,
+    mut stops: mpsc::UnboundedReceiver<&'static str>,
+) -> Result<Option<Listener>, Halt> {
     // A stop doesn't wait for the opening, which may be interrupted anywhere (I16).
     let next = tokio::select! {
         biased;

@@ -129,7 +129,7 @@ impl<S: Storage> CheckpointThread<S> {
     }
 
     /// Sets the rate that the learner asks for, and begins the next checkpoint if one is due.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn begin_if_due(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         self.rate.set(learner.checkpoint_bytes_per_s());
         learner.next_checkpoint().map_or(Ok(()), |next| self.begin(next))
