@@ -10,6 +10,12 @@ const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
 /// Keeps glibc from `rep movsb` and `rep stosb`, which callgrind counts once for each byte.
 const PLAIN_COPIES: &str =
     "glibc.cpu.x86_rep_movsb_threshold=0x7fffffff:glibc.cpu.x86_rep_stosb_threshold=0x7fffffff";
+/// Leaves out the writing of checkpoints. A timer begins them, in whichever case happens to run.
+const WITHOUT_CHECKPOINTS: [&str; 3] = [
+    "--toggle-collect=*CheckpointWriter>::begin",
+    "--toggle-collect=*CheckpointWriter>::step",
+    "--collect-atstart=yes",
+];
 
 /// Collects the profiles of one process.
 #[derive(Debug)]
@@ -33,7 +39,7 @@ impl Profiler {
     /// The valgrind command, to which the caller appends the program and its arguments.
     pub(super) fn valgrind(&self) -> Command {
         let mut command = Command::new("valgrind");
-        command.args(["--quiet", "--tool=callgrind", "--compress-strings=no"]);
+        command.args(["--quiet", "--tool=callgrind", "--compress-strings=no"]).args(WITHOUT_CHECKPOINTS);
         command.arg(format!("--callgrind-out-file={}", self.stem.display()));
         command.arg(format!("--vgdb-prefix={}", self.stem.display()));
         command.current_dir(&self.dir).env("GLIBC_TUNABLES", PLAIN_COPIES);
