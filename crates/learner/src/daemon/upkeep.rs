@@ -11,11 +11,16 @@ use super::checkpoint_thread::CheckpointThread;
 use super::engine_move::EngineMove;
 use crate::learner::Learner;
 
+/// The memory's limits are read again after this many ticks. They lie in several files, and rarely
+/// change.
+const LIMIT_TICKS: u64 = 5;
+
 pub(super) struct Upkeep<S: Storage> {
     checkpoints: CheckpointThread<S>,
     gauge: MemoryGauge,
     /// Absent with the disk engine.
     engine_move: Option<EngineMove>,
+    ticks: u64,
 }
 
 impl<S: Storage> Upkeep<S> {
@@ -24,7 +29,7 @@ impl<S: Storage> Upkeep<S> {
         gauge: MemoryGauge,
         engine_move: Option<EngineMove>,
     ) -> Self {
-        Upkeep { checkpoints, gauge, engine_move }
+        Upkeep { checkpoints, gauge, engine_move, ticks: 0 }
     }
 }
 
@@ -46,7 +51,11 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
     }
 
     fn on_tick(&mut self) {
-        self.gauge.refresh();
+        if self.ticks.is_multiple_of(LIMIT_TICKS) {
+            self.gauge.refresh();
+        }
+        self.ticks += 1;
+
         self.engine_move.iter_mut().for_each(EngineMove::on_tick);
     }
 
