@@ -20,7 +20,7 @@ const BUCKET_FLAG: u32 = 0x01;
 /// The pages that a file starts with: two meta pages, and the freelist, which is empty.
 const HEAD_PAGES: usize = 3;
 /// The most that is allocated ahead for pages.
-const MAX_SPARE_BYTES: usize = 64 << 10;
+const MAX_SPARE_BYTES: usize = 384 << 10;
 
 /// A key and its value.
 pub(crate) type Entry = (Bytes, Bytes);
@@ -49,7 +49,8 @@ impl PageWriter {
     /// Takes the pages that were written since the last call.
     pub(crate) fn take(&mut self) -> Bytes {
         self.taken_bytes += self.buffer.len() as u64;
-        let next = Vec::with_capacity(self.buffer.len().min(MAX_SPARE_BYTES) + PAGE_SIZE);
+        // The next pages may be a few more, and a buffer that has to grow is copied.
+        let next = Vec::with_capacity((self.buffer.len() / 4 * 5).min(MAX_SPARE_BYTES));
         std::mem::replace(&mut self.buffer, next).into()
     }
 

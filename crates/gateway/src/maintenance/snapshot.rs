@@ -5,25 +5,29 @@
 //!
 //! The file is streamed, so its size doesn't matter. Its head names its last pages, so a first pass
 //! lays it out from the keys and the sizes of their values, and only the second reads the values.
-//! Both continue one list, which outlasts a compaction.
+//! Both continue one list, which outlasts a compaction. The learner's reading, the gateway's
+//! writing and the checksum overlap, as the stages of a pipeline.
 //!
 //! etcd sorts its records by the revision that wrote them, but takes a key's revisions from the
 //! record itself. The file is compacted, so a record's place only tells a watch whether it changed
 //! at the last revision. All other records are filed under the revision before, in the order of
 //! their keys, and nothing has to be sorted.
 
+mod checksum;
 mod contents;
 mod moment;
+mod read_ahead;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{Stream, stream};
 use prost::Message;
-use sha2::{Digest, Sha256};
-use synod_client::{CallError, Consistency, List};
+use synod_client::{CallError, Consistency, KeyValue, List};
 use synod_protocol::metamorphic::Cap;
+use tokio::task::yield_now;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -36,22 +40,28 @@ use crate::list_keeper::ListKeeper;
 use crate::maintenance::bbolt::{PageWriter, TreeWriter};
 use crate::membership::poller::POLL_INTERVAL;
 use crate::version::CLUSTER_VERSION;
+use checksum::Checksum;
 use contents::{Contents, revision_key};
 use moment::Moment;
+use read_ahead::ReadAhead;
 
 /// How long a member must have reached neither a leader nor a quorum to give a stale snapshot.
 const CUT_OFF_TIME: Duration = Duration::from_secs(5);
 /// Bytes of the file in one response, as in etcd.
 const CHUNK_BYTES: Cap<usize> = Cap::size(32 << 10, 1_000..=9_000);
+/// About so many bytes of the file are made, hashed and sent together.
+const BATCH_BYTES: Cap<usize> = Cap::size(256 << 10, 1_000..=30_000);
+/// After so many records, the thread's other tasks have their turn.
+const RECORDS_PER_TURN: usize = 256;
 
-/// Streams the file, and then its checksum.
+/// Streams the file, and then its checksum, in batches of responses.
 pub(crate) async fn snapshot(
     ctx: Arc<CallContext>,
     SnapshotRequest {}: SnapshotRequest,
-) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>>, EtcdError> {
+) -> Result<impl Stream<Item = Result<Vec<SnapshotResponse>, Status>>, EtcdError> {
     let consistency = check_root(&ctx).await?;
     Ok(stream::try_unfold(Sender::begin(ctx, consistency).await?, |mut sender| async {
-        Ok(sender.next().await?.map(|response| (response, sender)))
+        Ok(sender.next().await?.map(|batch| (batch, sender)))
     }))
 }
 
@@ -79,10 +89,27 @@ async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
     if is_root { Ok(Consistency::Stale) } else { Err(EtcdError::Denied) }
 }
 
+/// The rest of a list, page by page.
+type Listed = ReadAhead<Result<VecDeque<KeyValue>, CallError>>;
+
+/// Begins to read a list. The keeper follows what is fetched, not what is sent: that is where the
+/// list continues after a client has stalled.
+fn read_list(list: List, keeper: Option<ListKeeper>) -> Listed {
+    ReadAhead::new(stream::try_unfold((list, keeper), |(mut list, keeper)| async move {
+        let page = list.next_page().await?;
+        if let Some(keeper) = &keeper {
+            keeper.follow(&list);
+        }
+        Ok::<_, CallError>(page.map(|page| (page, (list, keeper))))
+    }))
+}
+
 /// One pass over the keys, which yields the pages behind the file's head.
 struct Pass {
     contents: Arc<Contents>,
-    list: List,
+    /// The next records, and those behind them.
+    records: VecDeque<KeyValue>,
+    listed: Listed,
     pages: PageWriter,
     tree: TreeWriter,
     /// The number of records in the tree.
@@ -95,19 +122,13 @@ struct Pass {
 
 impl Pass {
     /// A pass over the key `first`, and the rest of its list.
-    fn new(
-        contents: Arc<Contents>,
-        first: Option<synod_client::KeyValue>,
-        list: List,
-        pages: PageWriter,
-    ) -> Pass {
+    fn new(contents: Arc<Contents>, first: Option<KeyValue>, listed: Listed, pages: PageWriter) -> Pass {
+        let records = VecDeque::from_iter(first);
         let tree = TreeWriter::default();
-        let mut pass = Pass { contents, list, pages, tree, count: 0, latest: Vec::new(), head: None };
-        first.into_iter().for_each(|found| pass.push(found));
-        pass
+        Pass { contents, records, listed, pages, tree, count: 0, latest: Vec::new(), head: None }
     }
 
-    fn push(&mut self, found: synod_client::KeyValue) {
+    fn push(&mut self, found: KeyValue) {
         let kv = key_value(found);
         let revision = etcd_revision(self.contents.revision);
         if kv.mod_revision == revision {
@@ -118,15 +139,25 @@ impl Pass {
         self.count += 1;
     }
 
-    /// The next pages, of about one chunk. Returns `None` after the last.
-    async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
+    /// The next pages, of about one batch. Returns `None` after the last.
+    async fn next(&mut self) -> Result<Option<Bytes>, EtcdError> {
         if self.head.is_some() {
             return Ok(None);
         }
-        while self.pages.buffered_bytes() < CHUNK_BYTES.get() && self.head.is_none() {
-            match self.list.next().await? {
-                Some(found) => self.push(found),
-                None => self.head = Some(self.finish()),
+
+        let batch_bytes = BATCH_BYTES.get();
+        while self.pages.buffered_bytes() < batch_bytes && self.head.is_none() {
+            if let Some(found) = self.records.pop_front() {
+                self.push(found);
+                if self.records.len().is_multiple_of(RECORDS_PER_TURN) {
+                    yield_now().await;
+                }
+            } else if let Some(records) = self.listed.next().await? {
+                self.records = records?;
+                // This lets the request for the following records leave.
+                yield_now().await;
+            } else {
+                self.head = Some(self.finish());
             }
         }
         Ok(Some(self.pages.take()))
@@ -145,17 +176,16 @@ impl Pass {
 /// A file that is being sent.
 struct Sender {
     ctx: Arc<CallContext>,
-    /// The next bytes of the file.
-    buffered: BytesMut,
+    /// The file's head, until it is sent.
+    unsent_head: Option<Bytes>,
     /// The pass that yields the rest.
     pass: Pass,
     /// The head that was sent. The pass must end with the same.
     head: Option<Bytes>,
     /// `None` once it is sent.
-    checksum: Option<Sha256>,
+    checksum: Option<Checksum>,
     /// Bytes of the file that weren't sent yet, without the checksum.
     remaining_bytes: u64,
-    keeper: ListKeeper,
     /// Covers all buffers of the download.
     _reservation: DownloadReservation,
 }
@@ -164,55 +194,65 @@ impl Sender {
     /// Waits for memory, and lays out the file for the current revision.
     async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Sender, EtcdError> {
         let mut reservation = ctx.limiter.download_reservation();
-        reservation.grow(ctx.streamed_list_bytes()).await?;
+        // Beside a list's two pages, one is read ahead. One batch is made while another is hashed.
+        reservation.grow(ctx.streamed_list_bytes() / 2 * 3 + 2 * BATCH_BYTES.get()).await?;
 
         let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;
         let second_list = list.fork();
         let contents = Contents::of(&ctx, state, consistency);
         reservation.grow(contents.memory_bytes()).await?;
 
-        let mut layout =
-            Pass::new(contents.into(), first.clone(), list.needing_only_sizes(), PageWriter::dry());
+        // Meanwhile the keeper stays where the second pass will begin.
+        let sizes = read_list(list.needing_only_sizes(), None);
+        let mut layout = Pass::new(contents.into(), first.clone(), sizes, PageWriter::dry());
         while layout.next().await?.is_some() {}
+
+        let records = read_list(second_list, Some(keeper));
         Ok(Sender {
             ctx,
-            buffered: BytesMut::from(layout.head.as_deref().unwrap_or_default()),
-            pass: Pass::new(layout.contents, first, second_list, PageWriter::default()),
+            unsent_head: layout.head.clone(),
+            pass: Pass::new(layout.contents, first, records, PageWriter::default()),
             head: layout.head,
-            checksum: Some(Sha256::new()),
+            checksum: Some(Checksum::new()),
             remaining_bytes: layout.pages.file_bytes(),
-            keeper,
             _reservation: reservation,
         })
     }
 
-    /// The next response. Returns `None` after the last.
-    async fn next(&mut self) -> Result<Option<SnapshotResponse>, EtcdError> {
-        while self.buffered.len() < CHUNK_BYTES.get()
-            && let Some(pages) = self.pass.next().await?
-        {
-            self.buffered.extend_from_slice(&pages);
-        }
-        self.keeper.follow(&self.pass.list);
+    /// The next responses. Returns `None` after the last.
+    async fn next(&mut self) -> Result<Option<Vec<SnapshotResponse>>, EtcdError> {
+        let Some(checksum) = self.checksum.take() else { return Ok(None) };
+        let batch = match self.unsent_head.take() {
+            Some(head) => Some(head),
+            None => self.pass.next().await?,
+        };
 
-        let Some(mut checksum) = self.checksum.take() else { return Ok(None) };
-        let mut blob = self.buffered.split_to(self.buffered.len().min(CHUNK_BYTES.get())).freeze();
-        // Only a restore of the cluster gives one revision two states.
-        self.remaining_bytes =
-            self.remaining_bytes.checked_sub(blob.len() as u64).ok_or(EtcdError::Compacted)?;
-
-        if !blob.is_empty() {
-            self.ctx.limiter.take_turn(blob.len()).await;
-            checksum.update(&blob);
-            self.checksum = Some(checksum);
-        } else if self.pass.head == self.head {
-            blob = Bytes::copy_from_slice(&checksum.finalize());
-        } else {
+        // The passes differ only after a restore of the cluster: it gives one revision two states.
+        let Some(batch) = batch else {
+            if self.pass.head != self.head {
+                return Err(EtcdError::Compacted);
+            }
+            let blob = checksum.finish().await?;
+            return Ok(Some(vec![self.response(blob)]));
+        };
+        if batch.len() as u64 > self.remaining_bytes {
             return Err(EtcdError::Compacted);
         }
 
+        self.ctx.limiter.take_turn(batch.len()).await;
+        self.checksum = Some(checksum.append(batch.clone()).await?);
+
+        let mut responses = Vec::new();
+        for chunk in batch.chunks(CHUNK_BYTES.get()) {
+            self.remaining_bytes -= chunk.len() as u64;
+            responses.push(self.response(batch.slice_ref(chunk)));
+        }
+        Ok(Some(responses))
+    }
+
+    fn response(&self, blob: Bytes) -> SnapshotResponse {
         let header = self.ctx.header(self.pass.contents.revision);
         let remaining_bytes = self.remaining_bytes;
-        Ok(Some(SnapshotResponse { header, remaining_bytes, blob, version: CLUSTER_VERSION.into() }))
+        SnapshotResponse { header, remaining_bytes, blob, version: CLUSTER_VERSION.into() }
     }
 }
