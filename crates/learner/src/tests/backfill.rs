@@ -185,6 +185,16 @@ fn d9_a_backfill_revives_nothing_that_was_compacted() {
 }
 
 #[test]
+fn a_history_is_whole_only_with_the_changes_of_its_compacted_revision() {
+    let mut peer = holder(2, BatchVersion::V4, PUTS);
+    let mut driver = joiner(&peer);
+    assert_eq!(extent(&driver).after, Revision(PUTS), "a watch may begin at that revision");
+
+    fetch(&mut driver, &mut peer, 60);
+    assert_eq!(extent(&driver).after, Revision::ZERO);
+}
+
+#[test]
 fn older_reads_and_watches_wait_for_a_backfill_unless_all_peers_stay_silent() {
     let mut peer = holder(2, BatchVersion::V4, 0);
     let mut driver = joiner(&peer);
