@@ -8,24 +8,18 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"io/fs"
 	"net/http"
 	"os"
 	"outside"
 	"outside/bench"
-	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-const (
-	dayPrefix  = "/registry/pods/"
-	dayWriters = 24
-	// The member that is read, restarted and replaced.
-	subject = 2
-)
+// The member that is read, restarted and replaced.
+const subject = 2
 
 // A day has a client for each member, and one more at the first for the puts that go on meanwhile.
 type day struct {
@@ -110,36 +104,15 @@ func (d *day) step(name string, work func()) {
 			}
 		})
 	})
-	var disk float64
-	filepath.Walk(d.cluster.Directory(subject), func(_ string, file fs.FileInfo, err error) error {
-		if err == nil {
-			disk += float64(file.Size())
-		}
-		return nil
-	})
+	disk := d.diskBytes(subject)
 	fmt.Printf("day %-6s %-12s %7.2f s; longest put %5.2f s; one disk %s; %v\n", d.name, name, took.Seconds(), longest.Seconds(), bench.Size(disk), memory)
 }
 
-// Puts every key, in transactions of about 100 kB. Neighbours in time are far apart in their order.
-func (d *day) write() {
-	var next atomic.Int64
-	batch := min(100, max(1, 100_000 / *dayBytes))
-	bench.Together(dayWriters, func(writer int) {
-		for end := int(next.Add(int64(batch))); end-batch < *dayKeys; end = int(next.Add(int64(batch))) {
-			var puts []clientv3.Op
-			for number := end - batch; number < min(end, *dayKeys); number++ {
-				puts = append(puts, clientv3.OpPut(fmt.Sprintf("%sspace-%03d/pod-%08d", dayPrefix, number%500, number), bench.RandomBytes(*dayBytes)))
-			}
-			insist(func(ctx context.Context) error {
-				return errorOf(d.at[writer%len(d.at)].Txn(ctx).Then(puts...).Commit())
-			})
-		}
-	})
-}
+func (d *day) write() { writePods(d.at, 0, *dayKeys) }
 
 func (d *day) list(member int, option clientv3.OpOption) (answer *clientv3.GetResponse) {
 	insist(func(ctx context.Context) (err error) {
-		answer, err = d.at[member].Get(ctx, dayPrefix, clientv3.WithPrefix(), option)
+		answer, err = d.at[member].Get(ctx, podPrefix, clientv3.WithPrefix(), option)
 		return err
 	})
 	if answer.Count != int64(*dayKeys) {

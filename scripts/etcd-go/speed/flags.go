@@ -25,6 +25,7 @@ var (
 	fraction = flag.Float64("load", 0, "like -rate, with this fraction of what the baseline reaches in a first round")
 	garbage  = flag.Int("gogc", 100, "GOGC of the client alone")
 	secure   = flag.Bool("secure", false, "mutual TLS for clients and peers, and callers that log in as an ordinary user")
+	storeGB  = flag.Float64("store-gb", 0, "before the workloads, load so many GB in values of -day-bytes")
 	floor    = flag.String("floor", "", "a program with canned answers, as one more side of gets, kube-lists and fan-out")
 
 	settleLength = flag.Duration("settle", 15*time.Second, "idle: the time between the last write and the measurement")
@@ -76,7 +77,7 @@ func positive(name string, value int, usage string) *int {
 }
 
 func allWorkloads() []workload {
-	return slices.Concat(mainWorkloads(), otherWorkloads(), modestWorkloads, plainWorkloads)
+	return slices.Concat(mainWorkloads(), otherWorkloads(), oldWorkloads, scatteredWorkloads, modestWorkloads, plainWorkloads)
 }
 
 func usage() {
@@ -88,6 +89,8 @@ func usage() {
 	}
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "workloads", "the cases from puts to large")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "others", "the cases from one-serializable to connections")
+	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "old", "old-lists and old-pages")
+	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "scattered", "the cases whose names begin so; they need -store-gb")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "all", "workloads, and the cases with a modest caller")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "idle", "the servers' CPU and disk writes at rest")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "day", "a large store is loaded, counted, listed and saved, and members restart and are replaced")
@@ -113,6 +116,12 @@ func parseCases() (workloads []workload, scenarios []scenario, others []func([]*
 		switch {
 		case scenarioAt >= 0:
 			scenarios = append(scenarios, allScenarios[scenarioAt])
+		case strings.HasPrefix(one, "scattered") && storedPods() < 1:
+			refuse("%s needs -store-gb", one)
+		case one == "scattered":
+			workloads = append(workloads, scatteredWorkloads...)
+		case one == "old":
+			workloads = append(workloads, oldWorkloads...)
 		case one == "workloads":
 			workloads = append(workloads, mainWorkloads()...)
 		case one == "others":
@@ -172,6 +181,8 @@ func checkFlags(scenarios []scenario) {
 		refuse("the floor has no TLS and fixed answers, so -floor needs the default sizes and no -secure")
 	case *secure && slices.ContainsFunc(scenarios, func(one scenario) bool { return one.name == "restart" }):
 		refuse("restart saves a snapshot, which the user of -secure may not do")
+	case !(*storeGB >= 0) || (*storeGB > 0 && (*fraction > 0 || *floor != "" || *secure)):
+		refuse("-store-gb needs a positive number, and none of -load, -floor and -secure")
 	case *rate < 0 || *fraction < 0 || (*rate > 0 && *fraction > 0):
 		refuse("give either -rate or -load, with a positive number")
 	case min(*podBytes, *nodeBytes) < bench.StampBytes || max(*podBytes, *nodeBytes) > bench.MaxObjectBytes:

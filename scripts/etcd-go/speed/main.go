@@ -48,7 +48,11 @@ func main() {
 	go func() { exit(<-signals) }()
 	go func() { exit(bench.AwaitShortage(scratch)) }()
 
-	ok := len(workloads) == 0 || compare(sides, workloads)
+	measure := compare
+	if *storeGB > 0 {
+		measure = compareLarge
+	}
+	ok := len(workloads) == 0 || measure(sides, workloads)
 	for _, one := range others {
 		one(sides)
 	}

@@ -25,6 +25,7 @@ const (
 	oldEvents   = 3000
 	watchedKeys = 1000
 	largeKeys   = 16
+	largeKey    = "blobs/%08d"
 )
 
 // The workloads that "-cases others" measures.
@@ -102,20 +103,6 @@ func wholePrefix(r *round) call {
 	value := bench.RandomBytes(*objectBytes)
 	return func(caller int) error {
 		return r.read(r.host(caller), "objects/", *objects, value, clientv3.WithPrefix())
-	}
-}
-
-func oldGets(r *round) call {
-	revision := r.makeHistory(smallKey)
-	return func(caller int) error {
-		answer, err := r.host(caller).Get(r.ctx, randomKey(smallKey), clientv3.WithRev(revision))
-		if err != nil {
-			return err
-		}
-		if len(answer.Kvs) > 0 && answer.Kvs[0].ModRevision > revision {
-			return fmt.Errorf("a get at revision %d has a value of revision %d", revision, answer.Kvs[0].ModRevision)
-		}
-		return checkValues(answer.Kvs, 1, r.value)
 	}
 }
 
@@ -264,11 +251,10 @@ func prefixDelete(r *round) call {
 }
 
 func largeGets(r *round) call {
-	const format = "blobs/%08d"
 	value := bench.RandomBytes(*largeBytes)
-	r.fill(r.ctx, format, largeKeys, value)
+	r.fill(r.ctx, largeKey, largeKeys, value)
 	return func(caller int) error {
-		return r.read(r.host(caller), fmt.Sprintf(format, rand.Intn(largeKeys)), 1, value)
+		return r.read(r.host(caller), fmt.Sprintf(largeKey, rand.Intn(largeKeys)), 1, value)
 	}
 }
 

@@ -59,6 +59,10 @@ func (w workload) group() string {
 	return "remaining cases"
 }
 
+func (w workload) row(store, baseline bench.Result) bench.Row {
+	return bench.Row{Workload: w.title, Group: w.group(), Callers: w.callers, Store: store, Baseline: baseline}
+}
+
 // The floor answers every range with so many objects.
 const floorPage = 500
 
@@ -151,7 +155,7 @@ func compare(sides []*side, workloads []workload) (ok bool) {
 			ok = ok && (isBaseline || median.Failures.Errors == 0)
 		}
 		for at, s := range sides[:last] {
-			row := bench.Row{Workload: w.title, Group: w.group(), Callers: w.callers, Store: bench.Median(results[at]), Baseline: bench.Median(results[last])}
+			row := w.row(bench.Median(results[at]), bench.Median(results[last]))
 			fmt.Printf("%-*s %s / %s: %s\n", width, w.name, s.name, sides[last].name, row.Ratios())
 			tables[at] = append(tables[at], row)
 		}

@@ -7,6 +7,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"outside"
@@ -110,6 +111,17 @@ func (s *side) stop() {
 	// The data is thrown away, and an orderly stop of etcd waits for seconds.
 	kill(s.servers.Processes())
 	s.cluster.Stop()
+}
+
+// The size of a member's files.
+func (s *side) diskBytes(member int) (bytes float64) {
+	filepath.Walk(s.cluster.Directory(member), func(_ string, file fs.FileInfo, err error) error {
+		if err == nil {
+			bytes += float64(file.Size())
+		}
+		return nil
+	})
+	return bytes
 }
 
 func kill(processes []int) {
