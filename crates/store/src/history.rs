@@ -10,8 +10,10 @@
 //! forward.
 
 mod backfill;
+mod change_index;
 mod entry;
 mod holes;
+mod old_values;
 mod page;
 mod raised_limit;
 mod replay;
@@ -34,11 +36,12 @@ use crate::storage::RecordRef;
 pub use backfill::OlderEnd;
 pub use entry::{Change, HistoryEntry};
 use holes::{Holes, KeySpan, overlaps};
+pub use old_values::UndoRecords;
 use page::{Entries, IndexedPage, OpenPage};
 pub use page::{EntryOffset, HistoryPosition, Page, PageHeader, ResumeState};
 pub(crate) use raised_limit::RaisedLimit;
 pub use replay::{RecoveryTarget, Replay, ReplayError};
-pub use undo::{UndoRecords, UndoScans};
+pub use undo::UndoScans;
 
 /// Pages that stay in memory, however small the budget is.
 const MIN_PAGES: usize = 7;

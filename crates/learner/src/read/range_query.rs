@@ -242,12 +242,16 @@ impl<S: Storage> RangeQueries<S> {
         state: &State<S>,
     ) -> Result<Option<RangePage>, HistoryReadError> {
         let tuning = &state.config.tuning;
-        let unchanged = unchanged_until(history, &query.keys, revision, state);
         let slice_bytes = UNDO_SCAN_CHUNKS.get() * tuning.chunk_bytes;
-        let wants_values = query.want == QueryKind::Records || query.wants_sizes();
-        let undone =
-            self.undo_scans.undo_retained(history, &query.keys, unchanged, slice_bytes, wants_values);
-        let Some(old_records) = undone? else { return Ok(None) };
+        let mut undone = self.undo_scans.undo_indexed(history, query, revision, slice_bytes);
+        if undone.is_none() {
+            let unchanged = unchanged_until(history, &query.keys, revision, state);
+            let wants_values = query.want == QueryKind::Records || query.wants_sizes();
+            undone =
+                self.undo_scans.undo_retained(history, &query.keys, unchanged, slice_bytes, wants_values)?;
+        }
+        let Some(old_records) = undone else { return Ok(None) };
+
         let mut query = query.clone();
         query.keys.end = old_records.next.clone().or(query.keys.end);
         let keys = Keys::Current(&state.machine);

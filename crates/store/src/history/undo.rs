@@ -13,52 +13,26 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use synod_protocol::Revision;
 use synod_protocol::command::Record;
-use synod_protocol::message::{KeyRange, WatchCursor};
+use synod_protocol::message::{KeyRange, RangeQuery, WatchCursor};
 use synod_protocol::metamorphic::Cap;
 
+use super::change_index::ChangeIndex;
 use super::holes::is_final;
-use super::{EntryOffset, History, HistoryEntry, HistoryReadError, SeekTarget};
+use super::old_values::{KEY_BYTES, MAX_LOADS, MAX_PAGE_KEYS, RESULTS_PER_SLICE, UndoRecords, ValueCache};
+use super::{EntryOffset, History, HistoryReadError};
 
 /// The maximum number of cached scans.
 const MAX_SCANS: Cap<usize> = Cap::size(4, 1..=2);
 /// After this many requests for other scans, an unfinished scan counts as abandoned.
 const IDLE_REQUESTS: Cap<u64> = Cap::size(256, 4..=16);
-/// The maximum number of keys in one result.
-const MAX_PAGE_KEYS: Cap<usize> = Cap::size(2_000, 1..=4);
-/// The memory overhead of one key, in bytes.
-const KEY_BYTES: usize = 128;
 /// A value of at most this many bytes always stays in the scan.
 const SMALL_VALUE_BYTES: Cap<usize> = Cap::size(256, 0..=4);
-/// The maximum number of values that one request reads again, each with its page of the history.
-const MAX_LOADS: Cap<usize> = Cap::size(128, 1..=3);
-/// A result ends once its values exceed this part of a slice, which is about one reply.
-const RESULTS_PER_SLICE: u64 = 16;
-
-/// Keys that have changed since a revision, as they were at it.
-#[derive(Clone, Debug, Default)]
-pub struct UndoRecords {
-    /// The records at that revision. `None` for a key that didn't exist then.
-    pub records: BTreeMap<Bytes, Option<Record>>,
-    /// The first key that this result doesn't cover. `None` if it covers the whole range.
-    pub next: Option<Bytes>,
-}
-
 /// A key as it was at the revision of a scan.
 #[derive(Clone, Debug)]
 struct OldRecord {
     record: Option<Record>,
     /// The change that has the record's value, if the record here lacks it.
     value_at: Option<EntryOffset>,
-}
-
-/// The values that were last read again. A reply seldom has space for all records of a result, so
-/// the next request needs most of them too.
-#[derive(Clone, Debug, Default)]
-struct ValueCache {
-    values: BTreeMap<EntryOffset, Bytes>,
-    /// Their offsets, oldest first.
-    order: VecDeque<EntryOffset>,
-    bytes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -82,6 +56,7 @@ pub struct UndoScans {
     requests: u64,
     /// The value of `requests` at the last call of [`UndoScans::evict_idle`].
     requests_at_last_tick: u64,
+    index: ChangeIndex,
 }
 
 impl UndoScans {
@@ -129,8 +104,7 @@ impl UndoScans {
             return Ok(Some(UndoRecords::default()));
         }
         self.requests += 1;
-        let existing =
-            self.scans.iter().position(|it| it.revision == revision && it.keys.contains(&keys.first));
+        let existing = self.scans.iter().position(|scan| scan.serves(keys, revision));
         let mut scan = existing.and_then(|at| self.scans.remove(at)).unwrap_or_else(|| UndoScan {
             keys: keys.clone(),
             revision,
@@ -154,13 +128,28 @@ impl UndoScans {
         Ok(undone)
     }
 
+    /// Like [`UndoScans::undo_retained`], from an index that frequent reads build up. It returns
+    /// only what the query needs: for a count, the keys that have come or gone. `None` if the
+    /// history must be scanned.
+    #[doc(hidden)]
+    pub fn undo_indexed(
+        &mut self,
+        history: &History,
+        query: &RangeQuery,
+        revision: Revision,
+        slice_bytes: u64,
+    ) -> Option<UndoRecords> {
+        let has_scan = self.scans.iter().any(|scan| scan.serves(&query.keys, revision));
+        self.index.undo(history, query, revision, slice_bytes, !has_scan && query.keys.single().is_none())
+    }
+
     /// Drops all scans if there was no request since the last call. Returns whether any scan
     /// remains.
     pub fn evict_idle(&mut self) -> bool {
         if std::mem::replace(&mut self.requests_at_last_tick, self.requests) == self.requests {
             self.scans.clear();
         }
-        !self.scans.is_empty()
+        self.index.evict_idle() || !self.scans.is_empty()
     }
 }
 
@@ -169,6 +158,10 @@ fn check_readable(history: &History, revision: Revision) -> Result<(), HistoryRe
 }
 
 impl UndoScan {
+    fn serves(&self, keys: &KeyRange, revision: Revision) -> bool {
+        self.revision == revision && self.keys.contains(&keys.first)
+    }
+
     /// Reads the next slice. Returns whether the scan is complete.
     fn advance(&mut self, history: &History, slice_bytes: u64) -> Result<bool, HistoryReadError> {
         let size = |key: &[u8], old: &OldRecord| {
@@ -227,7 +220,7 @@ impl UndoScan {
             let mut record = old.record.clone();
             if let Some(record) = record.as_mut().filter(|_| wants_values) {
                 if let Some(at) = old.value_at {
-                    loads += usize::from(!self.cache.values.contains_key(&at));
+                    loads += usize::from(!self.cache.contains(at));
                     record.value = self.cache.load(history, at, slice_bytes / 2)?;
                 }
                 bytes += record.value.len() as u64;
@@ -239,48 +232,13 @@ impl UndoScan {
     }
 }
 
-impl ValueCache {
-    /// The value that the change at `at` has replaced. The cache keeps about `max_bytes`.
-    fn load(
-        &mut self,
-        history: &History,
-        at: EntryOffset,
-        max_bytes: u64,
-    ) -> Result<Bytes, HistoryReadError> {
-        if let Some(value) = self.values.get(&at) {
-            return Ok(value.clone());
-        }
-        let mut value = None;
-        history.read(
-            SeekTarget::At(at),
-            |_| false,
-            |(position, entry)| {
-                if let (true, HistoryEntry::Change(change)) = (position.spot == at, entry) {
-                    value = change.before.map(|before| Bytes::copy_from_slice(before.value));
-                }
-                if position.spot < at { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            },
-        )?;
-        let value = value.ok_or(HistoryReadError::Failed)?;
-        while self.bytes > max_bytes
-            && let Some(oldest) = self.order.pop_front().and_then(|oldest| self.values.remove(&oldest))
-        {
-            self.bytes -= (KEY_BYTES + oldest.len()) as u64;
-        }
-        self.bytes += (KEY_BYTES + value.len()) as u64;
-        self.order.push_back(at);
-        self.values.insert(at, value.clone());
-        Ok(value)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use synod_protocol::Slot;
     use synod_protocol::command::KeyMetadata;
 
     use super::*;
-    use crate::history::HistoryPosition;
+    use crate::history::{HistoryEntry, HistoryPosition};
     use crate::{Change, RecordRef};
 
     #[test]
