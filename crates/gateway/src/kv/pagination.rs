@@ -176,6 +176,13 @@ impl KeyOrderPager {
         &self.list
     }
 
+    /// Adds a header that was read beside the first page.
+    pub(crate) fn set_header(&mut self, header: ResponseHeader, first: &mut RangeResponse) {
+        let revision = header.revision.max(self.cursor.header.revision);
+        self.cursor.header = ResponseHeader { revision, ..header };
+        first.header = first.header.and(Some(self.cursor.header));
+    }
+
     /// Keeps the pager's place while nobody asks it for a page.
     pub(crate) fn keeper(&self) -> ListKeeper {
         ListKeeper::new(self.cursor.membership.cluster(), &self.list)

@@ -142,6 +142,22 @@ impl CallContext {
         Ok(RangePager::new(self.cursor(request).await?))
     }
 
+    /// Starts a paginated read, and returns its first page too. At an older revision, that shares a
+    /// quorum read with the header.
+    async fn first_page(&self, request: RangeRequest) -> Result<(RangeResponse, RangePager), EtcdError> {
+        if request.revision <= 0 || request.serializable || !is_key_order(&request) {
+            let mut pager = self.pager(request).await?;
+            return Ok((pager.next().await?, pager));
+        }
+
+        validate_range(&request)?;
+        let mut pager = Box::new(RangeCursor::new(self, request.clone(), ResponseHeader::default()).pager());
+        let (header, first) = join(self.range_header(&request), pager.next()).await;
+        let (header, mut first) = (header?, first?);
+        pager.set_header(header, &mut first);
+        Ok((first, RangePager::KeyOrderPager(pager)))
+    }
+
     async fn cursor(&self, request: RangeRequest) -> Result<RangeCursor, EtcdError> {
         validate_range(&request)?;
         let header = self.range_header(&request).await?;
@@ -206,10 +222,11 @@ impl CallContext {
         }
 
         let mut permit = self.limiter.begin_list().await;
-        let mut pager = self.pager(request).await?;
+        let (first, mut pager) = self.first_page(request).await?;
+        let mut first = Some(first);
         let mut kvs = Vec::new();
         for _ in 0..BUFFERED_PAGES.get() {
-            let page = pager.next().await?;
+            let page = if let Some(first) = first.take() { first } else { pager.next().await? };
             permit.add(page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
             if !try_reserve(&page) {
                 return Ok(None);
