@@ -164,6 +164,10 @@ impl SortedPager {
         let mut bytes = 0;
         self.summary = scan.first.clone();
         loop {
+            // From its better end, most of a page is passed over without a copy.
+            if matches!(&self.summary.kvs[..], [front, .., back] if order.compare(back, front).is_lt()) {
+                self.summary.kvs.reverse();
+            }
             for kv in std::mem::take(&mut self.summary.kvs) {
                 self.max_entry_bytes = self.max_entry_bytes.max(memory_bytes(&kv));
                 let mut candidate = Ranked(if self.lacks_values { without_value(kv) } else { kv }, order);
