@@ -5,6 +5,7 @@
 //! The learner decides when a checkpoint is due, and what to do if the disk is full.
 
 use std::fmt::Display;
+use std::sync::mpsc::Sender;
 
 use synod_protocol::{ClusterId, Slot};
 use synod_store::{Snapshot, StateSnapshot};
@@ -43,4 +44,14 @@ pub trait CheckpointWriter {
     fn tidy(&mut self) -> Result<bool, Self::Error> {
         Ok(false)
     }
+
+    /// Has [`CheckpointWriter::tidy`] catch up on what it has put off, if little was written since
+    /// the last call. Call it a few times a minute.
+    #[doc(hidden)]
+    fn request_review(&mut self) {}
+
+    /// Has [`CheckpointWriter::tidy`] free the space of old records at once. The reply says whether
+    /// the disk had room for that. Its sender is dropped if there is nothing to do.
+    #[doc(hidden)]
+    fn request_defragmentation(&mut self, _reply: Sender<bool>) {}
 }

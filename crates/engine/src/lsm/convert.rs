@@ -27,7 +27,7 @@ use super::bulk_load::BulkLoad;
 use super::error::EngineError;
 use super::open::open;
 use super::options::Options;
-use super::owner::{OwnerFile, write_owner};
+use super::owner::{OwnerFile, StoreFormat, write_owner};
 use super::room::{Room, room};
 use super::storage::DiskStorage;
 use crate::checkpoint_files::{self, CheckpointError, QuarantinedFile, Target, VerifyReport};
@@ -131,7 +131,7 @@ fn build_and_switch(
     options: Options,
 ) -> Result<Option<OwnerFile>, Failure> {
     let folder = locked.path().join(CONVERSION_DIR);
-    let Built { report, is_upgraded } = build(locked, Some(learner), &folder, limits, options)?;
+    let Built { report, format } = build(locked, Some(learner), &folder, limits, options)?;
 
     // Step 6 must not remove a corrupt file (I12).
     for QuarantinedFile { name, why, .. } in &report.flaws {
@@ -145,7 +145,7 @@ fn build_and_switch(
         return Ok(None);
     }
 
-    let owner = OwnerFile { learner, cluster, number, is_upgraded };
+    let owner = OwnerFile { learner, cluster, number, format };
     write_owner(locked, owner).map_err(EngineError::io("write the owner of", &folder))?;
     locked
         .rename(CONVERSION_DIR, &format!("{STORE_PREFIX}{number}"))
@@ -213,8 +213,7 @@ pub fn copy<D: Disk>(
 /// A verified store.
 struct Built {
     report: VerifyReport,
-    /// Whether its state has cluster version 3 or higher.
-    is_upgraded: bool,
+    format: StoreFormat,
 }
 
 /// Steps 2 and 3.
@@ -230,10 +229,10 @@ fn build<D: Disk>(
     let load = target.load?;
     let (machine, report) = read.expect("only a failure of the store stops the reading");
 
-    let is_upgraded = machine.cluster_version().is_some();
+    let format = StoreFormat::of(machine.cluster_version());
     tracing::info!(keys = report.keys, "has read its checkpoints, and verifies the new store");
     load.finish(machine)?;
-    Ok(Built { report, is_upgraded })
+    Ok(Built { report, format })
 }
 
 /// Passes the keys of checkpoints on to a store.

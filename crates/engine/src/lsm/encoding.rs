@@ -95,6 +95,11 @@ pub(super) fn borrow<'a>(key: &[u8], bytes: &'a [u8]) -> Result<RecordRef<'a>, E
     read(key, bytes).ok_or_else(|| EngineError::Damaged("the checksum of a record differs".into()))
 }
 
+/// The part of an entry of the tree that a user has put. It isn't verified.
+pub(super) fn user_value<'a>(tree_key: &[u8], bytes: &'a [u8]) -> &'a [u8] {
+    if tree_key < RECORDS { &[] } else { bytes.get(HEADER_BYTES..).unwrap_or_default() }
+}
+
 fn read<'a>(key: &[u8], mut bytes: &'a [u8]) -> Option<RecordRef<'a>> {
     if bytes.len() < HEADER_BYTES || bytes.get_u64_le() != checksum(key, bytes) {
         return None;

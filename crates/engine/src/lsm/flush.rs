@@ -5,13 +5,13 @@ use std::ops::Bound;
 use std::path::Path;
 
 use bytes::Bytes;
-use lsm_tree::InternalValue;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_store::{Cursor, RecordRef, Snapshot, StateSnapshot};
 
 use super::encoding::{self, CheckpointHeader, Write};
 use super::error::EngineError;
+use super::internals::InternalValue;
 use super::key_index;
 use super::overlay::Overlay;
 use super::snapshot::DiskSnapshot;
@@ -30,6 +30,10 @@ pub struct Flusher {
 impl Flusher {
     pub(super) fn new(tree: Tree) -> Flusher {
         Flusher { tree }
+    }
+
+    pub(super) fn tree(&self) -> &Tree {
+        &self.tree
     }
 
     /// The folder of the storage.
@@ -88,12 +92,7 @@ impl Flusher {
     /// Merges tables if necessary. Blocks. If the disk is full, the store is unchanged. Returns
     /// true if there may be more to do.
     pub fn compact(&self) -> Result<bool, EngineError> {
-        self.compact_lazily(0)
-    }
-
-    /// Like [`Flusher::compact`], but uses some of the disk's `free_bytes` to merge less often.
-    pub(super) fn compact_lazily(&self, free_bytes: u64) -> Result<bool, EngineError> {
-        self.marking_corruption(self.tree.compact(free_bytes))
+        self.marking_corruption(self.tree.compact(0))
     }
 
     /// Writes an overlay to the tree before the first checkpoint. Without their index, the tables

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 
-use lsm_tree::{InternalValue, UserKey, UserValue};
+use lsm_tree::{UserKey, UserValue};
 
 use super::encoding::{self, Write};
 use super::error::EngineError;
+use super::internals::InternalValue;
 
 /// The length of the tree's longest key.
 pub(super) const STEM_BYTES: usize = u16::MAX as usize;

@@ -1,58 +1,139 @@
-//! Merges a store's tables on another thread, so that checkpoints can [pass](super::write_lock).
+//! Runs a store's merges: on another thread, so that checkpoints can [pass](super::write_lock), or
+//! on the caller's.
 
 use std::sync::Mutex;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use super::error::EngineError;
-use super::flush::Flusher;
+use super::policy::Occasion;
+use super::tree::Tree;
 
 /// How long [`Merger::advance`] blocks, and so how long a checkpoint waits for it.
 const STEP: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub(super) struct Merger {
+    has_thread: bool,
+    running: Option<Running>,
+    /// Whether there is news since the running round began.
+    is_outdated: bool,
+    /// A review that hasn't begun.
+    review: Option<Occasion>,
+    /// Those who wait for a defragmentation that hasn't begun.
+    waiting: Vec<Sender<bool>>,
+}
+
+struct Running {
+    tree: Tree,
     /// The mutex only keeps the owner `Sync`.
-    running: Option<Mutex<Receiver<Result<bool, EngineError>>>>,
-    /// Whether a checkpoint was written since the running merge began.
-    is_passed: bool,
+    result: Mutex<Receiver<Result<bool, EngineError>>>,
+}
+
+/// A few merges in a row.
+#[derive(Clone)]
+struct Round {
+    tree: Tree,
+    occasion: Occasion,
+    free_bytes: u64,
+    waiting: Vec<Sender<bool>>,
+}
+
+impl Round {
+    /// Returns true if there may be more to do.
+    fn run(self) -> Result<bool, EngineError> {
+        let Round { tree, occasion, free_bytes, waiting } = self;
+        let mark = |error: &EngineError| tree.mark_if_corrupt(error);
+        if occasion != Occasion::Defragment {
+            return tree.compact_on(occasion, free_bytes).inspect_err(mark);
+        }
+
+        let had_room = tree.defragment().inspect_err(mark);
+        for reply in waiting {
+            // The caller may have left.
+            let _ = reply.send(matches!(had_room, Ok(true)));
+        }
+        had_room.map(|_| true)
+    }
 }
 
 impl Merger {
-    /// Begins a merge, or waits a moment for the running one. Returns true if there may be more
+    pub(super) fn use_thread(&mut self) {
+        self.has_thread = true;
+    }
+
+    /// Begins a round, or waits a moment for the running one. Returns true if there may be more
     /// to do.
-    pub(super) fn advance(&mut self, store: &Flusher, free_bytes: u64) -> Result<bool, EngineError> {
-        let Some(running) = self.running.as_mut().and_then(|it| it.get_mut().ok()) else {
-            let (done, running) = channel();
-            let merged = store.clone();
-            let work = move || {
-                let result = merged.compact_lazily(free_bytes);
-                drop(merged);
-                drop(done.send(result));
-            };
-            if std::thread::Builder::new().name("merges".into()).spawn(work).is_err() {
-                return store.compact();
-            }
-            self.running = Some(running.into());
-            self.is_passed = false;
-            return Ok(true);
+    pub(super) fn advance(&mut self, tree: &Tree, free_bytes: u64) -> Result<bool, EngineError> {
+        let Some(result) = self.running.as_mut().and_then(|it| it.result.get_mut().ok()) else {
+            return self.begin(tree, free_bytes);
         };
-        match running.recv_timeout(STEP) {
+        match result.recv_timeout(STEP) {
             Err(RecvTimeoutError::Timeout) => Ok(true),
             ended => {
                 self.running = None;
-                Ok(ended.expect("a panic ends the process")? || self.is_passed)
+                match ended.expect("a panic ends the process") {
+                    Err(error) if error.is_no_space() => Ok(self.is_outdated),
+                    more => Ok(more? || self.is_outdated),
+                }
             }
         }
     }
 
-    pub(super) fn on_checkpoint(&mut self) {
-        self.is_passed = true;
+    fn begin(&mut self, tree: &Tree, free_bytes: u64) -> Result<bool, EngineError> {
+        let waiting = std::mem::take(&mut self.waiting);
+        let occasion = if waiting.is_empty() {
+            self.review.take().unwrap_or(Occasion::Batch)
+        } else {
+            Occasion::Defragment
+        };
+        self.is_outdated = false;
+
+        // Without a thread, nothing passes a merge: so it is neither put off nor paced.
+        let round = Round { tree: tree.clone(), occasion, free_bytes: 0, waiting };
+        if self.has_thread {
+            tree.allow_pauses(occasion != Occasion::Defragment);
+            let (done, result) = channel();
+            let lazy = Round { free_bytes, ..round.clone() };
+            if std::thread::Builder::new()
+                .name("merges".into())
+                .spawn(move || drop(done.send(lazy.run())))
+                .is_ok()
+            {
+                self.running = Some(Running { tree: round.tree, result: result.into() });
+                return Ok(true);
+            }
+        }
+        tree.allow_pauses(false);
+        round.run()
     }
 
-    /// Waits for the running merge.
+    pub(super) fn on_checkpoint(&mut self) {
+        self.is_outdated = true;
+    }
+
+    pub(super) fn request_review(&mut self, tree: &Tree) {
+        self.review = Some(Occasion::Review { added_bytes: tree.take_added_bytes() });
+        self.is_outdated = true;
+    }
+
+    pub(super) fn request_defragmentation(&mut self, reply: Sender<bool>) {
+        self.waiting.push(reply);
+        self.is_outdated = true;
+        self.hurry();
+    }
+
+    fn hurry(&self) {
+        self.running.iter().for_each(|running| running.tree.allow_pauses(false));
+    }
+
+    /// Waits for the running round.
     pub(super) fn finish(&mut self) -> Result<bool, EngineError> {
-        self.running.take().and_then(|running| running.into_inner().ok()?.recv().ok()).unwrap_or(Ok(false))
+        self.hurry();
+        self.running
+            .take()
+            .and_then(|running| running.result.into_inner().ok()?.recv().ok())
+            .unwrap_or(Ok(false))
     }
 }
 

@@ -7,13 +7,39 @@ use std::path::{Path, PathBuf};
 
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
 use synod_journal::{Disk, DiskFile};
-use synod_protocol::{ClusterId, LearnerId};
+use synod_protocol::{ClusterId, ClusterVersion, LearnerId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::data_dir::{self, Format, OWNER, STORE_PREFIX, create_empty};
 
-/// How `owner` begins from cluster version 3 on, so that older releases refuse the directory.
-const UPGRADED_FORMAT: &str = "format 2 ";
+/// The format of a store. `owner` begins with it, so that older releases refuse the directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StoreFormat {
+    First,
+    /// From cluster version 3 on.
+    Upgraded,
+    /// From cluster version 6 on: tables may be compressed with LZ4.
+    Compressed,
+}
+
+impl StoreFormat {
+    /// The format for a state that records this version.
+    pub(super) fn of(version: Option<ClusterVersion>) -> StoreFormat {
+        match version {
+            None => StoreFormat::First,
+            Some(version) if version < ClusterVersion::V6 => StoreFormat::Upgraded,
+            Some(_) => StoreFormat::Compressed,
+        }
+    }
+
+    fn prefix(self) -> &'static str {
+        match self {
+            StoreFormat::First => "",
+            StoreFormat::Upgraded => "format 2 ",
+            StoreFormat::Compressed => "format 3 ",
+        }
+    }
+}
 
 /// The content of `owner`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,8 +49,7 @@ pub struct OwnerFile {
     /// The cluster of the state.
     pub cluster: ClusterId,
     pub(super) number: u64,
-    /// Whether the state has cluster version 3 or higher.
-    pub(super) is_upgraded: bool,
+    pub(super) format: StoreFormat,
 }
 
 impl OwnerFile {
@@ -35,19 +60,20 @@ impl OwnerFile {
 
     /// The text of `owner`, with a checksum.
     fn line(&self) -> String {
-        let format = if self.is_upgraded { UPGRADED_FORMAT } else { "" };
+        let format = self.format.prefix();
         let fields = format!("{format}{} {:032x} {}", self.learner, self.cluster.0, self.number);
         format!("{fields} {:016x}\n", xxh3_64(fields.as_bytes()))
     }
 
     fn read(text: &str) -> Option<OwnerFile> {
         let (fields, _) = text.trim_end().rsplit_once(' ')?;
-        let is_upgraded = fields.starts_with(UPGRADED_FORMAT);
-        let (learner, rest) = fields.trim_start_matches(UPGRADED_FORMAT).split_once(' ')?;
+        let formats = [StoreFormat::Compressed, StoreFormat::Upgraded, StoreFormat::First];
+        let format = formats.into_iter().find(|format| fields.starts_with(format.prefix()))?;
+        let (learner, rest) = fields.strip_prefix(format.prefix())?.split_once(' ')?;
         let (cluster, number) = rest.split_once(' ')?;
         let learner = LearnerId(learner.strip_prefix('l')?.parse().ok()?);
         let cluster = ClusterId(u128::from_str_radix(cluster, 16).ok()?);
-        let owned = OwnerFile { learner, cluster, number: number.parse().ok()?, is_upgraded };
+        let owned = OwnerFile { learner, cluster, number: number.parse().ok()?, format };
         (owned.line() == text).then_some(owned)
     }
 }
@@ -103,7 +129,7 @@ mod tests {
             learner: LearnerId(1),
             cluster: ClusterId(2),
             number,
-            is_upgraded: number > 9,
+            format: if number > 9 { StoreFormat::Upgraded } else { StoreFormat::First },
         };
         let mut before = MemoryDisk::new();
         write_owner(&mut before, owner(9)).unwrap();

@@ -10,6 +10,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::Sender;
 
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
 use synod_journal::{Directory, Disk};
@@ -23,7 +24,7 @@ use super::flush::Flusher;
 use super::merger::Merger;
 use super::open::open;
 use super::options::Options;
-use super::owner::{OwnerFile, failed, find_owner, store_path, write_owner};
+use super::owner::{OwnerFile, StoreFormat, failed, find_owner, store_path, write_owner};
 use super::snapshot::DiskSnapshot;
 use super::storage::DiskStorage;
 use super::tree::Tree;
@@ -34,8 +35,8 @@ use crate::data_dir::{
 
 /// Writes checkpoints of the state into its store.
 pub struct LsmCheckpointWriter {
-    /// `None` if the caller's thread merges. It ends before the directory is unlocked.
-    merger: Option<Merger>,
+    /// It ends before the directory is unlocked.
+    merger: Merger,
     directory: Directory,
     learner: LearnerId,
     owner: Option<OwnerFile>,
@@ -143,8 +144,14 @@ pub fn open_or_convert(
     };
     let cluster = owner.map(|owner| owner.cluster);
     let written = (machine.applied() > Slot::ZERO).then(|| machine.storage().flusher());
-    let stores =
-        LsmCheckpointWriter { merger: None, directory: locked, learner, owner, written, pending_owner: None };
+    let stores = LsmCheckpointWriter {
+        merger: Merger::default(),
+        directory: locked,
+        learner,
+        owner,
+        written,
+        pending_owner: None,
+    };
     Ok(OpenedDataDir { machine, cluster, stores, folders, set_aside })
 }
 
@@ -204,16 +211,16 @@ impl LsmCheckpointWriter {
     /// Lets [`CheckpointWriter::tidy`] return while its merge goes on.
     #[doc(hidden)]
     pub fn merge_in_background(&mut self) {
-        self.merger = Some(Merger::default());
+        self.merger.use_thread();
     }
 
     /// Waits for a merge that a checkpoint of `tree` may not pass: its store is about to be
     /// removed, or the disk might lack room to merge a backlog.
     fn make_way_for(&mut self, tree: &Tree) -> Result<(), String> {
-        let (Some(merger), Some(merged)) = (&mut self.merger, &self.written) else { return Ok(()) };
-        merger.on_checkpoint();
+        let Some(merged) = &self.written else { return Ok(()) };
+        self.merger.on_checkpoint();
         if merged.folder() != tree.folder() || self.directory.capacity().free_bytes < tree.bytes() / 2 * 3 {
-            unless_full(merger.finish())?;
+            unless_full(self.merger.finish())?;
         }
         Ok(())
     }
@@ -244,7 +251,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
             Err(error) if error.is_no_space() => return Ok(CheckpointStep::Over(None)),
             Err(error) => {
                 // A merge may have failed first, and then has the cause.
-                let cause = self.merger.as_mut().and_then(|merger| unless_full(merger.finish()).err());
+                let cause = unless_full(self.merger.finish()).err();
                 return Err(
                     cause.map_or_else(|| error.to_string(), |cause| format!("{error}. Its merge: {cause}"))
                 );
@@ -256,7 +263,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
             learner: self.learner,
             cluster,
             number,
-            is_upgraded: snapshot.cluster_version().is_some(),
+            format: StoreFormat::of(snapshot.cluster_version()),
         };
         if self.owner == Some(owner) {
             return Ok(CheckpointStep::Over(Some(snapshot.applied())));
@@ -279,10 +286,23 @@ impl CheckpointWriter for LsmCheckpointWriter {
 
     fn tidy(&mut self) -> Result<bool, String> {
         let Some(store) = &self.written else { return Ok(false) };
-        unless_full(self.merger.as_mut().map_or_else(
-            || store.compact(),
-            |merger| merger.advance(store, self.directory.capacity().free_bytes),
-        ))
+
+        // `owner` must be durable first: an earlier release would take such a table for damage.
+        let owner = self.owner.filter(|owner| Some(owner.number) == store_number(store.folder()));
+        if owner.is_some_and(|owner| owner.format == StoreFormat::Compressed) {
+            store.tree().allow_compression();
+        }
+        unless_full(self.merger.advance(store.tree(), self.directory.capacity().free_bytes))
+    }
+
+    fn request_review(&mut self) {
+        self.written.iter().for_each(|store| self.merger.request_review(store.tree()));
+    }
+
+    fn request_defragmentation(&mut self, reply: Sender<bool>) {
+        if self.written.is_some() {
+            self.merger.request_defragmentation(reply);
+        }
     }
 }
 

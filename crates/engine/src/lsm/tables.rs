@@ -5,16 +5,16 @@
 //! 3. Its snapshots keep every table that is written after them, until a later compaction. Here a
 //!    table's file goes as soon as neither the tree nor a reader has it.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
-use lsm_tree::merge::Merger;
-use lsm_tree::table::filter::standard_bloom::Builder as Filter;
-use lsm_tree::{AbstractTree, AnyTree, InternalValue, KeyRange, SeqNo, Table, UserKey, UserValue};
+use lsm_tree::{AbstractTree, AnyTree, SeqNo, UserKey, UserValue};
 use synod_store::Record;
 
 use super::encoding;
 use super::error::{EngineError, retry_read};
+use super::internals::{self, Filter, InternalValue, KeyRange, Merger, Table};
 use super::long_keys::{self, STEM_BYTES, Unpacker};
 use super::parallel_io::drop_in_background;
 
@@ -25,6 +25,8 @@ pub(super) struct Tables {
     is_indexed: bool,
     /// Whether the longest keys lie in [buckets](long_keys).
     has_buckets: bool,
+    /// The size of each table before compression.
+    uncompressed_bytes: BTreeMap<u64, u64>,
 }
 
 /// The tables of a run that may have `key` or later ones.
@@ -32,12 +34,30 @@ fn from<'a>(run: &'a [Table], key: &[u8]) -> &'a [Table] {
     &run[run.partition_point(|table| table.metadata.key_range.max()[..] < *key)..]
 }
 
+/// The newest entry for `key` in these runs.
+fn newest(runs: &[Vec<Table>], key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
+    let hash = Filter::get_hash(key);
+    let nearest = runs.iter().filter_map(|run| from(run, key).first());
+    for table in nearest.filter(|table| table.metadata.key_range.contains_key(key)) {
+        if let Some(entry) = table.get(key, SeqNo::MAX, hash)? {
+            return Ok(Some(entry));
+        }
+    }
+    Ok(None)
+}
+
 impl Tables {
-    pub(super) fn of(tree: &AnyTree, is_indexed: bool, max_key_bytes: u64) -> Tables {
+    pub(super) fn of(tree: &AnyTree, older: Option<&Tables>, is_indexed: bool, max_key_bytes: u64) -> Tables {
         let version = tree.current_version();
         let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
         let has_buckets = max_key_bytes > encoding::MAX_KEY_BYTES;
-        Tables { runs, manifest: version.id(), is_indexed, has_buckets }
+
+        let sized = |table: &Table| {
+            let known = older.and_then(|older| older.uncompressed_bytes.get(&table.id()).copied());
+            Some((table.id(), known.or_else(|| internals::uncompressed_bytes(table))?))
+        };
+        let uncompressed_bytes = version.iter_tables().filter_map(sized).collect();
+        Tables { runs, manifest: version.id(), is_indexed, has_buckets, uncompressed_bytes }
     }
 
     /// The number of the manifest that lists them.
@@ -63,17 +83,26 @@ impl Tables {
         self.all().map(|table| table.metadata.file_size).sum()
     }
 
-    /// The number of tombstones, and the number of all entries.
-    pub(super) fn deleted(&self) -> (u64, u64) {
-        (
-            self.all().map(Table::tombstone_count).sum(),
-            self.all().map(|table| table.metadata.item_count).sum(),
-        )
+    pub(super) fn tombstones(&self) -> u64 {
+        self.all().map(Table::tombstone_count).sum()
+    }
+
+    /// Each table, with the number of its run.
+    pub(super) fn with_runs(&self) -> impl Iterator<Item = (usize, &Table)> {
+        self.runs.iter().enumerate().flat_map(|(number, run)| run.iter().map(move |table| (number, table)))
+    }
+
+    /// Whether a run that is newer than this one has a record or a tombstone for `key`.
+    pub(super) fn has_newer(&self, key: &[u8], run: usize) -> lsm_tree::Result<bool> {
+        Ok(newest(&self.runs[..run], key)?.is_some())
     }
 
     /// About how many bytes a scan holds at once: a block of each run.
     pub(super) fn scan_bytes(&self) -> u64 {
-        let block_bytes = |table: &Table| table.metadata.file_size / table.metadata.data_block_count.max(1);
+        let block_bytes = |table: &Table| {
+            let bytes = self.uncompressed_bytes.get(&table.id()).unwrap_or(&table.metadata.file_size);
+            bytes / table.metadata.data_block_count.max(1)
+        };
         self.runs.iter().filter_map(|run| run.iter().map(block_bytes).max()).sum()
     }
 
@@ -99,14 +128,7 @@ impl Tables {
 
     /// The tree's own entry for `key`, which may be a bucket.
     pub(super) fn stored(&self, key: &[u8]) -> lsm_tree::Result<Option<UserValue>> {
-        let (hash, nearest) =
-            (Filter::get_hash(key), self.runs.iter().filter_map(|run| from(run, key).first()));
-        for table in nearest.filter(|table| table.metadata.key_range.contains_key(key)) {
-            if let Some(entry) = table.get(key, SeqNo::MAX, hash)? {
-                return Ok((!entry.key.is_tombstone()).then_some(entry.value));
-            }
-        }
-        Ok(None)
+        Ok(newest(&self.runs, key)?.filter(|entry| !entry.key.is_tombstone()).map(|entry| entry.value))
     }
 
     /// Reads and decodes the record of a user's key. Retries transient I/O errors.

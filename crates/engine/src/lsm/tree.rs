@@ -7,12 +7,13 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
-use lsm_tree::compaction::{Leveled, PullDown};
-use lsm_tree::config::{BlockSizePolicy, PinningPolicy};
+use lsm_tree::compaction::Leveled;
+use lsm_tree::config::{BlockSizePolicy, CompressionPolicy, PinningPolicy};
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
 use rustix::process::{Resource, getrlimit};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
@@ -20,11 +21,15 @@ use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
 use super::encoding::Write;
 use super::error::{CORRUPTION_MARKER, EngineError, retry_read};
 use super::foreign_files;
+use super::internals::{self, PullDown};
 use super::key_index;
 use super::long_keys::LongRecords;
 use super::manifest::{self, Manifest};
 use super::merge_hook::MergeHook;
 use super::options::Options;
+use super::policy::{Levels, MIN_L0_TABLES, Merge, Occasion, Space};
+use super::room;
+use super::sampler::Sampler;
 use super::tables::Tables;
 use super::write_lock::WriteLock;
 use crate::data_dir::should_abandon_write;
@@ -44,17 +49,12 @@ const MAX_L0_RUNS: usize = 100;
 const FREE_L0_RUNS: usize = 16;
 /// With this many, it waits for the merge's end.
 const STOP_L0_RUNS: usize = 40;
-/// Level 0 is merged within itself while it is smaller than the tree, and than a full table, by
-/// this factor.
-const SMALL_L0_DIVISOR: u64 = 64;
-/// Leveled compaction moves level 0 down once it has this many tables.
-const L0_TABLES: usize = 4;
-/// Under heavy writes it may collect this many, so that the levels below are rewritten less often.
-const WIDE_L0_TABLES: u64 = 16;
-/// A tree of at most this many full tables gets a major compaction if it has many tombstones.
-const FEW_TABLES: u64 = 8;
-/// "Many tombstones" means at least this number, and at least an eighth of all entries.
-const MANY_DELETED: u64 = 1_000;
+/// A merge that isn't urgent pauses for this long at each sync, so it writes under 50 MB/s.
+const PAUSE: Duration = Duration::from_millis(40);
+/// Beside its key, a tombstone counts as this many bytes of waste, since scans have to pass it.
+const TOMBSTONE_BYTES: u64 = 256;
+/// A rewrite that has filled the disk is left out this many times. A quota may hide the lack of room.
+const REWRITE_BACKOFF: u32 = 100;
 /// The usual size of a block, and that of a partition of a table's index.
 const BLOCK_BYTES: usize = 4 << 10;
 const MAX_BLOCK_BYTES: usize = 1 << 20;
@@ -70,7 +70,8 @@ pub(super) struct Tree(Arc<Shared>);
 
 struct Shared {
     folder: PathBuf,
-    tree: AnyTree,
+    /// It is locked for writing only to begin compression, under the `write_lock`.
+    tree: RwLock<AnyTree>,
     /// What readers see.
     tables: Mutex<Arc<Tables>>,
     /// The target size of a compacted table in bytes: about one batch, so that no compaction delays
@@ -85,6 +86,25 @@ struct Shared {
     max_key_bytes: u64,
     /// The size of the blocks of new tables.
     block_bytes: usize,
+    /// The bytes of tables that batches have added since the last review.
+    added_bytes: AtomicU64,
+    /// Whether releases that can't read compressed tables are kept out.
+    may_compress: AtomicBool,
+    /// Whether the running merge could have been put off.
+    is_optional: AtomicBool,
+    /// Whether nobody waits for it.
+    may_pause: AtomicBool,
+    rewrites: Mutex<Rewrites>,
+}
+
+/// What decides on rewrites of the whole tree.
+#[derive(Default)]
+struct Rewrites {
+    sampler: Sampler,
+    /// See [`REWRITE_BACKOFF`].
+    skips: u32,
+    /// Whether the log says that the room is lacking.
+    has_warned: bool,
 }
 
 /// Ignores poison: a panic can't leave this data half changed.
@@ -132,11 +152,14 @@ impl Tree {
             .with_compaction_filter_factory(Some(Arc::new(hook.clone())))
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
             .data_block_size_policy(BlockSizePolicy::all(block_bytes as u32))
+            // The crate's default would write tables that earlier releases can't read.
+            .data_block_compression_policy(CompressionPolicy::disabled())
+            .index_block_compression_policy(CompressionPolicy::disabled())
             // Otherwise a read that misses the cache loads a table's whole index.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(files as usize))));
-        let tree = foreign_files::with_hidden(folder, || config.open())?;
+        let mut tree = foreign_files::with_hidden(folder, || config.open())?;
         for table in tree.current_version().iter_tables() {
             if table.path.file_name() != Some(table.id().to_string().as_ref()) {
                 return Err(EngineError::Damaged(format!(
@@ -144,6 +167,10 @@ impl Tree {
                     table.id()
                 )));
             }
+        }
+        // Otherwise a merge might need many times the space of its tables.
+        if tree.current_version().iter_tables().any(internals::is_compressed) {
+            internals::compress_new_tables(&mut tree);
         }
         // New writes need higher sequence numbers than all writes in the tree.
         next.set(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
@@ -154,13 +181,13 @@ impl Tree {
             let synced = File::open(&path).and_then(|file| file.sync_all());
             synced.map_err(EngineError::io("sync", path))?;
         }
-        let tables = Mutex::new(Arc::new(Tables::of(&tree, false, max_key_bytes)));
+        let tables = Mutex::new(Arc::new(Tables::of(&tree, None, false, max_key_bytes)));
         let table_bytes = (options.most_overlay_bytes / 4).clamp(16 << 10, 64 << 20);
         let folder = folder.to_path_buf();
         let (write_lock, unsynced_bytes) = Default::default();
         let shared = Arc::new(Shared {
             folder,
-            tree,
+            tree: tree.into(),
             tables,
             table_bytes,
             write_lock,
@@ -168,14 +195,47 @@ impl Tree {
             options,
             max_key_bytes,
             block_bytes,
+            added_bytes: 0.into(),
+            may_compress: false.into(),
+            is_optional: false.into(),
+            may_pause: false.into(),
+            rewrites: Mutex::default(),
         });
         let merged = Arc::downgrade(&shared);
         hook.set(Box::new(move |bytes| {
             let tree = Tree(merged.upgrade().expect("a merge holds its tree"));
             tree.0.write_lock.on_merged(bytes)?;
+            tree.pace();
             tree.on_written(bytes)
         }));
         Ok(Tree(shared))
+    }
+
+    fn inner(&self) -> RwLockReadGuard<'_, AnyTree> {
+        self.0.tree.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Leaves the disk and the processor to others, once for each sync of a merge that can wait.
+    fn pace(&self) {
+        let Shared { unsynced_bytes, is_optional, may_pause, .. } = &*self.0;
+        if unsynced_bytes.load(Relaxed) >= SYNC_BYTES && is_optional.load(Relaxed) && may_pause.load(Relaxed)
+        {
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    pub(super) fn allow_pauses(&self, may_pause: bool) {
+        self.0.may_pause.store(may_pause, Relaxed);
+    }
+
+    /// Lets the tree compress its tables, as soon as that pays.
+    pub(super) fn allow_compression(&self) {
+        self.0.may_compress.store(true, Relaxed);
+    }
+
+    /// The bytes that batches have added since the last call.
+    pub(super) fn take_added_bytes(&self) -> u64 {
+        self.0.added_bytes.swap(0, Relaxed)
     }
 
     /// Syncs the table that is being written from time to time: the newest that readers don't have.
@@ -185,7 +245,7 @@ impl Tree {
         }
         self.0.unsynced_bytes.store(0, Relaxed);
         let published = self.tables();
-        let id = (0..self.0.tree.next_table_id()).rfind(|id| !published.contains(*id));
+        let id = (0..self.inner().next_table_id()).rfind(|id| !published.contains(*id));
         // Durability needs only the sync at the table's end.
         let file = id.and_then(|id| File::open(manifest::table_path(self.folder(), id)).ok());
         file.map_or(Ok(()), |file| file.sync_data())
@@ -207,7 +267,7 @@ impl Tree {
 
     /// Whether so many runs wait for a merge that further batches should too.
     pub(super) fn has_backlog(&self) -> bool {
-        self.0.tree.l0_run_count() >= FREE_L0_RUNS || self.are_scans_too_large()
+        self.inner().l0_run_count() >= FREE_L0_RUNS || self.are_scans_too_large()
     }
 
     /// A scan or merge holds a block of each run, and a block is at least one value. Whether that
@@ -220,7 +280,7 @@ impl Tree {
     /// the tree is opened again. Nobody else may have the tree.
     pub(super) fn remove_obsolete_tables(&self) {
         let tables = self.tables();
-        for id in (0..self.0.tree.next_table_id()).filter(|id| !tables.contains(*id)) {
+        for id in (0..self.inner().next_table_id()).filter(|id| !tables.contains(*id)) {
             // Most are gone already, and the next start removes the rest.
             let _ = std::fs::remove_file(manifest::table_path(self.folder(), id));
         }
@@ -229,13 +289,14 @@ impl Tree {
     /// Tells readers whether the key index fits the records, from this version of the tree on.
     pub(super) fn set_indexed(&self, is_indexed: bool) {
         let _write_lock = self.0.write_lock.for_batch(0);
-        *lock(&self.0.tables) = Arc::new(Tables::of(&self.0.tree, is_indexed, self.0.max_key_bytes));
+        let tables = Tables::of(&self.inner(), Some(&self.tables()), is_indexed, self.0.max_key_bytes);
+        *lock(&self.0.tables) = Arc::new(tables);
     }
 
     /// Removes everything.
     pub(super) fn clear(&self) -> Result<(), EngineError> {
         let _write_lock = self.0.write_lock.exclusive();
-        if self.0.tree.table_count() > 0 {
+        if self.inner().table_count() > 0 {
             self.modify(|tree| tree.clear())?;
         }
         Ok(())
@@ -249,15 +310,23 @@ impl Tree {
     /// ([`EngineError::is_no_space`]), the tree is unchanged and can be used. After any other
     /// failure, the process must end (S3).
     pub(super) fn write(&self, set: impl Iterator<Item = Write>) -> Result<(), EngineError> {
-        let _write_lock = self.0.write_lock.for_batch(match self.0.tree.l0_run_count() {
+        let runs = self.inner().l0_run_count();
+        let merge_bytes = match runs {
             STOP_L0_RUNS.. => u64::MAX,
-            L0_TABLES.. if self.are_scans_too_large() => u64::MAX,
+            MIN_L0_TABLES.. if self.are_scans_too_large() => u64::MAX,
             runs => runs.saturating_sub(FREE_L0_RUNS) as u64 * self.0.table_bytes / 2,
-        });
-        let runs = self.0.tree.l0_run_count();
+        };
+        if merge_bytes > 0 {
+            self.allow_pauses(false);
+        }
+
+        let _write_lock = self.0.write_lock.for_batch(merge_bytes);
+        let runs = self.inner().l0_run_count();
         if runs >= MAX_L0_RUNS {
             return Err(EngineError::Uncompacted { runs });
         }
+
+        let before_bytes = self.bytes();
         self.modify(|tree| {
             let mut ingestion = tree.ingestion()?;
             let mut write = |(key, value): Write| -> lsm_tree::Result<()> {
@@ -283,58 +352,135 @@ impl Tree {
 
             long_records.into_writes().try_for_each(write)?;
             ingestion.finish()
-        })
+        })?;
+        self.0.added_bytes.fetch_add(self.bytes() - before_bytes, Relaxed);
+        Ok(())
     }
 
-    /// Merges tables if necessary, and frees the space of deleted keys. If the disk is full, the
-    /// tree is unchanged. Returns true if there may be more to do. It puts merges off as far as the
-    /// disk's `free_bytes` allow.
-    pub(super) fn compact(&self, free_bytes: u64) -> Result<bool, EngineError> {
-        let write_lock = self.0.write_lock.exclusive();
-        let table_bytes = self.0.table_bytes;
+    /// [`Tree::compact_on`] after a batch.
+    pub(super) fn compact(&self, spare_bytes: u64) -> Result<bool, EngineError> {
+        self.compact_on(Occasion::Batch, spare_bytes)
+    }
+
+    /// Runs the merges that the [policy](super::policy) asks for. If the disk is full, the tree is
+    /// unchanged. Returns true if there may be more to do. It puts merges off as far as the disk's
+    /// `spare_bytes` allow.
+    pub(super) fn compact_on(&self, occasion: Occasion, spare_bytes: u64) -> Result<bool, EngineError> {
         // Dropping dead tables comes first, because it needs no free space.
         let has_dropped = self.drop_dead()?;
-        // Each checkpoint writes the header, so its table overlaps most of the level below. Moving
-        // the tiny tables of a quiet learner down would rewrite that level again and again.
-        let (version, bytes) = (self.0.tree.current_version(), self.bytes());
-        let (l0_tables, l0_bytes) = (version.l0().table_count(), version.l0().size());
-        drop(version);
-        if l0_tables >= L0_TABLES && l0_bytes * SMALL_L0_DIVISOR < table_bytes.min(bytes) {
-            self.modify(|tree| tree.compact(Arc::new(PullDown(0, 0)), SeqNo::MAX))?;
+        if !has_dropped {
+            self.reclaim(occasion)?;
         }
-        write_lock.let_batches_pass();
+
         for _ in 0..MAX_COMPACTIONS {
-            let before = self.0.tree.current_version().id();
-            let leveled = Leveled::default()
-                .with_table_target_size(table_bytes)
-                .with_l0_threshold(self.l0_threshold(free_bytes));
-            // No older record is kept: snapshots have their own tables.
-            self.modify(|tree| tree.compact(Arc::new(leveled), SeqNo::MAX))?;
-            if self.0.tree.current_version().id() == before {
-                let (deleted, entries) = self.tables().deleted();
-                if deleted >= MANY_DELETED.max(entries / 8) && self.bytes() <= FEW_TABLES * table_bytes {
-                    self.modify(|tree| tree.major_compact(table_bytes, SeqNo::MAX))?;
-                }
+            if !self.merge(occasion, spare_bytes)? {
                 return Ok(has_dropped);
             }
         }
         Ok(true)
     }
 
-    /// How many tables level 0 collects. It stays within twice the rest of the tree, and a small
-    /// part of the free space.
-    fn l0_threshold(&self, free_bytes: u64) -> u8 {
-        let table_bytes = self.0.table_bytes;
-        let l0_bytes = self.0.tree.current_version().l0().size();
-        if l0_bytes < table_bytes / 2 || self.are_scans_too_large() {
-            return L0_TABLES as u8;
+    /// Frees all space that is worth it. Returns false if the disk lacks the room for that.
+    pub(super) fn defragment(&self) -> Result<bool, EngineError> {
+        while self.drop_dead()? {}
+        self.reclaim(Occasion::Defragment)
+    }
+
+    /// Runs one merge. Returns false if none is due.
+    fn merge(&self, occasion: Occasion, spare_bytes: u64) -> Result<bool, EngineError> {
+        let write_lock = self.0.write_lock.exclusive();
+        let before = self.tables().manifest();
+
+        // No older record is kept: snapshots have their own tables.
+        match self.levels(spare_bytes).next_merge(occasion) {
+            Merge::WithinL0 => {
+                self.0.is_optional.store(false, Relaxed);
+                self.modify(|tree| tree.compact(Arc::new(PullDown(0, 0)), SeqNo::MAX))?;
+            }
+            Merge::Leveled { width } => {
+                self.0.is_optional.store(occasion != Occasion::Batch, Relaxed);
+                write_lock.let_batches_pass();
+                let leveled = Leveled::default()
+                    .with_table_target_size(self.0.table_bytes)
+                    .with_l0_threshold(width as u8);
+                self.modify(|tree| tree.compact(Arc::new(leveled), SeqNo::MAX))?;
+            }
         }
-        let allowed_bytes = (2 * (self.bytes() - l0_bytes)).min(free_bytes / 8);
-        allowed_bytes.div_ceil(table_bytes).clamp(L0_TABLES as u64, WIDE_L0_TABLES) as u8
+        Ok(self.tables().manifest() != before)
+    }
+
+    fn levels(&self, spare_bytes: u64) -> Levels {
+        let version = self.inner().current_version();
+        let l0 = version.l0();
+        let fresh = l0.iter().take(l0.run_count().saturating_sub(1).max(1)).flat_map(|run| run.iter());
+        let below = || version.iter_levels().skip(1).map(|level| level.size());
+        Levels {
+            table_bytes: self.0.table_bytes,
+            l0_tables: l0.table_count(),
+            l0_bytes: l0.size(),
+            fresh_bytes: fresh.map(|table| table.metadata.file_size).sum(),
+            next_bytes: below().find(|bytes| *bytes > 0).unwrap_or(0),
+            below_bytes: below().sum(),
+            spare_bytes,
+            are_scans_too_large: self.are_scans_too_large(),
+        }
+    }
+
+    /// Rewrites the whole tree if enough of it is waste. Returns false if the disk lacks the room.
+    fn reclaim(&self, occasion: Occasion) -> Result<bool, EngineError> {
+        let mut rewrites = lock(&self.0.rewrites);
+        let space = self.space(&mut rewrites.sampler)?;
+        let write_lock = self.0.write_lock.exclusive();
+        if space.is_worth_compressing() {
+            internals::compress_new_tables(&mut self.0.tree.write().unwrap_or_else(PoisonError::into_inner));
+        }
+
+        rewrites.skips = if occasion == Occasion::Defragment { 0 } else { rewrites.skips.saturating_sub(1) };
+        if !space.is_worth_rewriting(occasion) {
+            return Ok(true);
+        }
+
+        // An acceptor may share the disk, so it isn't enough that a failed merge does no harm.
+        let needed_bytes = space.needed_bytes();
+        if rewrites.skips > 0 || room::free_bytes(self.folder()) < needed_bytes {
+            if !rewrites.has_warned {
+                tracing::warn!(
+                    dead_bytes = space.dead_bytes,
+                    needed_bytes,
+                    "can't give back the space of old records without room for a copy of the others; free space in the data directory"
+                );
+            }
+            rewrites.has_warned = true;
+            return Ok(false);
+        }
+        rewrites.has_warned = false;
+
+        self.0.is_optional.store(true, Relaxed);
+        write_lock.let_batches_pass();
+        match self.modify(|tree| tree.major_compact(self.0.table_bytes, SeqNo::MAX)) {
+            Err(error) if error.is_no_space() => {
+                rewrites.skips = REWRITE_BACKOFF;
+                Ok(false)
+            }
+            done => done.map(|()| true),
+        }
+    }
+
+    fn space(&self, sampler: &mut Sampler) -> Result<Space, EngineError> {
+        let tables = self.tables();
+        let estimate = retry_read(|| Ok(sampler.estimate(&tables, self.0.may_compress.load(Relaxed))?))?;
+        Ok(Space {
+            table_bytes: self.0.table_bytes,
+            total_bytes: tables.bytes(),
+            dead_bytes: estimate.dead_bytes,
+            tombstone_bytes: tables.tombstones() * (TOMBSTONE_BYTES + tables.usual_key_bytes() as u64),
+            compressible_bytes: estimate.compressible_bytes,
+        })
     }
 
     /// Drops a table whose keys are all deleted. Returns false if there is none.
     fn drop_dead(&self) -> Result<bool, EngineError> {
+        let _write_lock = self.0.write_lock.exclusive();
         let tables = self.tables();
         let Some(dead) = tables.dead_range()? else { return Ok(false) };
         self.modify(|tree| tree.drop_range(dead.min().to_vec()..=dead.max().to_vec()))?;
@@ -348,10 +494,11 @@ impl Tree {
 
     /// Publishes the tree's current version to readers, and releases older manifests.
     fn publish(&self) -> Result<(), EngineError> {
-        let Shared { folder, tree, tables, .. } = &*self.0;
-        let newer = Arc::new(Tables::of(tree, self.tables().is_indexed(), self.0.max_key_bytes));
-        let _older = std::mem::replace(&mut *lock(tables), newer);
-        Ok(tree.get_version_history_lock().maintenance(folder, SeqNo::MAX)?)
+        let tree = self.inner();
+        let older = self.tables();
+        let newer = Tables::of(&tree, Some(&older), older.is_indexed(), self.0.max_key_bytes);
+        *lock(&self.0.tables) = Arc::new(newer);
+        Ok(tree.get_version_history_lock().maintenance(self.folder(), SeqNo::MAX)?)
     }
 
     /// Runs `work`, which writes tables. If the disk is full, removes these tables, since they take
@@ -366,10 +513,11 @@ impl Tree {
     }
 
     fn modify_or_undo(&self, work: impl FnOnce(&AnyTree) -> lsm_tree::Result<()>) -> Result<(), EngineError> {
-        let Shared { folder, tree, .. } = &*self.0;
+        let folder = self.folder();
+        let tree = self.inner();
         let first = tree.next_table_id();
         self.0.unsynced_bytes.store(0, Relaxed);
-        let Err(error) = work(tree).map_err(EngineError::from) else { return self.publish() };
+        let Err(error) = work(&tree).map_err(EngineError::from) else { return self.publish() };
         if !error.io_error().is_some_and(should_abandon_write) {
             return Err(error);
         }

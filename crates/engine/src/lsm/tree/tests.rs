@@ -118,7 +118,7 @@ fn i14_level_0_collects_fewer_runs_of_large_values() {
         let write = || tree.write([(b"key".to_vec(), Some(vec![7; value_bytes]))].into_iter()).unwrap();
         write();
         tree.compact(0).unwrap();
-        (0..L0_TABLES).for_each(|_| write());
+        (0..MIN_L0_TABLES).for_each(|_| write());
         assert_eq!(tree.has_backlog(), is_limited);
 
         tree.compact(u64::MAX).unwrap();

@@ -1,0 +1,85 @@
+//! What the engine uses of `lsm-tree` beyond its documented API. Any release may change these, so
+//! `Cargo.toml` admits none above the one that was reviewed. To admit another, compare each row with
+//! its source, and run this crate's tests.
+//!
+//! | hidden item | why |
+//! |---|---|
+//! | `current_version`, with its levels and runs | Readers pin a version, and the policy needs its shape. |
+//! | `Table`, with `get`, `range`, `metadata`, `path`, `tombstone_count`; `InternalValue`, `KeyRange`, `Merger`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
+//! | `Table::is_deleted` | Large files are removed on another thread. |
+//! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | Nothing else tells which key lies at an offset, or a table's size before compression. |
+//! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |
+//! | `get_version_history_lock`, `maintenance` | Older versions would keep merged tables. |
+//! | `PullDown` | It merges level 0 within itself. No other crate can write a strategy. |
+//! | `Tree.0`, its `config` | Compression begins while snapshots keep the tree open. |
+//! | the format of `current`, manifests and trailers | The tree doesn't [compare their checksums](super::manifest). |
+//!
+//! The engine also relies on two habits: a merge holds no lock in its [filter](super::merge_hook)
+//! that an ingestion needs, and its result becomes the newest run of its level.
+
+use std::fs::File;
+use std::sync::Arc;
+
+pub(super) use lsm_tree::compaction::PullDown;
+use lsm_tree::config::CompressionPolicy;
+pub(super) use lsm_tree::merge::Merger;
+use lsm_tree::table::block::decoder::ParsedItem;
+pub(super) use lsm_tree::table::filter::standard_bloom::Builder as Filter;
+use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
+use lsm_tree::{AnyTree, CompressionType, SeqNo};
+pub(super) use lsm_tree::{InternalValue, KeyRange, Table};
+
+/// Has the data blocks of all further tables compressed.
+pub(super) fn compress_new_tables(tree: &mut AnyTree) {
+    let AnyTree::Standard(tree) = tree else { unreachable!("values aren't kept apart") };
+    let config = Arc::get_mut(&mut tree.0).and_then(|inner| Arc::get_mut(&mut inner.config));
+    config.expect("only a running merge shares the configuration").data_block_compression_policy =
+        CompressionPolicy::all(CompressionType::Lz4);
+}
+
+pub(super) fn is_compressed(table: &Table) -> bool {
+    table.metadata.data_block_compression != CompressionType::None
+}
+
+/// The bytes of a table's data blocks in memory. `None` if its file can't be read.
+pub(super) fn uncompressed_bytes(table: &Table) -> Option<u64> {
+    if !is_compressed(table) {
+        return Some(table.metadata.file_size);
+    }
+
+    let file = File::open(&*table.path).ok()?;
+    let block = Block::from_file(&file, table.regions.metadata, CompressionType::None).ok()?;
+    let entry = DataBlock::new(block).point_read(b"user_data_size", SeqNo::MAX)?;
+    Some(u64::from_le_bytes(entry.value[..].try_into().ok()?))
+}
+
+/// Shows the last key of each data block, and the offset at which the block ends. It reads only
+/// the table's index, past the cache.
+pub(super) fn for_each_block(table: &Table, mut see: impl FnMut(&[u8], u64)) -> lsm_tree::Result<()> {
+    let file = File::open(&*table.path)?;
+    let entries = |handle: BlockHandle| -> lsm_tree::Result<Vec<KeyedBlockHandle>> {
+        let index = IndexBlock::new(Block::from_file(&file, handle, table.metadata.index_block_compression)?);
+        Ok(index.iter().map(|entry| entry.materialize(index.as_slice())).collect())
+    };
+
+    let is_partitioned = table.regions.index.is_some();
+    for top in entries(table.regions.tli)? {
+        for block in if is_partitioned { entries(top.into_inner())? } else { vec![top] } {
+            see(block.end_key(), block.offset().0 + u64::from(block.size()));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    /// The release with which the table above was compared.
+    const REVIEWED: &str = "3.1.10";
+
+    #[test]
+    fn no_build_gets_a_newer_tree_than_the_reviewed_one() {
+        let workspace = include_str!("../../../../Cargo.toml");
+        let line = workspace.lines().find(|line| line.starts_with("lsm-tree = ")).unwrap();
+        assert!(line.contains(&format!("<={REVIEWED}\"")), "review the hidden items first: {line}");
+    }
+}

@@ -1,0 +1,228 @@
+//! Decides which tables are merged next. It does no I/O.
+//!
+//! The tree is leveled, as in LevelDB. But each checkpoint's table overlaps the whole level below,
+//! so small ones are first merged among themselves. They go down once those merges have cost as
+//! much as going down would: the break-even rule of ski rental (Karlin et al., 1988).
+//!
+//! Leveled merges reach dead records only under further writes. So the whole tree is rewritten once
+//! enough of it is waste, as in RocksDB's universal compaction.
+
+/// Level 0 is left alone with fewer tables.
+pub(super) const MIN_L0_TABLES: usize = 4;
+/// It is merged with this many, since each scan reads them all.
+const MAX_L0_TABLES: usize = 16;
+/// Compression begins once it saves this many bytes, and an eighth of the live data.
+const MIN_COMPRESSIBLE_BYTES: u64 = 64 << 10;
+
+/// Why the policy is asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// A batch was written, and more may follow at once.
+    Batch,
+    /// Some seconds have passed, in which batches have added this many bytes.
+    Review { added_bytes: u64 },
+    /// An operator asks for the space.
+    Defragment,
+}
+
+/// The sizes of a tree's upper levels.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Levels {
+    /// The size of a full table.
+    pub(super) table_bytes: u64,
+    pub(super) l0_tables: usize,
+    pub(super) l0_bytes: u64,
+    /// Level 0 without the oldest of several runs, which earlier merges may have made.
+    pub(super) fresh_bytes: u64,
+    /// The next level that has tables.
+    pub(super) next_bytes: u64,
+    /// All levels below level 0.
+    pub(super) below_bytes: u64,
+    /// The free space that may be used to merge less often.
+    pub(super) spare_bytes: u64,
+    /// Whether a block of each run is too much for the memory (I14).
+    pub(super) are_scans_too_large: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Merge {
+    /// Level 0 becomes one run. No batch can pass this merge.
+    WithinL0,
+    /// A step of leveled compaction, if one is due. Level 0 goes down if it has `width` tables. The
+    /// next level holds as many full ones, and each further level ten times more.
+    Leveled { width: usize },
+}
+
+impl Levels {
+    pub(super) fn next_merge(&self, occasion: Occasion) -> Merge {
+        let width = self.width(occasion);
+        if !self.is_l0_due(width) {
+            return Merge::Leveled { width: width.max(self.l0_tables + 1) };
+        }
+
+        // Level 0 has grown to its size in steps of the fresh bytes, and each step has rewritten it.
+        let steps = self.l0_bytes / self.fresh_bytes.max(1);
+        let rent_bytes = self.l0_bytes.saturating_mul(steps + 1) / 2;
+        let price_bytes = self.next_bytes.min(MIN_L0_TABLES as u64 * self.table_bytes);
+        if rent_bytes < price_bytes && self.l0_bytes < self.table_bytes && !self.are_scans_too_large {
+            return Merge::WithinL0;
+        }
+        Merge::Leveled { width: width.min(self.l0_tables) }
+    }
+
+    fn is_l0_due(&self, width: usize) -> bool {
+        let is_cheap = self.l0_bytes < self.table_bytes / 256;
+        let is_urgent = self.are_scans_too_large || self.l0_bytes >= self.max_l0_bytes();
+        if is_cheap || is_urgent {
+            return self.l0_tables >= MIN_L0_TABLES;
+        }
+        self.l0_tables >= if self.has_large_batches() { width } else { MAX_L0_TABLES }
+    }
+
+    fn has_large_batches(&self) -> bool {
+        self.fresh_bytes >= self.table_bytes / 2
+    }
+
+    /// Level 0 stays within twice the rest of the tree, and a small part of the free space.
+    fn max_l0_bytes(&self) -> u64 {
+        (2 * self.below_bytes).min(self.spare_bytes / 8)
+    }
+
+    /// The levels are wider while heavy writes last, so that they are rewritten less often.
+    fn width(&self, occasion: Occasion) -> usize {
+        let is_quiet =
+            matches!(occasion, Occasion::Review { added_bytes } if added_bytes < self.table_bytes / 32);
+        if is_quiet || !self.has_large_batches() || self.are_scans_too_large {
+            return MIN_L0_TABLES;
+        }
+
+        let batch_bytes = (self.l0_bytes / self.l0_tables.max(1) as u64).clamp(1, self.table_bytes);
+        self.max_l0_bytes().div_ceil(batch_bytes).clamp(MIN_L0_TABLES as u64, MAX_L0_TABLES as u64) as usize
+    }
+}
+
+/// What a rewrite of the whole tree would gain.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Space {
+    /// The size of a full table.
+    pub(super) table_bytes: u64,
+    pub(super) total_bytes: u64,
+    /// Records that were overwritten or deleted.
+    pub(super) dead_bytes: u64,
+    /// What tombstones are charged for their space, and for slowing scans down.
+    pub(super) tombstone_bytes: u64,
+    /// What compression would save, if it may be used.
+    pub(super) compressible_bytes: u64,
+}
+
+impl Space {
+    fn live_bytes(&self) -> u64 {
+        self.total_bytes.saturating_sub(self.dead_bytes)
+    }
+
+    pub(super) fn is_worth_compressing(&self) -> bool {
+        self.compressible_bytes >= MIN_COMPRESSIBLE_BYTES.max(self.live_bytes() / 8)
+    }
+
+    pub(super) fn is_worth_rewriting(&self, occasion: Occasion) -> bool {
+        let garbage_bytes = self.dead_bytes + self.tombstone_bytes;
+        let waste_bytes =
+            garbage_bytes + if self.is_worth_compressing() { self.compressible_bytes } else { 0 };
+        let trifle_bytes = self.table_bytes / 256;
+        match occasion {
+            // Runbooks ask once for each member, and only the first call should cost anything.
+            Occasion::Defragment => waste_bytes > self.total_bytes / 32,
+            // It writes three bytes for each that it frees.
+            Occasion::Review { added_bytes } if added_bytes <= (self.total_bytes / 32).max(trifle_bytes) => {
+                waste_bytes > (self.total_bytes / 4).max(trifle_bytes)
+            }
+            // Heavy writes would soon undo the gain.
+            Occasion::Review { .. } | Occasion::Batch => {
+                garbage_bytes > (self.total_bytes / 4 * 3).max(trifle_bytes)
+            }
+        }
+    }
+
+    /// The free space that a rewrite needs: for the live data and its indexes, for an error of the
+    /// estimate, and for the checkpoints and votes that are written meanwhile.
+    pub(super) fn needed_bytes(&self) -> u64 {
+        let live_bytes = self.live_bytes();
+        live_bytes + live_bytes / 4 + self.total_bytes / 64 + live_bytes.min(2 * self.table_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1 << 20;
+    const QUIET: Occasion = Occasion::Review { added_bytes: MB / 2 };
+    const BUSY: Occasion = Occasion::Review { added_bytes: 200 * MB };
+
+    fn above(bytes: u64) -> Levels {
+        Levels {
+            table_bytes: 64 * MB,
+            next_bytes: bytes,
+            below_bytes: bytes,
+            spare_bytes: u64::MAX,
+            ..Levels::default()
+        }
+    }
+
+    fn goes_down(levels: Levels, occasion: Occasion) -> bool {
+        matches!(levels.next_merge(occasion), Merge::Leveled { width } if width <= levels.l0_tables)
+    }
+
+    /// What merges write for each byte of such batches, until level 0 has gone down.
+    fn amplification(batch_bytes: u64, below_bytes: u64) -> u64 {
+        let mut levels = above(below_bytes);
+        let mut written_bytes = 0;
+        while !goes_down(levels, Occasion::Batch) {
+            if levels.next_merge(Occasion::Batch) == Merge::WithinL0 {
+                assert!(levels.l0_bytes <= levels.table_bytes, "checkpoints wait for a long merge");
+                written_bytes += levels.l0_bytes;
+                levels = Levels { l0_tables: 1, fresh_bytes: 0, ..levels };
+            }
+            levels.l0_tables += 1;
+            levels.l0_bytes += batch_bytes;
+            levels.fresh_bytes += batch_bytes;
+            assert!(levels.l0_tables <= MAX_L0_TABLES);
+        }
+        (written_bytes + below_bytes) / levels.l0_bytes
+    }
+
+    #[test]
+    fn small_batches_go_down_when_that_breaks_even() {
+        for (batch_bytes, max) in [(MB / 20, 20), (MB / 2, 6), (5 * MB, 2), (64 * MB, 0)] {
+            let times = amplification(batch_bytes, 150 * MB);
+            assert!(times <= max, "batches of {batch_bytes} bytes are rewritten {times} times");
+        }
+    }
+
+    #[test]
+    fn large_batches_wait_while_the_load_the_space_and_the_memory_last() {
+        let levels = Levels { l0_tables: 6, l0_bytes: 360 * MB, fresh_bytes: 300 * MB, ..above(1_000 * MB) };
+        assert!(!goes_down(levels, Occasion::Batch) && !goes_down(levels, BUSY));
+        assert!(goes_down(levels, QUIET));
+        assert!(goes_down(Levels { spare_bytes: 1_000 * MB, ..levels }, BUSY));
+        assert!(goes_down(Levels { are_scans_too_large: true, ..levels }, BUSY));
+    }
+
+    #[test]
+    fn the_share_of_waste_decides_on_a_rewrite_at_any_size() {
+        for total_bytes in [20 * MB, 100_000 * MB] {
+            let busy = Occasion::Review { added_bytes: total_bytes / 10 };
+            for (percent, expected) in
+                [(1, [false; 3]), (10, [true, false, false]), (40, [true, true, false]), (90, [true; 3])]
+            {
+                let dead_bytes = total_bytes / 100 * percent;
+                let space = Space { table_bytes: 64 * MB, total_bytes, dead_bytes, ..Space::default() };
+                assert_eq!(
+                    [Occasion::Defragment, QUIET, busy].map(|it| space.is_worth_rewriting(it)),
+                    expected
+                );
+                assert!(space.needed_bytes() > total_bytes - dead_bytes);
+            }
+        }
+    }
+}

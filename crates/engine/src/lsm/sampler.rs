@@ -1,0 +1,120 @@
+//! Estimates how much of a tree is dead, and what compression would save, from a stratified sample
+//! of its bytes. Nothing is counted on the path of a write, and a restart forgets nothing.
+//!
+//! A sampled block stands for its last key. That is the record that has filled the block, so
+//! records are drawn in proportion to their size.
+
+use std::collections::BTreeMap;
+
+use lsm_tree::UserKey;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::encoding;
+use super::internals::{self, Table};
+use super::tables::Tables;
+
+/// A tree has between half this many samples and all of them, so the standard error is about 3 %.
+const MAX_SAMPLES: usize = 400;
+/// Long keys get fewer samples, which take at most this much memory (I14).
+const MAX_KEYS_BYTES: usize = 2 << 20;
+/// Compression is tried on this many bytes of each sample: a usual block.
+const TRIAL_BYTES: usize = 4 << 10;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Estimate {
+    /// Bytes of records that were overwritten or deleted.
+    pub(super) dead_bytes: u64,
+    /// Bytes that compression would save of the others.
+    pub(super) compressible_bytes: u64,
+}
+
+struct Sample {
+    key: UserKey,
+    /// The bytes that it stands for.
+    bytes: u64,
+    /// A record that is dead stays so, and isn't looked up again.
+    is_dead: bool,
+    compressible_bytes: Option<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Sampler {
+    /// One byte is drawn from each this many.
+    stratum_bytes: u64,
+    by_table: BTreeMap<u64, Vec<Sample>>,
+    /// The manifest in which the samples were last looked up.
+    manifest: Option<u64>,
+}
+
+impl Sampler {
+    /// Samples new tables, and looks for newer records. Compression is tried only if it may be used.
+    pub(super) fn estimate(&mut self, tables: &Tables, may_compress: bool) -> lsm_tree::Result<Estimate> {
+        let count = (MAX_KEYS_BYTES / tables.usual_key_bytes().max(1)).min(MAX_SAMPLES);
+        let stratum_bytes = (tables.bytes() / count as u64).next_power_of_two();
+        if stratum_bytes != self.stratum_bytes {
+            *self = Sampler { stratum_bytes, ..Sampler::default() };
+        }
+
+        let has_changed = self.manifest.take() != Some(tables.manifest());
+        let mut earlier = std::mem::take(&mut self.by_table);
+        let mut estimate = Estimate::default();
+        for (run, table) in tables.with_runs() {
+            let mut samples = earlier.remove(&table.id()).map_or_else(|| draw(table, stratum_bytes), Ok)?;
+            for sample in &mut samples {
+                sample.is_dead = sample.is_dead || (has_changed && tables.has_newer(&sample.key, run)?);
+                if sample.is_dead {
+                    estimate.dead_bytes += sample.bytes;
+                } else if may_compress && !internals::is_compressed(table) {
+                    let bytes =
+                        sample.compressible_bytes.map_or_else(|| try_compression(table, sample), Ok)?;
+                    sample.compressible_bytes = Some(bytes);
+                    estimate.compressible_bytes += bytes;
+                }
+            }
+            self.by_table.insert(table.id(), samples);
+        }
+
+        self.manifest = Some(tables.manifest());
+        Ok(estimate)
+    }
+}
+
+fn draw(table: &Table, stratum_bytes: u64) -> lsm_tree::Result<Vec<Sample>> {
+    // Even distances might keep step with a pattern in the keys.
+    let offset_in = |stratum: u64| {
+        stratum * stratum_bytes + xxh3_64_with_seed(&stratum.to_le_bytes(), table.id()) % stratum_bytes
+    };
+    let mut samples = Vec::new();
+    if offset_in(0) >= table.metadata.file_size {
+        return Ok(samples);
+    }
+
+    let mut offsets = (0..).map(offset_in).peekable();
+    internals::for_each_block(table, |key, end| {
+        let hits = std::iter::from_fn(|| offsets.next_if(|offset| *offset < end)).count() as u64;
+        if hits > 0 {
+            let bytes = hits * stratum_bytes;
+            samples.push(Sample { key: key.into(), bytes, is_dead: false, compressible_bytes: None });
+        }
+    })?;
+    Ok(samples)
+}
+
+/// How many of a sample's bytes compression would save. Only the users' values count: revisions
+/// always shrink a little, which isn't worth slower reads.
+fn try_compression(table: &Table, sample: &Sample) -> lsm_tree::Result<u64> {
+    let mut values = Vec::new();
+    let mut tried_bytes = 0;
+    for entry in table.range(sample.key.clone()..) {
+        let entry = entry?;
+        let stored = &entry.value[..entry.value.len().min(TRIAL_BYTES)];
+        values.extend_from_slice(encoding::user_value(&entry.key.user_key, stored));
+        tried_bytes += entry.key.user_key.len() + stored.len();
+        if tried_bytes >= TRIAL_BYTES {
+            break;
+        }
+    }
+
+    let saved_bytes = values.len().saturating_sub(lz4_flex::block::compress(&values).len());
+    Ok(sample.bytes * saved_bytes as u64 / tried_bytes.max(1) as u64)
+}
