@@ -1,7 +1,7 @@
 //! The disk engine converts the memory engine's directory: whole, in bounded memory, and whatever
 //! interrupts it.
 
-mod interrupted;
+pub(crate) mod interrupted;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+pub(crate) fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for name in names(from) {
         if from.join(&name).is_dir() {

@@ -13,6 +13,7 @@ mod full_disk;
 mod history;
 mod long_history;
 mod long_keys;
+mod merges;
 mod range_delete;
 #[path = "../../../../tests/src/skip.rs"]
 mod skip;

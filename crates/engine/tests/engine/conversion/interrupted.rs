@@ -21,8 +21,8 @@ use crate::support::seeds;
 const FOLDER: &str = "SYNOD_TEST_CONVERTED_FOLDER";
 const MEMORY_BYTES: u64 = 32 << 20;
 /// The exit code after [`ConversionError::NoRoom`].
-const NO_ROOM: i32 = 28;
-const SIGKILL: i32 = 9;
+pub(crate) const NO_ROOM: i32 = 28;
+pub(crate) const SIGKILL: i32 = 9;
 
 /// The other process.
 #[test]
@@ -49,6 +49,17 @@ fn converter(folder: &Path) -> Command {
     command
 }
 
+/// Compiles `interrupt.c`.
+pub(crate) fn build_library(library: &Path) {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/engine/conversion/interrupt.c");
+    let made = Command::new("cc")
+        .args(["-shared", "-fPIC", "-o"])
+        .args([library, source.as_path()])
+        .arg("-ldl")
+        .status();
+    assert!(made.unwrap().success());
+}
+
 /// Interrupts a conversion at each operation in turn. `check` gets its directory, its output, and
 /// the right state. Afterwards, the disk engine must open that state.
 fn at_each_operation(by: &str, mut check: impl FnMut(&Path, &Output, &Bytes)) {
@@ -59,13 +70,7 @@ fn at_each_operation(by: &str, mut check: impl FnMut(&Path, &Output, &Bytes)) {
         fs::create_dir(original.join("past")).unwrap();
         fs::write(original.join("past/changes"), "history").unwrap();
 
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/engine/conversion/interrupt.c");
-        let made = Command::new("cc")
-            .args(["-shared", "-fPIC", "-o"])
-            .args([&library, &source])
-            .arg("-ldl")
-            .status();
-        assert!(made.unwrap().success());
+        build_library(&library);
 
         for operation in 0_u32.. {
             eprintln!("seed {seed}, operation {operation}");

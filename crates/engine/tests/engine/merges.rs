@@ -1,0 +1,122 @@
+//! The disk engine's merges: they write little, give space back, and compress only when they may.
+
+mod interrupted;
+mod store;
+mod written;
+
+use std::fs;
+
+use synod_protocol::ClusterVersion;
+
+use crate::full_disk::Mounted;
+use store::{Content, SMALL, Store, folder};
+
+const KEYS: u64 = 1_000;
+
+/// About 1 MB, in one run.
+fn filled(name: &str, version: ClusterVersion, content: Content) -> Store {
+    let mut store = Store::open(&folder(name), SMALL, version);
+    (0..KEYS).for_each(|key| store.put(key, content, 1_000));
+    store.save();
+    store.tidy();
+    store
+}
+
+#[test]
+fn a_quiet_store_gives_back_the_space_of_deleted_and_shrunken_values_after_a_restart() {
+    for deletes in [true, false] {
+        let mut store = filled("quiet", ClusterVersion::V6, Content::Random);
+        let full_bytes = store.file_bytes();
+        for key in (0..KEYS).step_by(2) {
+            if deletes { store.delete(key) } else { store.put(key, Content::Random, 1) }
+        }
+        store.save();
+        let state = store.state();
+
+        let mut store = store.reopen();
+        store.review();
+        assert!(store.file_bytes() < full_bytes / 10 * 6, "the space hasn't come back");
+        assert!(store.state() == state, "S7: a merge has changed the state");
+        store.remove();
+    }
+}
+
+#[test]
+fn a_little_waste_stays_until_a_defragmentation_and_a_second_one_writes_nothing() {
+    let mut store = filled("little", ClusterVersion::V6, Content::Random);
+    let full_bytes = store.file_bytes();
+    (0..KEYS).step_by(12).for_each(|key| store.delete(key));
+    store.save();
+    store.review();
+    store.review();
+    assert!(store.file_bytes() > full_bytes, "all was rewritten for a little");
+
+    assert!(store.defragment());
+    assert!(store.file_bytes() < full_bytes, "the space hasn't come back");
+    let tables = store.tables();
+    assert!(store.defragment());
+    assert_eq!(store.tables(), tables);
+    store.remove();
+}
+
+#[test]
+fn a_rewrite_waits_until_it_leaves_room_for_others() {
+    let mounted = match Mounted::new() {
+        Ok(mounted) => mounted,
+        Err(why) => return crate::skip::skip(format!("a full disk needs root and tmpfs: {why}")),
+    };
+    let mut store = Store::open(&mounted.0.join("learner"), SMALL, ClusterVersion::V6);
+    (0..600).for_each(|key| store.put(key, Content::Random, 1_000));
+    store.save();
+    (0..600).step_by(2).for_each(|key| store.delete(key));
+    store.save();
+
+    // A copy of the live half would just fit.
+    let ballast = mounted.0.join("ballast");
+    fs::write(&ballast, vec![7; (2 << 20) - store.file_bytes() as usize - 450_000]).unwrap();
+    let tables = store.tables();
+    assert!(!store.defragment(), "it has taken the last free space");
+    store.review();
+    assert_eq!(store.tables(), tables);
+
+    fs::remove_file(ballast).unwrap();
+    store.review();
+    assert!(store.file_bytes() < 400_000, "the space hasn't come back");
+}
+
+#[test]
+fn tables_are_compressed_once_earlier_releases_are_kept_out() {
+    let mut store = filled("upgraded", ClusterVersion::V5, Content::Json);
+    assert!(store.defragment());
+    assert_eq!((store.compressed_tables(), store.format()), (0, 2), "an earlier release can't read it");
+    let plain_bytes = store.file_bytes();
+    let pinned = store.pin();
+    let before = pinned();
+
+    store.upgrade();
+    store.save();
+    assert_eq!((store.compressed_tables(), store.format()), (0, 3));
+    let state = store.state();
+    store.review();
+    store.review();
+    assert!(pinned() == before, "S7: a snapshot has changed");
+    drop(pinned);
+    assert!(store.file_bytes() < plain_bytes / 3 * 2, "{} of {plain_bytes} bytes", store.file_bytes());
+
+    let mut store = store.reopen();
+    assert!(store.state() == state, "S7: a merge has changed the state");
+    store.put(0, Content::Json, 1_000);
+    store.save();
+    assert_eq!(store.compressed_tables(), store.tables().len());
+    store.remove();
+}
+
+#[test]
+fn random_values_are_not_compressed() {
+    let mut store = filled("random", ClusterVersion::V6, Content::Random);
+    (0..10 * KEYS).for_each(|key| store.put(key, Content::Random, 50));
+    store.save();
+    assert!(store.defragment());
+    assert_eq!(store.compressed_tables(), 0);
+    store.remove();
+}

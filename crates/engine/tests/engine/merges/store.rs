@@ -1,0 +1,180 @@
+//! A learner's directory, driven as its daemon would.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::channel;
+
+use bytes::{Bytes, BytesMut};
+use lsm_tree::coding::Decode;
+use lsm_tree::table::block::Header;
+use synod_engine::lsm::{OpenedDataDir, open_stores};
+use synod_engine::{CheckpointStep, CheckpointWriter, Options};
+use synod_journal::Directory;
+use synod_protocol::cluster::Limits;
+use synod_protocol::command::{BatchBuilder, BatchHeader, Call, Command, Operation, SessionId};
+use synod_protocol::{ClusterId, ClusterVersion, LearnerId, Slot};
+use synod_store::Cursor;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Tables of 64 KiB.
+pub(super) const SMALL: Options =
+    Options { cache_bytes: 1 << 20, spill_bytes: 1 << 30, most_overlay_bytes: 1 << 18 };
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Content {
+    Random,
+    /// It shrinks to about half, as Kubernetes' objects do.
+    Json,
+}
+
+pub(super) fn folder(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("merges-{name}-{}", std::process::id()))
+}
+
+pub(super) struct Store {
+    folder: PathBuf,
+    options: Options,
+    version: ClusterVersion,
+    opened: OpenedDataDir,
+}
+
+impl Store {
+    pub(super) fn open(folder: &Path, options: Options, version: ClusterVersion) -> Store {
+        let opened =
+            open_stores(Directory::open(folder).unwrap(), LearnerId(1), Limits::default(), options).unwrap();
+        assert_eq!(opened.set_aside, None, "I10: the state is lost");
+
+        // From version 6 on, the session's id couldn't be foreseen.
+        let mut store = Store { folder: folder.into(), options, version: ClusterVersion::V5, opened };
+        if store.opened.machine.applied() == Slot::ZERO {
+            store.apply(Command::Open { nonce: 1 });
+        }
+        Store { version, ..store }
+    }
+
+    pub(super) fn reopen(self) -> Store {
+        drop(self.opened);
+        Store::open(&self.folder, self.options, self.version)
+    }
+
+    pub(super) fn remove(self) {
+        drop(self.opened);
+        // Merged tables may vanish meanwhile.
+        let _ = fs::remove_dir_all(self.folder);
+    }
+
+    pub(super) fn merge_in_background(&mut self) {
+        self.opened.stores.merge_in_background();
+    }
+
+    fn apply(&mut self, command: Command<'_>) {
+        let mut batch = BatchBuilder::default();
+        batch.push(&command);
+        let header = BatchHeader { time_us: 0, rules: self.version.into() };
+        let machine = &mut self.opened.machine;
+        machine
+            .apply(machine.applied().next(), &header.prepend_to(&[batch.finish().0], &mut BytesMut::new()));
+    }
+
+    fn set(&mut self, key: u64, value: Option<&[u8]>) {
+        let key = &key.to_be_bytes()[..];
+        let operation = value.map_or(Operation::Delete { key }, |value| Operation::Put { key, value });
+        let session = SessionId { slot: Slot(1), position: 1 };
+        let sequence = self.opened.machine.applied().0;
+        let before = self.opened.machine.revision();
+        self.apply(Command::Call(Call { session, sequence, lowest: sequence, operation }));
+        assert!(self.opened.machine.revision() > before, "the call was refused");
+    }
+
+    pub(super) fn put(&mut self, key: u64, content: Content, bytes: usize) {
+        let mut value = Vec::with_capacity(bytes + 100);
+        while value.len() < bytes {
+            let number = xxh3_64_with_seed(&value.len().to_le_bytes(), self.opened.machine.applied().0);
+            match content {
+                Content::Random => value.extend_from_slice(&number.to_le_bytes()),
+                Content::Json => {
+                    value.extend_from_slice(format!(r#"{{"uid":"{number:016x}","ready":true}},"#).as_bytes())
+                }
+            }
+        }
+        self.set(key, Some(&value[..bytes]));
+    }
+
+    pub(super) fn delete(&mut self, key: u64) {
+        self.set(key, None);
+    }
+
+    pub(super) fn upgrade(&mut self) {
+        self.version = ClusterVersion::V6;
+        self.delete(0);
+    }
+
+    /// Writes a checkpoint, and merges nothing.
+    pub(super) fn save(&mut self) {
+        let OpenedDataDir { machine, stores, .. } = &mut self.opened;
+        let mut step = stores.begin(machine.checkpoint(), ClusterId(7), false).unwrap();
+        while let CheckpointStep::Wrote(_) = step {
+            step = stores.step().unwrap();
+        }
+        assert_eq!(step, CheckpointStep::Over(Some(machine.applied())));
+        machine.checkpoint_done();
+    }
+
+    pub(super) fn tidy(&mut self) {
+        while self.opened.stores.tidy().unwrap() {}
+    }
+
+    pub(super) fn review(&mut self) {
+        self.opened.stores.request_review();
+        self.tidy();
+    }
+
+    /// Returns whether there was room.
+    pub(super) fn defragment(&mut self) -> bool {
+        let (reply, had_room) = channel();
+        self.opened.stores.request_defragmentation(reply);
+        self.tidy();
+        had_room.try_recv().unwrap()
+    }
+
+    /// Takes a snapshot, and returns a function that reads all of it.
+    pub(super) fn pin(&self) -> impl Fn() -> Bytes + use<> {
+        let snapshot = self.opened.machine.snapshot();
+        move || snapshot.chunk(&Cursor::start(), u64::MAX).bytes
+    }
+
+    pub(super) fn state(&self) -> Bytes {
+        self.pin()()
+    }
+
+    pub(super) fn tables(&self) -> Vec<PathBuf> {
+        tables(&self.folder)
+    }
+
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.tables().iter().filter_map(|table| Some(table.metadata().ok()?.len())).sum()
+    }
+
+    /// The number that `owner` begins with.
+    pub(super) fn format(&self) -> u8 {
+        fs::read(self.folder.join("owner")).unwrap()["format ".len()] - b'0'
+    }
+
+    /// The tables whose first block has another length on disk than in memory.
+    pub(super) fn compressed_tables(&self) -> usize {
+        let first_block = |table| Header::decode_from(&mut fs::File::open(table).unwrap()).unwrap();
+        self.tables()
+            .into_iter()
+            .map(first_block)
+            .filter(|it| it.data_length != it.uncompressed_length)
+            .count()
+    }
+}
+
+/// The files of the tables in a learner's directory, in order.
+pub(super) fn tables(folder: &Path) -> Vec<PathBuf> {
+    let mut tables =
+        Vec::from_iter(folder.join("store-1/tables").read_dir().unwrap().map(|it| it.unwrap().path()));
+    tables.sort();
+    tables
+}
