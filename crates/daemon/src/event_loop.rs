@@ -394,6 +394,7 @@ where
                         Control::AskVersions => self.chores.push(Chore::ReportVersions(peer, credit)),
                         Control::AskClientSettings => self.chores.push(Chore::ReportSettings(peer, credit)),
                         Control::AskHealth => self.chores.push(Chore::ReportHealth(peer, credit)),
+                        Control::Defragment(slot) => self.chores.push(Chore::Defragment(peer, slot, credit)),
                         control => self.process.handle_control(now, peer.1, control, &mut batch),
                     }
                     continue;
@@ -560,6 +561,10 @@ where
                 report.placement = placement.clone();
                 report.edits = edits.clone();
                 self.send_control(node, &Control::Health(report.into()));
+            }
+            Chore::Defragment((node, _), slot, _credit) => {
+                let state = self.disk.defragment(&self.process.role, slot);
+                self.send_control(node, &Control::Defragmentation(state));
             }
             Chore::Tick(tick) => {
                 let synced = &self.recorder.counts().synced;

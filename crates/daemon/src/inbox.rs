@@ -10,7 +10,7 @@ use synod_process::{ConnectionId, HostEvent};
 use synod_protocol::rights::Actor;
 use synod_protocol::trace::events::TraceRequest;
 use synod_protocol::transport::handshake::Greeting;
-use synod_protocol::{Control, NodeId};
+use synod_protocol::{Control, NodeId, Slot};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
@@ -60,6 +60,8 @@ pub(crate) enum Chore {
     ReportSettings(Peer, OwnedSemaphorePermit),
     /// A peer asks for the recent health and the placement.
     ReportHealth(Peer, OwnedSemaphorePermit),
+    /// Serves a [`Control::Defragment`].
+    Defragment(Peer, Slot, OwnedSemaphorePermit),
     /// Send the flight recorder's control messages to this peer.
     ReportControls(Peer, OwnedSemaphorePermit),
     /// The watchdog measures how promptly the loop runs.

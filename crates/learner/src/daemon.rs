@@ -2,6 +2,7 @@
 //! learner's checkpoints, history and suspected divergence reach the disk, and its engine.
 
 mod checkpoint_thread;
+mod defragmenter;
 mod divergence_file;
 mod engine_choice;
 mod engine_move;

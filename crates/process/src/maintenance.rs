@@ -6,7 +6,7 @@
 use std::fmt::Display;
 
 use synod_protocol::role::{Never, NothingToPersist, Persist, Role};
-use synod_protocol::{ClusterVersion, MemoryReport};
+use synod_protocol::{ClusterVersion, Defragmentation, MemoryReport, Slot};
 
 /// A disk that makes a role's records durable, and has hooks for background work. A hook may pass
 /// its outcome to the role.
@@ -44,6 +44,12 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
     #[doc(hidden)]
     fn memory(&self) -> Option<MemoryReport> {
         None
+    }
+
+    /// Begins to give back the space of what was replaced up to this slot, or says how far that is.
+    #[doc(hidden)]
+    fn defragment(&mut self, _role: &R, _slot: Slot) -> Defragmentation {
+        Defragmentation::Done
     }
 
     /// Whether the role is to be shut down and opened again, within this process.

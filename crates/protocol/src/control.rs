@@ -168,6 +168,27 @@ pub enum Control {
     /// A learner fetches the older history that it lacks.
     #[doc(hidden)]
     Backfill(BackfillNote),
+    /// Asks a learner to give back the disk space of what was overwritten or deleted up to this
+    /// slot. A repetition asks how far that is.
+    #[doc(hidden)]
+    Defragment(Slot),
+    /// The reply to [`Control::Defragment`].
+    #[doc(hidden)]
+    Defragmentation(Defragmentation),
+}
+
+/// How far a learner is with giving back disk space.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Defragmentation {
+    /// It hasn't begun, since it has no state of that slot that it may save.
+    Behind,
+    /// It is at work.
+    Running,
+    /// Nothing more is to be gained.
+    Done,
+    /// Its disk lacks the room for a copy of the live records.
+    NoRoom,
 }
 
 /// One control message in a daemon's trace, or a run of messages of one kind.
@@ -230,6 +251,7 @@ impl Control {
             Control::Backfill(BackfillNote::Ask(_)) => "backfill: asks for older revisions",
             Control::Backfill(BackfillNote::Pages(..)) => "backfill: older revisions",
             Control::Backfill(BackfillNote::TryPeer) => "backfill: a request waits for it",
+            Control::Defragment(_) => "asks to give back disk space",
             Control::AskVotes(_) => "recovery: asks for the votes",
             Control::SerializableReads => "asks for serializable reads",
             Control::AskVersions
@@ -246,6 +268,7 @@ impl Control {
             | Control::SlotTime(_)
             | Control::AskFreshness
             | Control::Freshness(_)
+            | Control::Defragmentation(_)
             | Control::Receipt(_)
             | Control::Compacted(_)
             | Control::AskKeylessState

@@ -67,7 +67,7 @@ pub use command::first_slot::{LOAD_SESSION, first_value};
 pub use compat::*;
 pub use control::{Control, Freshness, KeyDigest, StallReport, VersionReport};
 #[doc(hidden)]
-pub use control::{ControlEvent, Receipt};
+pub use control::{ControlEvent, Defragmentation, Receipt};
 #[doc(hidden)]
 pub use halt::{Halt, HaltCause};
 #[doc(hidden)]

@@ -4,7 +4,7 @@
 //! the thread notifies the event loop, which ends the process (S3). A virtual host has no
 //! threads, so there the event loop writes them itself, in no time.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::time::Duration;
 
 use synod_daemon::host;
@@ -32,11 +32,22 @@ const NICE: i32 = 5;
 /// seconds if only timers fire.
 const STORAGE_RETRY_BATCHES: u32 = 256;
 
+/// The time between two reviews by the engine. It spans a timed checkpoint.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(12);
+
 /// Creates an empty storage beside the learner's own. Returns `None` if the disk is full.
 type StorageFactoryFn<S> = Box<dyn FnMut(&S) -> Result<Option<S>, String> + Send>;
 
-/// Has a checkpoint written. Returns false if the thread has ended.
-type SubmitFn<S> = Box<dyn FnMut(Checkpoint<<S as Storage>::Snapshot>) -> bool + Send>;
+/// Has a job done. Returns false if the thread has ended.
+type SubmitFn<S> = Box<dyn FnMut(Job<<S as Storage>::Snapshot>) -> bool + Send>;
+
+enum Job<T> {
+    Checkpoint(Box<Checkpoint<T>>),
+    /// See [`CheckpointWriter::request_review`].
+    Review,
+    /// See [`CheckpointWriter::request_defragmentation`].
+    Defragment(Sender<bool>),
+}
 
 /// The event loop's handle to the thread.
 pub(crate) struct CheckpointThread<S: Storage> {
@@ -51,6 +62,10 @@ pub(crate) struct CheckpointThread<S: Storage> {
     divergence: DivergenceFile,
     restart: RestartFiles,
     history: HistoryThread,
+    /// Whether a checkpoint is under way.
+    is_writing: bool,
+    /// The time of the last review, since 1970.
+    reviewed_at: Duration,
 }
 
 impl<S: Storage> CheckpointThread<S> {
@@ -68,33 +83,34 @@ impl<S: Storage> CheckpointThread<S> {
         let rate = RateLimiter::new(1);
         let (throttled, synced_history) = (rate.clone(), history.clone());
         let submit: SubmitFn<S> = if host::is_virtual() {
-            Box::new(move |checkpoint| {
-                synced_history.sync();
-                let result = write_checkpoint(&mut writer, checkpoint, |_| {}).and_then(|synced| {
+            Box::new(move |job| {
+                let result = run_job(&mut writer, job, &synced_history, |_| {}).and_then(|ended| {
                     while writer.tidy()? {}
-                    Ok(synced)
+                    Ok(ended)
                 });
-                outbox.send(result.map_err(|error| error.to_string())).is_ok()
+                let report = result.map_err(|error| error.to_string()).transpose();
+                report.is_none_or(|report| outbox.send(report).is_ok())
             })
         } else {
             let (jobs, inbox) = channel();
             std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
                 lower_priority();
-                while let Some(checkpoint) = next_job(&mut writer, &inbox).unwrap_or_else(|error| {
+                while let Some(job) = next_job(&mut writer, &inbox).unwrap_or_else(|error| {
                     let _gone = outbox.send(Err(error.to_string()));
                     None
                 }) {
-                    synced_history.sync();
                     let result =
-                        write_checkpoint(&mut writer, checkpoint, |bytes| throttled.on_written(bytes))
-                            .map_err(|error| error.to_string());
+                        run_job(&mut writer, job, &synced_history, |bytes| throttled.on_written(bytes));
+                    let Some(result) = result.map_err(|error| error.to_string()).transpose() else {
+                        continue;
+                    };
                     let has_failed = result.is_err();
                     if outbox.send(result).is_err() || has_failed {
                         return;
                     }
                 }
             })?;
-            Box::new(move |checkpoint| jobs.send(checkpoint).is_ok())
+            Box::new(move |job| jobs.send(job).is_ok())
         };
         Ok(CheckpointThread {
             submit,
@@ -105,6 +121,8 @@ impl<S: Storage> CheckpointThread<S> {
             divergence,
             restart,
             history,
+            is_writing: false,
+            reviewed_at: host::unix_time(),
         })
     }
 
@@ -115,7 +133,10 @@ impl<S: Storage> CheckpointThread<S> {
     /// Reports a finished checkpoint to the learner, and updates the files beside its state.
     pub(crate) fn after_batch(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         match self.done.try_recv() {
-            Ok(done) => learner.on_checkpoint(done?),
+            Ok(done) => {
+                self.is_writing = false;
+                learner.on_checkpoint(done?);
+            }
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => return Err(THREAD_ENDED.into()),
         }
@@ -142,6 +163,30 @@ impl<S: Storage> CheckpointThread<S> {
         self.begin(Checkpoint { is_other: true, ..checkpoint }).map(|()| true)
     }
 
+    /// Begins a checkpoint, due or not, if one can begin.
+    pub(crate) fn begin_now(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
+        learner.last_checkpoint().map_or(Ok(()), |checkpoint| self.begin(checkpoint))
+    }
+
+    /// Lets the engine review its merges from time to time, even if nothing is written any more.
+    pub(crate) fn review_if_due(&mut self) {
+        // Behind a checkpoint that has to wait, the store would look quiet.
+        let now = host::unix_time();
+        if !self.is_writing && now.abs_diff(self.reviewed_at) >= REVIEW_INTERVAL {
+            self.reviewed_at = now;
+            // If the thread has ended, the next batch finds its error.
+            (self.submit)(Job::Review);
+        }
+    }
+
+    /// See [`CheckpointWriter::request_defragmentation`].
+    pub(crate) fn defragment(&mut self) -> Receiver<bool> {
+        let (reply, had_room) = channel();
+        // If the thread has ended, the next batch finds its error.
+        (self.submit)(Job::Defragment(reply));
+        had_room
+    }
+
     /// Lifts the rate limit.
     pub(crate) fn hurry(&self) {
         self.rate.set(u64::MAX);
@@ -164,7 +209,8 @@ impl<S: Storage> CheckpointThread<S> {
     }
 
     fn begin(&mut self, checkpoint: Checkpoint<S::Snapshot>) -> Result<(), String> {
-        if (self.submit)(checkpoint) { Ok(()) } else { Err(THREAD_ENDED.into()) }
+        self.is_writing = true;
+        if (self.submit)(Job::Checkpoint(Box::new(checkpoint))) { Ok(()) } else { Err(THREAD_ENDED.into()) }
     }
 
     /// Makes a last checkpoint, if there is time for it.
@@ -196,7 +242,7 @@ impl<S: Storage> CheckpointThread<S> {
     }
 }
 
-/// Runs the engine's background maintenance, at least once, until a checkpoint is due. Returns
+/// Runs the engine's background maintenance, at least once, until there is a job. Returns
 /// `None` if the event loop has ended.
 fn next_job<K: CheckpointWriter, J>(writer: &mut K, inbox: &Receiver<J>) -> Result<Option<J>, K::Error> {
     while writer.tidy()? {
@@ -205,6 +251,24 @@ fn next_job<K: CheckpointWriter, J>(writer: &mut K, inbox: &Receiver<J>) -> Resu
         }
     }
     Ok(inbox.recv().ok())
+}
+
+/// For a checkpoint, returns what [`write_checkpoint`] does.
+fn run_job<K: CheckpointWriter>(
+    writer: &mut K,
+    job: Job<K::Snapshot>,
+    history: &HistoryThread,
+    on_written: impl Fn(u64),
+) -> Result<Option<Option<Slot>>, K::Error> {
+    match job {
+        Job::Checkpoint(checkpoint) => {
+            history.sync();
+            return write_checkpoint(writer, *checkpoint, on_written).map(Some);
+        }
+        Job::Review => writer.request_review(),
+        Job::Defragment(reply) => writer.request_defragmentation(reply),
+    }
+    Ok(None)
 }
 
 /// Makes a checkpoint durable. Returns `None` if the disk is full.

@@ -4,10 +4,11 @@
 use synod_console::memory::{MemoryGauge, Usage};
 use synod_daemon::Maintenance;
 use synod_protocol::role::{Never, Persist};
-use synod_protocol::{ClusterVersion, MemoryReport};
+use synod_protocol::{ClusterVersion, Defragmentation, MemoryReport, Slot};
 use synod_store::Storage;
 
 use super::checkpoint_thread::CheckpointThread;
+use super::defragmenter::Defragmenter;
 use super::engine_move::EngineMove;
 use crate::learner::Learner;
 
@@ -18,6 +19,7 @@ const LIMIT_TICKS: u64 = 5;
 pub(super) struct Upkeep<S: Storage> {
     checkpoints: CheckpointThread<S>,
     gauge: MemoryGauge,
+    defragmenter: Defragmenter,
     /// Absent with the disk engine.
     engine_move: Option<EngineMove>,
     ticks: u64,
@@ -29,7 +31,7 @@ impl<S: Storage> Upkeep<S> {
         gauge: MemoryGauge,
         engine_move: Option<EngineMove>,
     ) -> Self {
-        Upkeep { checkpoints, gauge, engine_move, ticks: 0 }
+        Upkeep { defragmenter: Defragmenter::default(), checkpoints, gauge, engine_move, ticks: 0 }
     }
 }
 
@@ -46,7 +48,12 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
         self.checkpoints.after_batch(learner)?;
         match &mut self.engine_move {
             Some(engine_move) => engine_move.after_batch(learner, &mut self.checkpoints, &self.gauge),
-            None => self.checkpoints.begin_if_due(learner),
+            None => {
+                if self.defragmenter.is_active() {
+                    self.defragmenter.advance(learner, &mut self.checkpoints)?;
+                }
+                self.checkpoints.begin_if_due(learner)
+            }
         }
     }
 
@@ -56,7 +63,10 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
         }
         self.ticks += 1;
 
-        self.engine_move.iter_mut().for_each(EngineMove::on_tick);
+        match &mut self.engine_move {
+            Some(engine_move) => engine_move.on_tick(),
+            None => self.checkpoints.review_if_due(),
+        }
     }
 
     fn memory(&self) -> Option<MemoryReport> {
@@ -64,6 +74,14 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
         let is_moving = self.engine_move.as_ref().is_some_and(EngineMove::is_under_way);
         let warning = self.engine_move.as_ref().and_then(EngineMove::warning);
         (limit_bytes < u64::MAX).then_some(MemoryReport { used_bytes, limit_bytes, is_moving, warning })
+    }
+
+    fn defragment(&mut self, learner: &Learner<S>, slot: Slot) -> Defragmentation {
+        // The memory engine's size counts only live records.
+        if self.engine_move.is_some() {
+            return Defragmentation::Done;
+        }
+        self.defragmenter.on_request(slot, learner)
     }
 
     fn wants_reopening(&self) -> bool {

@@ -210,6 +210,8 @@ fn controls() -> Vec<Control> {
         Control::Backfill(crate::BackfillNote::Ask((Slot(5), 1))),
         Control::Backfill(crate::BackfillNote::Pages((Slot(5), 1), vec![Bytes::from_static(b"k")])),
         Control::Backfill(crate::BackfillNote::TryPeer),
+        Control::Defragment(Slot(5)),
+        Control::Defragmentation(crate::Defragmentation::NoRoom),
     ]
 }
 
