@@ -1,5 +1,5 @@
 //! What the engine uses of `lsm-tree` beyond its documented API. Any release may change these, so
-//! `Cargo.toml` admits none above the one that was reviewed. To admit another, compare each row with
+//! `Cargo.toml` admits none above the reviewed one. To admit another, compare each row with
 //! its source, and run this crate's tests.
 //!
 //! | hidden item | why |

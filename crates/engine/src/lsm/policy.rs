@@ -60,7 +60,7 @@ impl Levels {
             return Merge::Leveled { width: width.max(self.l0_tables + 1) };
         }
 
-        // Level 0 has grown to its size in steps of the fresh bytes, and each step has rewritten it.
+        // Level 0 has grown in steps of the fresh bytes, and each step has rewritten it.
         let steps = self.l0_bytes / self.fresh_bytes.max(1);
         let rent_bytes = self.l0_bytes.saturating_mul(steps + 1) / 2;
         let price_bytes = self.next_bytes.min(MIN_L0_TABLES as u64 * self.table_bytes);

@@ -47,7 +47,7 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    /// Samples new tables, and looks for newer records. Compression is tried only if it may be used.
+    /// Samples new tables, and looks for newer records. It tries compression only if allowed.
     pub(super) fn estimate(&mut self, tables: &Tables, may_compress: bool) -> lsm_tree::Result<Estimate> {
         let count = (MAX_KEYS_BYTES / tables.usual_key_bytes().max(1)).min(MAX_SAMPLES);
         let stratum_bytes = (tables.bytes() / count as u64).next_power_of_two();

@@ -53,7 +53,7 @@ const STOP_L0_RUNS: usize = 40;
 const PAUSE: Duration = Duration::from_millis(40);
 /// Beside its key, a tombstone counts as this many bytes of waste, since scans have to pass it.
 const TOMBSTONE_BYTES: u64 = 256;
-/// A rewrite that has filled the disk is left out this many times. A quota may hide the lack of room.
+/// A rewrite that has filled the disk is left out this many times. There may be a quota.
 const REWRITE_BACKOFF: u32 = 100;
 /// The usual size of a block, and that of a partition of a table's index.
 const BLOCK_BYTES: usize = 4 << 10;
