@@ -69,7 +69,7 @@ fn new_formats(daemons: &Daemons) -> [bool; 3] {
     [
         has(AcceptorId(1).into(), "segment-", |bytes| bytes[8] == 2),
         has(L1.into(), "checkpoint-0", |bytes| bytes[8] == 2),
-        has(L2.into(), "owner", |bytes| bytes.starts_with(b"format 2")),
+        has(L2.into(), "owner", |bytes| bytes.starts_with(b"format 2") || bytes.starts_with(b"format 3")),
     ]
 }
 

@@ -6,11 +6,11 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use lsm_tree::InternalValue;
 use synod_protocol::message::KeyRange;
 use synod_store::{Record, RecordRef};
 
 use super::error::EngineError;
+use super::internals::InternalValue;
 use super::overlay::Overlay;
 use super::tables::Tables;
 use super::tree::Tree;
