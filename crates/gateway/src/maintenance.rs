@@ -1,7 +1,6 @@
 //! etcd's Maintenance service.
 //!
-//! Alarms are [derived](crate::membership::condition), so there is nothing to disarm, and nothing
-//! is ever defragmented.
+//! Alarms are [derived](crate::membership::condition), so there is nothing to disarm.
 
 mod bbolt;
 mod move_leader;
@@ -12,7 +11,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{join, try_join};
 use synod_client::{At, CallError, Consistency, Failure, KeyRange, Refusal, Slot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -122,11 +121,33 @@ impl CallContext {
         })
     }
 
+    /// Has all learners give back disk space, since the size in a status may be that of any. Tools
+    /// read that size next, so it waits for them, but not beyond the caller's `patience`.
     pub(crate) async fn defragment(
         &self,
         DefragmentRequest {}: DefragmentRequest,
+        patience: Option<Duration>,
     ) -> Result<DefragmentResponse, EtcdError> {
+        let began = Instant::now();
         self.check_root().await?;
+        let slot = self.refresh_status().await?.slot;
+
+        let work = async {
+            let cluster = self.membership.poller().with_members(self.membership.cluster());
+            let full = synod_operator::defragment(&cluster, slot).await;
+            self.membership.poller().refresh().await;
+            full
+        };
+        let full = match patience {
+            Some(patience) => timeout_at(began + patience / 4 * 3, work).await.unwrap_or_default(),
+            None => work.await,
+        };
+        if let Some(learner) = full.first() {
+            return Err(EtcdError::Other(Status::failed_precondition(format!(
+                "no space to defragment: learner {learner} needs room for a copy of its live data; nothing is lost; free space in its data directory"
+            ))));
+        }
+
         // As in etcd, the response has no header.
         Ok(DefragmentResponse::default())
     }

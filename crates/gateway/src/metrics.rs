@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::grpc;
 use crate::membership::Membership;
 use crate::version::{CLUSTER_VERSION, VERSION};
-pub(crate) use calls::{RpcRecorder, short_calls};
+pub(crate) use calls::{RpcRecorder, client_timeout, short_calls};
 use processes::Processes;
 
 /// The number of open watches.

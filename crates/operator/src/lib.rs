@@ -24,6 +24,7 @@ pub mod bootstrap;
 pub mod certificates;
 mod chunk_fetcher;
 mod compat;
+mod defragment;
 mod divergence;
 pub mod explain;
 mod handover;
@@ -45,6 +46,8 @@ mod upgrade;
 mod waiter;
 
 pub use compat::*;
+#[doc(hidden)]
+pub use defragment::defragment;
 pub use divergence::{Divergence, DivergenceError, divergence, trust};
 pub use handover::{MoveError, current_leader, move_leader};
 pub use placement::{PlaceError, SiteTolerance, edit_placement, place, placement};

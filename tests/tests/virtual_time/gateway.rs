@@ -16,5 +16,6 @@ mod receipts;
 pub(crate) mod server;
 mod shared_leases;
 mod shortcuts;
+mod space;
 mod streams;
 mod together;

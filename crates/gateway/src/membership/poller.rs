@@ -440,6 +440,11 @@ impl ClusterPoller {
         }
     }
 
+    /// The cluster of the `file`, with the members that were discovered last.
+    pub(crate) fn with_members(&self, file: &ScopedCluster) -> ScopedCluster {
+        self.discovered.borrow().as_ref().map_or_else(|| file.clone(), |cluster| file.with_cluster(cluster))
+    }
+
     /// Where the gateway of an `entry` of the cluster file belongs, unless its host has left.
     pub(crate) fn gateway_address(&self, file: &Cluster, entry: &str) -> Option<String> {
         gateway_address(file, self.discovered.borrow().as_ref().unwrap_or(file), entry)

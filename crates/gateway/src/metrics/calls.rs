@@ -72,6 +72,12 @@ pub(crate) struct RpcRecorder {
     code: Option<Code>,
 }
 
+/// How long the client of a call waits.
+#[inline]
+pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
+    headers.get(&TIMEOUT).and_then(|timeout| parse_timeout(timeout.to_str().ok()?))
+}
+
 /// The value of `grpc-timeout`: up to eight digits, and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -103,7 +109,7 @@ impl RpcRecorder {
         RpcRecorder {
             method: METHODS.get(method).inspect(|method| _ = method.started.fetch_add(1, Relaxed)),
             began: Instant::now(),
-            timeout: headers.get(&TIMEOUT).and_then(|timeout| parse_timeout(timeout.to_str().ok()?)),
+            timeout: client_timeout(headers),
             code: None,
         }
     }

@@ -17,6 +17,7 @@ use crate::lease;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::limits::request_size::max_message_bytes;
 use crate::maintenance::snapshot;
+use crate::metrics::client_timeout;
 use crate::origin::Origin;
 use crate::server::health;
 use crate::settings::RETRY_PAUSE;
@@ -171,6 +172,11 @@ fn route<'a>(
             Ok(streaming_response(ctx, origin.clone(), guards, one_by_one(leaders)))
         }
         .boxed(),
+        "/etcdserverpb.Maintenance/Defragment" => async move {
+            let patience = client_timeout(reader.headers());
+            grpc::unary_charged(&ctx.limiter, &ctx.defragment(reader.unary().await?, patience).await?)
+        }
+        .boxed(),
         "/v3lockpb.Lock/Lock" => async move {
             grpc::unary_charged(&ctx.limiter, &ctx.lock(reader.unary().await?, guards.login).await?)
         }
@@ -232,7 +238,6 @@ fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'
         "/etcdserverpb.Cluster/MemberPromote" => member_promote,
         "/etcdserverpb.Maintenance/Alarm" => alarm,
         "/etcdserverpb.Maintenance/Status" => status,
-        "/etcdserverpb.Maintenance/Defragment" => defragment,
         "/etcdserverpb.Maintenance/Hash" => hash,
         "/etcdserverpb.Maintenance/HashKV" => hash_kv,
         "/etcdserverpb.Maintenance/MoveLeader" => move_leader,
