@@ -93,6 +93,7 @@ func usage() {
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "scattered", "the cases whose names begin so; they need -store-gb")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "all", "workloads, and the cases with a modest caller")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "idle", "the servers' CPU and disk writes at rest")
+	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "written", "a member's bytes to disk for each byte put, in a store of the day's size")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "day", "a large store is loaded, counted, listed and saved, and members restart and are replaced")
 	for _, one := range allScenarios {
 		fmt.Fprintf(os.Stderr, "  %-22s %s\n", one.name, one.title)
@@ -128,6 +129,8 @@ func parseCases() (workloads []workload, scenarios []scenario, others []func([]*
 			workloads = append(workloads, otherWorkloads()...)
 		case one == "idle":
 			others = append(others, compareIdle)
+		case one == "written":
+			others = append(others, compareWritten)
 		case one == "day":
 			others = append(others, compareDays)
 		case one == "all":

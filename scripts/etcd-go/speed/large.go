@@ -49,10 +49,13 @@ func podValues() func() string {
 
 // Puts the pods from first up to end, in transactions of about 100 kB.
 func writePods(clients []*clientv3.Client, first, end int) {
+	writeValues(clients, first, end, podValues())
+}
+
+func writeValues(clients []*clientv3.Client, first, end int, value func() string) {
 	var taken atomic.Int64
 	batch := min(100, max(1, 100_000 / *dayBytes))
 	take := func() int { return first + int(taken.Add(1)-1)*batch }
-	value := podValues()
 
 	bench.Together(podWriters, func(writer int) {
 		for from := take(); from < end; from = take() {
