@@ -310,7 +310,7 @@ table! {
     Meaningless ["backend-batch-interval backend-batch-limit backend-bbolt-freelist-type \
          bootstrap-defrag-threshold-megabytes stop-grpc-service-on-defrag txn-mode-write-with-shared-buffer \
          compaction-batch-limit compaction-sleep-interval"]
-        "There is no bbolt, and no defragmentation.";
+        "There is no bbolt.";
     Meaningless ["initial-corrupt-check corrupt-check-time compact-hash-check-enabled compact-hash-check-time"]
         "Learners compare their states all the time.";
     Meaningless ["enable-lease-checkpoint enable-lease-checkpoint-persist"]
