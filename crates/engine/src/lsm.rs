@@ -41,6 +41,7 @@ mod owner;
 mod parallel_io;
 mod policy;
 pub(crate) mod room;
+mod run_heap;
 mod sampler;
 mod snapshot;
 mod storage;

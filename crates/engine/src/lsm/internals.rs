@@ -5,7 +5,7 @@
 //! | hidden item | why |
 //! |---|---|
 //! | `current_version`, with its levels and runs | Readers pin a version, and the policy needs its shape. |
-//! | `Table`, with `get`, `range`, `metadata`, `path`, `tombstone_count`; `InternalValue`, `KeyRange`, `Merger`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
+//! | `Table`, with `get`, `range`, `metadata`, `path`, `tombstone_count`; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
 //! | `Table::is_deleted` | Large files are removed on another thread. |
 //! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | Nothing else tells which key lies at an offset, or a table's size before compression. |
 //! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |
@@ -22,7 +22,6 @@ use std::sync::Arc;
 
 pub(super) use lsm_tree::compaction::PullDown;
 use lsm_tree::config::CompressionPolicy;
-pub(super) use lsm_tree::merge::Merger;
 use lsm_tree::table::block::decoder::ParsedItem;
 pub(super) use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};

@@ -14,9 +14,10 @@ use synod_store::Record;
 
 use super::encoding;
 use super::error::{EngineError, retry_read};
-use super::internals::{self, Filter, InternalValue, KeyRange, Merger, Table};
+use super::internals::{self, Filter, InternalValue, KeyRange, Table};
 use super::long_keys::{self, STEM_BYTES, Unpacker};
 use super::parallel_io::drop_in_background;
+use super::run_heap::RunHeap;
 
 pub(super) struct Tables {
     /// The newest first. The tables of a run are in order, and share no keys.
@@ -180,7 +181,7 @@ impl Tables {
             let first = first.clone();
             tables.iter().flat_map(move |table| table.range((first.clone(), Bound::Unbounded)))
         });
-        Merger::new(runs.collect())
+        RunHeap::new(runs.collect())
     }
 
     /// The key range of a table whose keys are all deleted. The tables within that range can be
