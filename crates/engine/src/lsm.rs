@@ -44,6 +44,7 @@ pub(crate) mod room;
 mod run_heap;
 mod sampler;
 mod snapshot;
+mod span_counts;
 mod storage;
 pub(crate) mod stores;
 mod tables;

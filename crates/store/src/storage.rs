@@ -240,6 +240,13 @@ pub trait Snapshot: Clone + Send + 'static {
         None
     }
 
+    /// Counts the first keys of a range, and reads about `max_bytes` for that. Also returns the key
+    /// at which to continue, if any. `None` if the caller must scan the keys itself.
+    #[doc(hidden)]
+    fn count_slice(&self, _keys: &KeyRange, _max_bytes: u64) -> Option<(u64, Option<Bytes>)> {
+        None
+    }
+
     /// The delta base of this snapshot, for [`Snapshot::difference`].
     fn mark(&self) -> Self::Mark;
 

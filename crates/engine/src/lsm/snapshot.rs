@@ -6,11 +6,13 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use synod_protocol::message::KeyRange;
 use synod_store::{Record, RecordRef, Snapshot};
 
 use super::empty_ranges::EmptyRanges;
 use super::merge::{Entry, MergeIterator};
 use super::overlay::Overlay;
+use super::span_counts::SpanCounts;
 use super::tables::Tables;
 use super::tree::Tree;
 
@@ -20,6 +22,7 @@ pub struct DiskSnapshot {
     tree: Tree,
     tables: Arc<Tables>,
     empty_ranges: EmptyRanges,
+    counts: SpanCounts,
     live: Overlay,
     frozen: Option<Overlay>,
     len: u64,
@@ -32,6 +35,7 @@ impl DiskSnapshot {
     pub(super) fn new(
         tree: &Tree,
         empty_ranges: EmptyRanges,
+        counts: SpanCounts,
         live: Overlay,
         frozen: Option<Overlay>,
         len: u64,
@@ -40,6 +44,7 @@ impl DiskSnapshot {
             tree: tree.clone(),
             tables: tree.tables(),
             empty_ranges,
+            counts,
             live,
             frozen,
             len,
@@ -117,6 +122,10 @@ impl Snapshot for DiskSnapshot {
 
     fn without_values(self) -> DiskSnapshot {
         DiskSnapshot { uses_index: self.tables.is_indexed(), ..self }
+    }
+
+    fn count_slice(&self, keys: &KeyRange, max_bytes: u64) -> Option<(u64, Option<Bytes>)> {
+        self.counts.count(&self.clone().without_values(), keys, max_bytes)
     }
 
     fn mark(&self) -> DiskSnapshot {

@@ -13,15 +13,19 @@ use synod_store::{Record, RecordRef, Storage};
 
 use super::empty_ranges::EmptyRanges;
 use super::encoding;
+use super::error::retry_read;
 use super::flush::Flusher;
 use super::options::Options;
 use super::overlay::Overlay;
 use super::parallel_io::{drop_in_background, read_parallel};
 use super::snapshot::DiskSnapshot;
+use super::span_counts::SpanCounts;
 use super::tree::Tree;
 
 /// The maximum number of keys in one prefetch.
 const MAX_PREFETCH_KEYS: Cap<usize> = Cap::size(256, 1..=4);
+/// Fewer gets would be read one after the other anyway.
+const MIN_PREFETCH_KEYS: usize = 5;
 /// Prefetched values above this many bytes are not kept; they are read again, from the block cache.
 const MAX_PREFETCH_VALUE_BYTES: Cap<usize> = Cap::size(32 << 10, 1..=40);
 
@@ -38,6 +42,7 @@ pub struct DiskStorage {
     /// Records that the next slots will need. Cleared whenever an overlay is dropped.
     prefetched: RefCell<Prefetched>,
     empty_ranges: EmptyRanges,
+    counts: SpanCounts,
     /// Whether records under a range tombstone remain. Tombstone collection must find them, even in
     /// ranges that are cached as empty.
     has_abandoned: bool,
@@ -66,6 +71,7 @@ impl DiskStorage {
             frozen,
             prefetched: RefCell::default(),
             empty_ranges: EmptyRanges::default(),
+            counts: SpanCounts::default(),
             has_abandoned: false,
             deleted_bytes: 0,
             len,
@@ -107,11 +113,17 @@ impl DiskStorage {
         keys.iter().zip(found).filter_map(|(key, found)| Some((key.to_vec(), found?))).collect()
     }
 
-    fn find(&self, key: &[u8], prefetched: &Prefetched) -> Option<Record> {
-        match self.in_overlay(key).or_else(|| prefetched.get(key).map(Option::as_ref)) {
-            Some(known) => known.cloned(),
-            None => self.tree.tables().record(key).unwrap_or_else(|error| self.tree.fail_stop(error)),
-        }
+    /// What memory knows of a key.
+    fn known<'a>(&'a self, key: &[u8], prefetched: &'a Prefetched) -> Option<Option<&'a Record>> {
+        self.in_overlay(key).or_else(|| prefetched.get(key).map(Option::as_ref))
+    }
+
+    /// Shows the tree's record of a key where it lies in its block, without a copy.
+    fn read<T>(&self, key: &[u8], see: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
+        let stored = retry_read(|| Ok(self.tree.tables().get(&encoding::record_key(key))?));
+        let stored = stored.unwrap_or_else(|error| self.tree.fail_stop(error));
+        let record = stored.as_ref().map(|bytes| encoding::borrow(key, bytes)).transpose();
+        see(record.unwrap_or_else(|error| self.tree.fail_stop(error)))
     }
 
     fn set(&mut self, key: &[u8], record: Option<Record>) {
@@ -148,14 +160,23 @@ impl Storage for DiskStorage {
     const IS_SLOW: bool = true;
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        self.find(key, &self.prefetched.borrow())
+        match self.known(key, &self.prefetched.borrow()) {
+            Some(known) => known.cloned(),
+            None => self.read(key, |record| record.map(RecordRef::to_record)),
+        }
     }
 
     fn show(&self, keys: &[&[u8]], mut see: impl FnMut(usize, Option<RecordRef<'_>>)) {
         for (part, some) in keys.chunks(MAX_PREFETCH_KEYS.get()).enumerate() {
-            let prefetched = self.prefetch(self.on_disk(some.iter().copied()));
+            let prefetched = match some.len() {
+                ..MIN_PREFETCH_KEYS => Prefetched::new(),
+                _ => self.prefetch(self.on_disk(some.iter().copied())),
+            };
             for (number, key) in (part * MAX_PREFETCH_KEYS.get()..).zip(some) {
-                see(number, self.find(key, &prefetched).as_ref().map(RecordRef::of));
+                match self.known(key, &prefetched) {
+                    Some(known) => see(number, known.map(RecordRef::of)),
+                    None => self.read(key, |record| see(number, record)),
+                }
             }
         }
     }
@@ -175,6 +196,7 @@ impl Storage for DiskStorage {
 
     fn abandon(&mut self, keys: &KeyRange) {
         self.live.clear_range(keys.clone());
+        self.counts = SpanCounts::default();
         self.has_abandoned = true;
     }
 
@@ -189,7 +211,10 @@ impl Storage for DiskStorage {
         stamp: impl FnOnce(Option<RecordRef<'_>>) -> KeyMetadata,
     ) -> KeyMetadata {
         let before = self.get(key);
-        self.len += u64::from(before.is_none());
+        if before.is_none() {
+            self.len += 1;
+            self.counts.adjust(key, 1, self.len);
+        }
         self.empty_ranges.fill(key);
         let stamp = stamp(before.as_ref().map(RecordRef::of));
         self.set(key, Some(RecordRef { stamp, value }.to_record()));
@@ -201,6 +226,7 @@ impl Storage for DiskStorage {
         if let Some(record) = &before {
             see(RecordRef::of(record));
             self.len -= 1;
+            self.counts.adjust(key, -1, self.len);
             self.deleted_bytes += record.value.len() as u64;
             self.set(key, None);
         }
@@ -238,7 +264,8 @@ impl Storage for DiskStorage {
     fn snapshot(&self) -> DiskSnapshot {
         let empty_ranges =
             if self.has_abandoned { EmptyRanges::default() } else { self.empty_ranges.clone() };
-        DiskSnapshot::new(&self.tree, empty_ranges, self.live.clone(), self.frozen.clone(), self.len)
+        let counts = self.counts.clone();
+        DiskSnapshot::new(&self.tree, empty_ranges, counts, self.live.clone(), self.frozen.clone(), self.len)
     }
 
     fn freeze(&mut self) {

@@ -7,6 +7,7 @@
 mod checkpoint_files;
 mod conversion;
 mod corruption;
+mod counts;
 mod crash;
 mod differential;
 mod full_disk;

@@ -17,6 +17,8 @@ use synod_store::{FilteredSnapshot, Leases, RecordRef, Snapshot, StateMachine, S
 pub(super) const MAX_PAGE_KEYS: Cap<u64> = Cap::size(10_000, 1..=6);
 /// Maximum records in one page.
 const MAX_PAGE_RECORDS: Cap<u64> = Cap::size(1_000, 1..=5);
+/// If more keys have changed since its revision, a count on disk scans, and looks none of them up.
+const MAX_LOOKUPS: usize = 128;
 /// The largest buffer that records share.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Bytes that a record takes beside its key and value.
@@ -39,6 +41,13 @@ impl<S: Storage> Keys<'_, S> {
         }
     }
 
+    fn snapshot(&self) -> FilteredSnapshot<S::Snapshot> {
+        match self {
+            Keys::Current(machine) => machine.storage().snapshot(),
+            Keys::Snapshot(keys, _) => (*keys).clone(),
+        }
+    }
+
     fn slice(
         &self,
         KeyRange { first, end }: KeyRange<&[u8]>,
@@ -47,11 +56,7 @@ impl<S: Storage> Keys<'_, S> {
         visit: &mut dyn FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
     ) -> Option<Bytes> {
         if S::IS_SLOW && !wants_values {
-            let keys = match self {
-                Keys::Current(machine) => machine.storage().snapshot(),
-                Keys::Snapshot(keys, _) => (*keys).clone(),
-            };
-            return keys.without_values().slice(Bound::Included(first), end, max_bytes, visit);
+            return self.snapshot().without_values().slice(Bound::Included(first), end, max_bytes, visit);
         }
         match self {
             Keys::Current(machine) => machine.storage().slice(Bound::Included(first), end, max_bytes, visit),
@@ -76,6 +81,23 @@ impl<S: Storage> Keys<'_, S> {
         }
         Some(count)
     }
+
+    /// The same for an engine on disk, which may stop early. Also returns where to continue.
+    fn count_slice_before(
+        &self,
+        range: &KeyRange,
+        old_records: &OldRecords,
+        max_bytes: u64,
+    ) -> Option<(u64, Option<Bytes>)> {
+        let keys = (S::IS_SLOW && old_records.len() <= MAX_LOOKUPS).then(|| self.snapshot())?;
+        let (mut count, next) = keys.count_slice(range, max_bytes)?;
+        for (key, before) in old_records {
+            if next.as_ref().is_none_or(|next| key < next) {
+                count = count + u64::from(before.is_some()) - u64::from(keys.get(key).is_some());
+            }
+        }
+        Some((count, next))
+    }
 }
 
 /// The first page of a query: `keys`, overlaid with `old_records`, which all lie in its range.
@@ -90,11 +112,22 @@ pub(super) fn build_page<S: Storage>(
     if query.limit == 0 || query.keys.is_empty() {
         return builder.page;
     }
-    if query.want == QueryKind::Count
-        && let Some(count) = keys.count_before(&query.keys, &old_records)
-    {
-        return RangePage { count: count.min(query.limit), ..builder.page };
+    if query.want == QueryKind::Count {
+        let whole = keys.count_before(&query.keys, &old_records).map(|count| (count, None));
+        let counted = whole.or_else(|| keys.count_slice_before(&query.keys, &old_records, max_bytes));
+        if let Some((count, next)) = counted {
+            return RangePage { count: count.min(query.limit), next, ..builder.page };
+        }
     }
+
+    // The present record of a single key that has changed doesn't matter, and may lie on disk.
+    if let Some((key, before)) = query.keys.single().and_then(|key| old_records.get_key_value(key)) {
+        if let Some(before) = before {
+            let _only = builder.push(key, RecordRef::of(before), before.lease);
+        }
+        return builder.page;
+    }
+
     let (leases, mut old_records) = (keys.leases(), old_records.into_iter().peekable());
     let mut is_full = false;
     let wants_values = query.want == QueryKind::Records;
@@ -187,3 +220,7 @@ impl<'a> PageBuilder<'a> {
         if page.count == *limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
+
+#[cfg(test)]
+#[cfg(feature = "daemon")]
+mod tests;

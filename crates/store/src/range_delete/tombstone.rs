@@ -129,6 +129,10 @@ impl<T: Snapshot> Snapshot for FilteredSnapshot<T> {
         self.inner.count(keys).filter(|_| hides_none(&self.tombstones, keys))
     }
 
+    fn count_slice(&self, keys: &KeyRange, max_bytes: u64) -> Option<(u64, Option<Bytes>)> {
+        hides_none(&self.tombstones, keys.borrowed()).then(|| self.inner.count_slice(keys, max_bytes))?
+    }
+
     fn mark(&self) -> T::Mark {
         self.unfiltered().mark()
     }
