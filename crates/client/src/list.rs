@@ -218,6 +218,14 @@ impl List {
         Ok(self.buffered.pop_front())
     }
 
+    /// Like [`List::next`], for all keys up to the end of a page.
+    #[doc(hidden)]
+    pub async fn next_page(&mut self) -> Result<Option<VecDeque<KeyValue>>, CallError> {
+        let Some(first) = self.next().await? else { return Ok(None) };
+        self.buffered.push_front(first);
+        Ok(Some(std::mem::take(&mut self.buffered)))
+    }
+
     /// Asks the learner to keep the list's revision for some more seconds, even if it is compacted.
     /// Call it about once a second during a long pause between two keys.
     ///
@@ -317,7 +325,7 @@ impl List {
         }
     }
 
-    /// Fetches the next page, and returns how many keys it has.
+    /// Fetches the next page into the empty buffer, and returns how many keys it has.
     async fn fetch_page(&mut self) -> Result<u64, CallError> {
         // Learners index only the present keys of a lease, so earlier ones are filtered here.
         let filter = self.lease.filter(|_| self.has_revision);
@@ -366,7 +374,7 @@ impl List {
             page.count = page.found.len() as u64;
         }
         self.is_complete = !self.query.next_page(&page);
-        self.buffered.extend(page.found);
+        self.buffered = page.found.into();
         Ok(page.count)
     }
 }

@@ -186,8 +186,8 @@ fn route<'a>(
         }
         .boxed(),
         "/etcdserverpb.Maintenance/Snapshot" => async move {
-            let chunks = snapshot::snapshot(Arc::clone(&ctx), reader.unary().await?).await?;
-            Ok(streaming_response(ctx, origin.clone(), Guards::default(), one_by_one(chunks)))
+            let batches = snapshot::snapshot(Arc::clone(&ctx), reader.unary().await?).await?;
+            Ok(streaming_response(ctx, origin.clone(), Guards::default(), batches))
         }
         .boxed(),
         "/grpc.health.v1.Health/Watch" => {
