@@ -348,6 +348,7 @@ pub(super) struct ArenaSnapshot {
 
 impl ArenaSnapshot {
     /// The record at this address.
+    #[inline]
     pub(super) fn packed(&self, at: Address) -> PackedRecord<'_> {
         let is_open = at.block == self.open_number && !self.open.is_empty();
         let block = if is_open { &self.open[..] } else { full(&self.full, at.block) };

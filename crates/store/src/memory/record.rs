@@ -75,6 +75,7 @@ impl<'a> PackedRecord<'a> {
         PackedRecord { rest: &behind[..alone.key_length() + alone.value_length()], ..alone }
     }
 
+    #[inline]
     fn short(self, at: usize) -> u32 {
         u32::from_le_bytes([self.head[at], self.head[at + 1], self.head[at + 2], self.head[at + 3]])
     }
@@ -94,6 +95,7 @@ impl<'a> PackedRecord<'a> {
         self.short(4) as usize
     }
 
+    #[inline]
     fn value_length(self) -> usize {
         self.short(8) as usize
     }
@@ -132,6 +134,7 @@ impl<'a> PackedRecord<'a> {
     }
 
     /// The same without the value, which a scan may not want.
+    #[inline]
     fn touch_key(self) -> u8 {
         PackedRecord { rest: self.key(), ..self }.touch()
     }

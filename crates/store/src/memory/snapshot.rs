@@ -26,6 +26,7 @@ pub struct MemorySnapshot {
 }
 
 impl MemorySnapshot {
+    #[inline]
     fn at(&self, ordered: &OrderedKey) -> Address {
         self.cells.get(ordered.cell as usize).at
     }
