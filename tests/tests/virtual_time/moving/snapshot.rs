@@ -26,6 +26,18 @@ async fn save(site: &Move) -> PathBuf {
             .unwrap()
     };
     let parts = Vec::from_iter(lines.lines().map(blob));
+
+    // As in etcd, the checksum has the last response to itself, and isn't counted.
+    let (checksum, chunks) = parts.split_last().unwrap();
+    assert_eq!(checksum.len(), 32);
+    let mut remaining: usize = chunks.iter().map(Vec::len).sum();
+    for (chunk, line) in chunks.iter().zip(lines.lines()) {
+        remaining -= chunk.len();
+        let response: Value = line.parse().unwrap();
+        assert_eq!(response["result"]["remaining_bytes"].as_str().unwrap_or("0"), remaining.to_string());
+        assert!((1..=32 << 10).contains(&chunk.len()));
+    }
+
     let file = site.from.folder.join("etcd.db");
     fs::write(&file, parts.concat()).unwrap();
     file
