@@ -54,6 +54,8 @@ impl RoleReport {
 pub(crate) struct Examiner {
     /// When a leader was last seen to get its votes.
     counted_at: Option<Duration>,
+    /// That leader.
+    leader: Option<NodeId>,
     /// The cluster that has last dialed it as a member while having a quorum, and when.
     claim: Option<(ClusterId, Duration)>,
 }
@@ -86,13 +88,19 @@ impl Examiner {
                 let overdue = network.unanswered_for(now, leader).checked_sub(timeout);
                 let uncounted = overdue.map_or(Duration::ZERO, |overdue| overdue + STEADY_PING_INTERVAL);
                 self.counted_at = Some(now.saturating_sub(uncounted));
+                self.leader = Some(leader);
                 return None;
             }
             Ok(_) => "it hears no leader",
             Err(why) => why,
         };
 
-        self.counted_at.is_none_or(|at| now > at + HEALTH_GRACE).then_some(why)
+        // A lost leader's last message has waited for a sync, and then for its own. That time was
+        // part of the grace.
+        let sync = network.slow_sync();
+        let is_lost = |leader| !network.is_connected(leader) || network.unanswered_for(now, leader) > sync;
+        let late = if self.leader.is_some_and(is_lost) { 2 * sync } else { Duration::ZERO };
+        self.counted_at.is_none_or(|at| now + late > at + HEALTH_GRACE).then_some(why)
     }
 
     /// The report of a role with this status.
