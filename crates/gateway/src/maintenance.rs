@@ -122,11 +122,11 @@ impl CallContext {
     }
 
     /// Has all learners give back disk space, since the size in a status may be that of any. Tools
-    /// read that size next, so it waits for them, but not beyond the caller's `patience`.
+    /// read that size next, so it waits for them, but not beyond the caller's `deadline`.
     pub(crate) async fn defragment(
         &self,
         DefragmentRequest {}: DefragmentRequest,
-        patience: Option<Duration>,
+        deadline: Option<Duration>,
     ) -> Result<DefragmentResponse, EtcdError> {
         let began = Instant::now();
         self.check_root().await?;
@@ -138,8 +138,8 @@ impl CallContext {
             self.membership.poller().refresh().await;
             full
         };
-        let full = match patience {
-            Some(patience) => timeout_at(began + patience / 4 * 3, work).await.unwrap_or_default(),
+        let full = match deadline {
+            Some(deadline) => timeout_at(began + deadline / 4 * 3, work).await.unwrap_or_default(),
             None => work.await,
         };
         if let Some(learner) = full.first() {
