@@ -22,7 +22,7 @@ fn d14_a_count_on_disk_undoes_each_change_in_one_page() {
     let session = SessionId { slot: Slot(1), position: 0 };
     for sequence in 1..=2_000 {
         let key = key(2 * sequence);
-        let operation = Operation::Put { key: &key, value: b"" };
+        let operation = Operation::Put { key: &key[..], value: &[][..] };
         apply(Command::Call(Call { session, sequence, lowest: sequence, operation }));
     }
 
