@@ -25,6 +25,7 @@ use crate::error::EtcdError;
 use crate::limits::CallerLimiter;
 use crate::membership::Membership;
 use crate::membership::poller::ClusterPoller;
+use crate::settings::REQUEST_TIMEOUT;
 use crate::shared_watch::PollRegistry;
 
 /// How long a request that can do without a quorum waits for one.
@@ -117,7 +118,8 @@ impl CallContext {
 
     /// The current revision, from a linearizable read.
     pub(crate) async fn current_revision(&self) -> Result<Revision, EtcdError> {
-        Ok(current_revision(&self.admin_client, Consistency::Linearizable).await?)
+        let client = self.admin_client.with_deadline(self.membership.poller().read_timeout(REQUEST_TIMEOUT));
+        Ok(current_revision(&client, Consistency::Linearizable).await?)
     }
 
     /// The revision at which the caller's reads with this consistency are served.
