@@ -51,7 +51,8 @@ async fn work(member: &Etcd, other: &Etcd) {
     call(member, "lease/timetolive", lease).await;
     call(member, "cluster/member/list", json!({"linearizable": true})).await;
     assert_eq!(call(member, "maintenance/status", json!({})).await["errors"], Value::Null);
-    assert!(member.is_healthy().await, "I26: {} votes, and isn't healthy", member.name);
+    let (code, text) = super::page(&member.address(), "/health").await;
+    assert!(code == 200, "I26: {} votes, and isn't healthy: {text}", member.name);
 }
 
 async fn work_at(members: &[&Etcd]) {
