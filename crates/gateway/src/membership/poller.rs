@@ -602,7 +602,9 @@ impl Polls<'_> {
         lock(&self.connected).insert(node, leads);
         match status {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
-                reports.bytes = learner.bytes;
+                // etcd's alerts compare this with the quota, which counts bytes before compression.
+                let charged_bytes = learner.total.as_ref().map_or(0, |quota| quota.bytes);
+                reports.bytes = learner.bytes.max(charged_bytes);
                 freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
                 poller.epoch.fetch_add(reports.merge_cards(node, cards).into(), Ordering::Relaxed);

@@ -67,3 +67,13 @@ fn a_quiet_cluster_gives_space_back_by_itself() {
         assert_eq!(size(&gateway).await, 30, "the space hasn't come back");
     });
 }
+
+#[test]
+fn compression_does_not_hide_how_full_a_quota_is() {
+    for_seeds(async || {
+        let (daemons, gateway) = half_deleted("quota-space", 6).await;
+        daemons.client().limit_total_bytes(40 * VALUE_BYTES).await.unwrap();
+        sleep(REST).await;
+        assert_eq!(size(&gateway).await, 30, "no alert would warn of the quota");
+    });
+}
