@@ -20,6 +20,8 @@ use synod_protocol::{ClusterId, HaltCause, Introduction, NodeId, Rosters, Troubl
 /// little.
 const MAX_LAG_SLOTS: u64 = 1_000;
 
+const NO_LEADER: &str = "it hears no leader";
+
 /// What a role says of itself.
 #[derive(Clone, Debug)]
 pub struct RoleReport {
@@ -54,8 +56,6 @@ impl RoleReport {
 pub(crate) struct Examiner {
     /// When a leader was last seen to get its votes.
     counted_at: Option<Duration>,
-    /// That leader.
-    leader: Option<NodeId>,
     /// The cluster that has last dialed it as a member while having a quorum, and when.
     claim: Option<(ClusterId, Duration)>,
 }
@@ -88,19 +88,16 @@ impl Examiner {
                 let overdue = network.unanswered_for(now, leader).checked_sub(timeout);
                 let uncounted = overdue.map_or(Duration::ZERO, |overdue| overdue + STEADY_PING_INTERVAL);
                 self.counted_at = Some(now.saturating_sub(uncounted));
-                self.leader = Some(leader);
-                return None;
+
+                // After an earlier cut, the connection's timeout has doubled and outlasts the
+                // grace. A pong may be waiting for this acceptor's own sync.
+                return (uncounted > HEALTH_GRACE + network.slow_sync()).then_some(NO_LEADER);
             }
-            Ok(_) => "it hears no leader",
+            Ok(_) => NO_LEADER,
             Err(why) => why,
         };
 
-        // A lost leader's last message has waited for a sync, and then for its own. That time was
-        // part of the grace.
-        let sync = network.slow_sync();
-        let is_lost = |leader| !network.is_connected(leader) || network.unanswered_for(now, leader) > sync;
-        let late = if self.leader.is_some_and(is_lost) { 2 * sync } else { Duration::ZERO };
-        self.counted_at.is_none_or(|at| now + late > at + HEALTH_GRACE).then_some(why)
+        self.counted_at.is_none_or(|at| now > at + HEALTH_GRACE).then_some(why)
     }
 
     /// The report of a role with this status.
