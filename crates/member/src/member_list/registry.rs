@@ -5,8 +5,8 @@
 //! then is a removed member's disk not needed (M10), and does every later read find the change.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -33,9 +33,6 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long only the own link to a member is tried.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// The replies of a quorum that a roster may need to settle. A new leader may first have to be
-/// elected, and to announce it again.
-const SETTLE_REPLIES: u32 = 4;
 /// The pause before a request is repeated. It grows with the time for which it has been in vain.
 pub(super) fn pause_since(began: Instant) -> Duration {
     (began.elapsed() / 4).clamp(Duration::from_millis(5), Duration::from_millis(200))
@@ -108,13 +105,17 @@ impl Registry {
     /// What slow disks add to a quorum's reply. A joiner has no proposer to ask, and a learner may
     /// be waiting for its own disk.
     pub(crate) async fn disk_delay(&self) -> Duration {
+        self.reported_disk_delay().await.unwrap_or_default()
+    }
+
+    async fn reported_disk_delay(&self) -> Option<Duration> {
         let ask = |node: NodeId| async move {
             let report = timeout(HEAD_START, self.probes.as_ref()?.report_of(node)).await.ok()??;
             Some(report.disk_delay)
         };
         let (one, other) =
             join(ask(ProposerId(self.number).into()), ask(LearnerId(self.number).into())).await;
-        one.max(other).unwrap_or_default()
+        one.max(other)
     }
 
     /// Gives `work` this `limit`, and what slow disks add to so many `replies` of a quorum.
@@ -351,23 +352,18 @@ impl Registry {
     /// Whether the roster [settles](Registry::settled) within `limit`, or as soon as slow disks
     /// allow.
     pub(crate) async fn settles_within(&self, limit: Duration) -> bool {
-        let has_quorum = AtomicBool::new(false);
-        let mut settled = Box::pin(self.settle(|| has_quorum.store(true, SeqCst)));
-        if self.within(limit, SETTLE_REPLIES, &mut settled).await.is_some() {
+        // A new leader may first have to be elected, and to announce the last roster again.
+        let mut settled = Box::pin(self.settled());
+        if self.within(limit, 4, &mut settled).await.is_some() {
             return true;
         }
 
         // A member without data has no role that knows how slow the disks are.
-        has_quorum.load(SeqCst) && timeout(SETTLE_REPLIES * MAX_DISK_DELAY, settled).await.is_ok()
+        self.reported_disk_delay().await.is_none() && timeout(2 * MAX_DISK_DELAY, settled).await.is_ok()
     }
 
     /// Waits until a quorum of the newest roster's acceptors reports it.
-    pub(crate) fn settled(&self) -> impl Future<Output = Rosters> {
-        self.settle(|| ())
-    }
-
-    /// The same. It calls `on_quorum` once a quorum has answered at all, with whichever roster.
-    async fn settle(&self, on_quorum: impl Fn() + Send) -> Rosters {
+    pub(crate) async fn settled(&self) -> Rosters {
         let began = Instant::now();
         let ask = |(node, address): (NodeId, String), is_relayed: bool, pause: Option<Duration>| async move {
             if let Some(pause) = pause {
@@ -405,9 +401,6 @@ impl Registry {
                 {
                     self.settled.fetch_max(number, SeqCst);
                     return rosters;
-                }
-                if newest.as_ref().is_some_and(|it| is_quorum(&it.now, |node| recorded.contains_key(&node))) {
-                    on_quorum();
                 }
             }
 
