@@ -10,6 +10,8 @@ mod history_thread;
 mod legacy_version;
 mod rate_limit;
 mod restart_files;
+#[cfg(test)]
+mod tests;
 mod upkeep;
 
 use std::path::Path;

@@ -25,10 +25,10 @@ const BUFFER_BYTES: usize = 64 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// The keys that have changed since a revision, with the records that they had at it.
-pub(super) type OldRecords = BTreeMap<Bytes, Option<Record>>;
+pub(crate) type OldRecords = BTreeMap<Bytes, Option<Record>>;
 
 /// What a page is read from.
-pub(super) enum Keys<'a, S: Storage> {
+pub(crate) enum Keys<'a, S: Storage> {
     Current(&'a StateMachine<S>),
     Snapshot(&'a FilteredSnapshot<S::Snapshot>, &'a Leases),
 }
@@ -101,7 +101,7 @@ impl<S: Storage> Keys<'_, S> {
 }
 
 /// The first page of a query: `keys`, overlaid with `old_records`, which all lie in its range.
-pub(super) fn build_page<S: Storage>(
+pub(crate) fn build_page<S: Storage>(
     query: &RangeQuery,
     revision: Revision,
     keys: Keys<'_, S>,
@@ -220,7 +220,3 @@ impl<'a> PageBuilder<'a> {
         if page.count == *limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
-
-#[cfg(test)]
-#[cfg(feature = "daemon")]
-mod tests;

@@ -1,12 +1,14 @@
 //! Counts at an older revision, which the disk engine makes in several pages.
 
+use bytes::Bytes;
 use synod_engine::{Options, open};
-use synod_protocol::Slot;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchBuilder, Call, Command, KeyMetadata, Operation, SessionId};
-use synod_protocol::message::Consistency;
+use synod_protocol::message::{Consistency, KeyRange, QueryKind, RangeQuery};
+use synod_protocol::{Revision, Slot};
+use synod_store::RecordRef;
 
-use super::*;
+use crate::read::page::{Keys, OldRecords, build_page};
 
 #[test]
 fn d14_a_count_on_disk_undoes_each_change_in_one_page() {
