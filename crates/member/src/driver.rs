@@ -176,7 +176,9 @@ async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
         }
         (Task::Settle(limit), Server::Flags(member)) => {
             let registry = &member.roles().registry;
-            Event::Settled(registry.settles_within(limit).await.then(|| registry.known()))
+            // A new leader may first have to be elected, and to announce the last roster again.
+            let settled = registry.within(limit, 4, Box::pin(registry.settled())).await;
+            Event::Settled(settled.map(|_| registry.known()))
         }
         (Task::AwaitForgotten, Server::Flags(member)) => {
             Box::pin(calls().until_forgotten(&member.roles().registry)).await;

@@ -20,7 +20,6 @@ use synod_operator::ScopedCluster;
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
 use synod_protocol::{AcceptorId, ClientId, ClusterId, LearnerId, NodeId, ProposerId, Roster, Rosters};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -105,17 +104,13 @@ impl Registry {
     /// What slow disks add to a quorum's reply. A joiner has no proposer to ask, and a learner may
     /// be waiting for its own disk.
     pub(crate) async fn disk_delay(&self) -> Duration {
-        self.reported_disk_delay().await.unwrap_or_default()
-    }
-
-    async fn reported_disk_delay(&self) -> Option<Duration> {
         let ask = |node: NodeId| async move {
             let report = timeout(HEAD_START, self.probes.as_ref()?.report_of(node)).await.ok()??;
             Some(report.disk_delay)
         };
         let (one, other) =
             join(ask(ProposerId(self.number).into()), ask(LearnerId(self.number).into())).await;
-        one.max(other)
+        one.max(other).unwrap_or_default()
     }
 
     /// Gives `work` this `limit`, and what slow disks add to so many `replies` of a quorum.
@@ -347,19 +342,6 @@ impl Registry {
             self.settled().await;
             *served = requests;
         }
-    }
-
-    /// Whether the roster [settles](Registry::settled) within `limit`, or as soon as slow disks
-    /// allow.
-    pub(crate) async fn settles_within(&self, limit: Duration) -> bool {
-        // A new leader may first have to be elected, and to announce the last roster again.
-        let mut settled = Box::pin(self.settled());
-        if self.within(limit, 4, &mut settled).await.is_some() {
-            return true;
-        }
-
-        // A member without data has no role that knows how slow the disks are.
-        self.reported_disk_delay().await.is_none() && timeout(2 * MAX_DISK_DELAY, settled).await.is_ok()
     }
 
     /// Waits until a quorum of the newest roster's acceptors reports it.
