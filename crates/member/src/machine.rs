@@ -35,13 +35,11 @@ use crate::like_etcd::home::Home;
 use crate::like_etcd::load::Source;
 use crate::like_etcd::{Origin, Started};
 use crate::member_list::{Entry, Known, Report};
-use crate::wait::{ACCEPTOR_TIMEOUT, Wait};
+use crate::wait::{ACCEPTOR_TIMEOUT, QUORUM_WAIT, Wait};
 pub(crate) use reason::Reason;
 pub use reason::Removed;
 use reason::{Loss, Others};
 
-/// How long a voter without data waits for a quorum, which may know that it was replaced.
-const QUORUM_WAIT: Duration = Duration::from_secs(10);
 /// How long a sole voter waits for its own acceptor, whose roster is compared with a caller's.
 const ACCEPTOR_WAIT: Duration = Duration::from_secs(5);
 /// How long a member that must end still talks with the others.

@@ -10,6 +10,8 @@ use tracing::{info, warn};
 /// How long an acceptor may take to reply, and so a peer port, whose greetings it answers. It first
 /// finishes the sync that it is in, which takes up to 2 s on a slow disk.
 pub(crate) const ACCEPTOR_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// How long a voter without data waits for a quorum, which may know that it was replaced.
+pub(crate) const QUORUM_WAIT: Duration = Duration::from_secs(10);
 /// How long a wait lasts before it is logged.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 

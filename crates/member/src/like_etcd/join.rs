@@ -60,7 +60,7 @@ impl Seeds {
     pub(super) async fn ask(&self, expected: impl Fn(&MemberList) -> bool) -> Result<(String, Report), Wait> {
         let reply = first_report(&self.file, &self.members, expected).await;
         let (seed, reported) = reply.map_err(|why| Wait::SilentSeeds(format!("{why:#}")))?;
-        Ok((seed, settle(&self.file, &reported).await))
+        Ok((seed, settle(&self.file, &reported, TIMEOUT).await))
     }
 
     /// The largest value of the cluster at `seed`, for the member at `url`.
@@ -117,12 +117,12 @@ pub(super) async fn first_report(
 }
 
 /// The newest list of a cluster, and whether a quorum has confirmed it.
-pub(super) async fn settle(file: &Cluster, reported: &Members) -> Report {
+pub(super) async fn settle(file: &Cluster, reported: &Members, limit: Duration) -> Report {
     let members = ScopedCluster::any(file).with_rosters(&reported.rosters, None);
     let registry = Registry::new(members, 0, Known::default(), 0);
     registry.adopt(reported);
 
-    let has_quorum = timeout(TIMEOUT, registry.settled()).await.is_ok();
+    let has_quorum = timeout(limit, registry.settled()).await.is_ok();
     Report { known: registry.known(), has_quorum }
 }
 

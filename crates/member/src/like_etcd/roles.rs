@@ -28,6 +28,7 @@ use super::plan;
 use crate::composition::{Composition, Founding, REPLY_TIMEOUT, open_port};
 use crate::member_list::{Known, MemberList, Registry};
 use crate::syntax::{address, is_connectable, is_https, socket_path};
+use crate::wait::QUORUM_WAIT;
 
 /// Time between two looks at the roster.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -246,7 +247,8 @@ impl MemberRoles {
         };
 
         match others {
-            Some(members) => Founding::Without(settle(cluster, &members).await),
+            // Without a quorum it advises a recovery, so it allows for an election on slow disks.
+            Some(members) => Founding::Without(settle(cluster, &members, QUORUM_WAIT).await),
             None => Founding::Untouched,
         }
     }
