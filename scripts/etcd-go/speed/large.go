@@ -26,6 +26,8 @@ const (
 	poolBytes = 16 << 20
 	// The history is compacted whenever so many bytes are loaded, which spares the disk.
 	loadStepBytes = 250_000_000
+	// The disk engine begins the merges that it has put off after at most 20 quiet seconds.
+	restSeconds = 22
 )
 
 // The workloads that "-cases scattered" measures. They touch all of the store, so caches help little.
@@ -99,12 +101,14 @@ func (s *side) load() {
 		loaded.Sub(began).Seconds(), time.Since(loaded).Seconds(), bench.Size(s.diskBytes(0)))
 }
 
-// Waits until the work that a load has left behind is done, but for at most two minutes.
+// Waits until the work that a load has left behind is done, but for at most five minutes.
 func (s *side) awaitRest() {
-	for seconds := 0; seconds < 120; seconds++ {
+	quietSeconds := 0
+	for seconds := 0; seconds < 300 && quietSeconds < restSeconds; seconds++ {
 		used := s.servers.Measure(func() { time.Sleep(time.Second) })
-		if used.ServerCPU < used.Elapsed/3 && used.WrittenBytes < 1e6 {
-			return
+		quietSeconds++
+		if used.ServerCPU >= used.Elapsed/3 || used.WrittenBytes >= 1e6 {
+			quietSeconds = 0
 		}
 	}
 }

@@ -45,14 +45,13 @@ func compareWritten(sides []*side) {
 		s.start(len(sides) == 1)
 		writeAll := func() { writeValues([]*clientv3.Client{s.host(0)}, 0, *dayKeys, value) }
 		writeAll()
-		time.Sleep(2 * *settleLength)
+		s.awaitRest()
 
 		s.reportWritten("in bulk", bulkRounds**dayKeys, func() {
 			for round := 0; round < bulkRounds; round++ {
 				writeAll()
 			}
 			// The merges that were put off count too.
-			time.Sleep(2 * *settleLength)
 			s.awaitRest()
 		})
 
