@@ -26,8 +26,8 @@ const (
 	poolBytes = 16 << 20
 	// The history is compacted whenever so many bytes are loaded, which spares the disk.
 	loadStepBytes = 250_000_000
-	// The disk engine begins the merges that it has put off after at most 20 quiet seconds.
-	restSeconds = 22
+	// The disk engine begins the merges that it has put off after at most 24 quiet seconds.
+	restSeconds = 26
 )
 
 // The workloads that "-cases scattered" measures. They touch all of the store, so caches help little.
