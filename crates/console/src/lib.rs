@@ -22,7 +22,7 @@ mod shutdown;
 
 use std::error::Error;
 use std::fmt::Arguments;
-use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::io::{self, ErrorKind, Write};
 
 use synod_protocol::{metamorphic, printable};
 use tracing_subscriber::filter::LevelFilter;
@@ -85,7 +85,8 @@ pub fn eprint(text: Arguments<'_>) {
     }
 }
 
-/// Prints why `program` failed: the error, and each cause that its text doesn't contain yet.
+/// Prints why `program` failed: the error, and each cause that its text doesn't contain yet. A
+/// server logs it, once its log has begun.
 pub fn fail(program: &str, error: &(dyn Error + 'static)) {
     let mut text = error.to_string();
     let causes = std::iter::successors(error.source(), |cause| (*cause).source());
@@ -94,7 +95,11 @@ pub fn fail(program: &str, error: &(dyn Error + 'static)) {
             text = format!("{text}: {cause}");
         }
     }
-    eprint(format_args!("{program}: {text}"));
+
+    let line = format!("{program}: {text}");
+    if !log::report_exit(&line) {
+        eprint(format_args!("{line}"));
+    }
 }
 
 fn on_write_error(error: &io::Error) {
@@ -113,10 +118,7 @@ fn on_write_error(error: &io::Error) {
 
 /// Log lines on standard error, with colours if that is a terminal and `NO_COLOR` isn't set.
 pub fn log_lines() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> Log> {
-    let colours = io::stderr().is_terminal()
-        && !log::is_redirected()
-        && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
-    tracing_subscriber::fmt().with_writer(Log::default as fn() -> Log).with_ansi(colours)
+    tracing_subscriber::fmt().with_writer(Log::default as fn() -> Log).with_ansi(log::has_colours())
 }
 
 /// Makes the C library's allocator reuse buffers of some megabytes. Call it once, at the start.

@@ -4,14 +4,20 @@
 //! queue, or can't be written, are dropped. The log reports how many once it works again.
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
+
+use synod_protocol::printable;
+use tracing::Level;
+use tracing_subscriber::EnvFilter;
 
 /// Maximum size of the queue, in bytes.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
 /// How long the end of a process waits for its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The target of the line that says why a server ends. No filter hides it.
+const EXIT_TARGET: &str = "exit";
 
 struct Queue {
     lines: VecDeque<Vec<u8>>,
@@ -25,8 +31,20 @@ static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: VecDeque::new(), bytes: 0
 static CHANGED: Condvar = Condvar::new();
 static HAS_THREAD: OnceLock<bool> = OnceLock::new();
 static DESTINATION: Mutex<Option<Destination>> = Mutex::new(None);
+/// Set once a server's log has begun.
+static STYLE: OnceLock<Style> = OnceLock::new();
 
 type Destination = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
+
+/// What the lines of a server's log look like.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Style {
+    /// Time, level and message.
+    Text,
+    /// One object in each line.
+    Json,
+}
 
 /// A writer for log lines. It takes whole lines, and never fails.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,6 +85,33 @@ pub fn detach() {
     });
 }
 
+/// Begins a server's log, unless this process has a subscriber already.
+#[doc(hidden)]
+pub fn begin(style: Style, filter: EnvFilter) {
+    detach();
+    let exits = format!("{EXIT_TARGET}=error").parse().expect("a target and a level are a directive");
+    let builder = tracing_subscriber::fmt()
+        .with_writer(Log::default)
+        .with_ansi(has_colours())
+        .with_env_filter(filter.add_directive(exits));
+    let begun = match style {
+        Style::Text => builder.try_init(),
+        Style::Json => builder.json().flatten_event(true).with_span_list(false).try_init(),
+    };
+    if begun.is_ok() {
+        STYLE.get_or_init(|| style);
+    }
+}
+
+/// Logs why a server ends. Returns false if no log has begun.
+pub(crate) fn report_exit(text: &str) -> bool {
+    let has_begun = STYLE.get().is_some();
+    if has_begun {
+        tracing::error!(target: EXIT_TARGET, "{}", printable(text));
+    }
+    has_begun
+}
+
 /// Passes each line of a detached log to `destination`, and not to standard error.
 #[doc(hidden)]
 pub fn redirect(destination: Destination) {
@@ -78,15 +123,28 @@ pub fn flush() {
     drop(CHANGED.wait_timeout_while(queue(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
 }
 
-/// Prints a server's line to standard output, which is often its log too, and to a redirected log.
+/// Says a line for which scripts wait. As text, it goes bare to standard output, and to a
+/// redirected log. As JSON, it goes to the log, or to standard output if the log's level hides it.
 pub fn announce(line: String) {
-    if is_redirected() {
+    let is_json = STYLE.get() == Some(&Style::Json);
+    if is_json || is_redirected() {
         tracing::info!("{line}");
     }
+    if is_json && tracing::enabled!(Level::INFO) {
+        return;
+    }
+
+    let line = if is_json { serde_json::json!({ "message": line }).to_string() } else { line };
     let _lost = std::thread::Builder::new().spawn(move || writeln!(io::stdout(), "{line}"));
 }
 
-pub(crate) fn is_redirected() -> bool {
+pub(crate) fn has_colours() -> bool {
+    io::stderr().is_terminal()
+        && !is_redirected()
+        && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty())
+}
+
+fn is_redirected() -> bool {
     DESTINATION.lock().is_ok_and(|destination| destination.is_some())
 }
 

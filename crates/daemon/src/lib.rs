@@ -68,6 +68,8 @@ pub use failure::Failure;
 pub use gate::{Access, Caller, Gate};
 pub use logging::READY;
 #[doc(hidden)]
+pub use logging::begin_gateway_log;
+#[doc(hidden)]
 pub use memory::{fit_to_memory, memory_gauge};
 #[doc(hidden)]
 pub use probes::Probes;

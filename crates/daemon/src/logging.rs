@@ -4,7 +4,8 @@
 //! A panic means a violated invariant or a bug. It is logged with its location, and aborts the
 //! process before anything half done can be sent.
 
-use synod_console::log;
+use clap::ValueEnum;
+use synod_console::log::{self, Style};
 use synod_journal::io_errors::ClassifiedError;
 use synod_protocol::NodeId;
 use tracing::{Span, error, error_span};
@@ -26,13 +27,7 @@ pub(crate) fn filter(text: &str) -> Result<EnvFilter, ConfigError> {
 
 /// Starts logging, in the process that is called `node`.
 pub(crate) fn start(node: String, format: LogFormat, filter: EnvFilter) {
-    log::detach();
-    let builder = synod_console::log_lines().with_env_filter(filter);
-    // Fails only if this process has a subscriber already: then that one logs.
-    let _already_there = match format {
-        LogFormat::Text => builder.try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).with_span_list(false).try_init(),
-    };
+    log::begin(style(format), filter);
     std::panic::set_hook(Box::new(move |panic| {
         // An I/O error in code that can't return one, such as a read of the state.
         if let Some(failure) = panic.payload().downcast_ref::<ClassifiedError>() {
@@ -40,17 +35,39 @@ pub(crate) fn start(node: String, format: LogFormat, filter: EnvFilter) {
             log::flush();
             std::process::exit(1);
         }
-        let location = panic.location().map_or_else(|| "an unknown place".into(), ToString::to_string);
-        error!(%node, place = %location, message = panic_text(panic), "stopped by a broken assertion; nothing more is sent");
+        error!(%node, place = %place(panic), "stopped by a broken assertion; nothing more is sent: {}", panic_text(panic));
         log::flush();
         std::process::abort();
     }));
+}
+
+/// Starts the log of a gateway without roles: warnings, in the format that its environment gives
+/// to daemons. It has no state to protect, so a panic ends only its task.
+pub fn begin_gateway_log() {
+    let asked =
+        std::env::var("SYNOD_LOG_FORMAT").ok().and_then(|name| LogFormat::from_str(&name, false).ok());
+    log::begin(asked.map_or(Style::Text, style), EnvFilter::new("warn"));
+    std::panic::set_hook(Box::new(|panic| {
+        error!(place = %place(panic), "a task has panicked; please report this bug: {}", panic_text(panic));
+        log::flush();
+    }));
+}
+
+fn style(format: LogFormat) -> Style {
+    match format {
+        LogFormat::Text => Style::Text,
+        LogFormat::Json => Style::Json,
+    }
 }
 
 /// The span in which every line names this role.
 pub(crate) fn span(node: NodeId) -> Span {
     // At error level, so that every filter but "off" shows the process's name.
     error_span!("node", id = %node)
+}
+
+fn place(panic: &std::panic::PanicHookInfo<'_>) -> String {
+    panic.location().map_or_else(|| "an unknown place".into(), ToString::to_string)
 }
 
 fn panic_text<'a>(panic: &'a std::panic::PanicHookInfo<'_>) -> &'a str {

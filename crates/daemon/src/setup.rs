@@ -10,7 +10,6 @@ use clap::{Args, FromArgMatches, Parser};
 use rustix::fs::Mode;
 use rustix::process::umask;
 use synod_console::cluster::INSECURE;
-use synod_console::eprintln;
 use synod_journal::Directory;
 use synod_journal::io_errors::{ClassifiedError, ErrorClass};
 use synod_link::Affiliation;
@@ -87,14 +86,9 @@ pub fn main<C: Parser>(
     let code = match start(kind, &arguments(&parsed), extra, &known, |setup| body(&parsed, setup)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            match &failure {
-                // Printed for whoever typed the command: the log may not exist yet.
-                Failure::Configuration(text) => eprintln!("synod-{}: {text}", kind.name()),
-                Failure::Fatal(text) if !tracing::dispatcher::has_been_set() => {
-                    eprintln!("synod-{}: {text}", kind.name())
-                }
-                // `start` has logged it.
-                Failure::Data(_) | Failure::Fatal(_) => {}
+            // `start` has logged the others, under the node's name.
+            if matches!(failure, Failure::Configuration(_)) || !tracing::dispatcher::has_been_set() {
+                synod_console::fail(&format!("synod-{}", kind.name()), &failure);
             }
             ExitCode::from(failure.exit_code())
         }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use synod_client::rights::RightsError;
 use synod_client::{CallError, Failure, RecipeError};
-use synod_console::eprintln;
 use synod_member::member_list::ChangeError;
 use synod_protocol::command::Refusal;
 use tonic::{Code, Status};
@@ -27,6 +26,8 @@ pub(crate) enum EtcdError {
     TimedOut,
     Denied,
     NotLoggedIn,
+    /// A call for root, with a certificate whose common name is no user.
+    UnknownCaller,
     BadToken,
     /// The cluster's authority has signed the client's certificate, but for someone else.
     ForeignCertificate,
@@ -91,7 +92,7 @@ impl EtcdError {
     /// Logs a state that can't occur, so that a bug doesn't pass for an outage.
     #[track_caller]
     pub(crate) fn internal(what: &'static str) -> EtcdError {
-        eprintln!("synod-gateway: a bug, please report it: {what} ({})", Location::caller());
+        tracing::error!("a bug, please report it: {what} ({})", Location::caller());
         EtcdError::Internal(what)
     }
 
@@ -156,6 +157,7 @@ impl From<EtcdError> for Status {
             EtcdError::TimedOut => with_prefix(Code::Unavailable, "request timed out"),
             EtcdError::Denied => denial(Code::PermissionDenied, "permission denied"),
             EtcdError::NotLoggedIn => denial(Code::InvalidArgument, "user name is empty"),
+            EtcdError::UnknownCaller => denial(Code::FailedPrecondition, "user name not found"),
             EtcdError::BadToken => denial(Code::Unauthenticated, "invalid auth token"),
             EtcdError::ForeignCertificate => denial(
                 Code::PermissionDenied,

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
-use synod_console::{eprintln, log, println};
+use synod_console::{fail, log, println};
 use synod_link::check_gateway_credentials;
 use synod_member::driver::{Removed, run_like_etcd};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
@@ -19,7 +19,6 @@ pub use synod_member::like_etcd::flag_table;
 use synod_member::like_etcd::flags::Flags;
 use synod_protocol::Cluster;
 use tokio::sync::Mutex;
-use tracing::warn;
 
 use crate::composition::{self, Stop, run_program, stop_request};
 use crate::server::starting::StartingProbes;
@@ -79,7 +78,7 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
         match run(config, stop_request(false)?).await {
             // As with etcd, that is no failure, so its units don't restart the member.
             Err(error) if error.is::<Removed>() => {
-                eprintln!("{name}: {error}");
+                fail(name, error.as_ref());
                 Ok(())
             }
             ended => ended,
@@ -132,9 +131,7 @@ impl ClientPorts for FlagPorts {
             let (keys, probes) = &mut *self.starting.lock().await;
             let ports = ports::ports(&self.flags, &beside.cluster, keys)?;
             probes.close().await;
-            let token_key =
-                ports::token_key(&self.flags).inspect_err(|warning| warn!("{warning}")).unwrap_or_default();
-            composition::open(ports, &self.settings, token_key, beside).await
+            composition::open(ports, &self.settings, ports::tokens(&self.flags), beside).await
         })
     }
 }

@@ -88,8 +88,7 @@ fn main() -> ExitCode {
     }
     let flags = Flags::parse();
     if flags.command.is_none() {
-        log::detach();
-        synod_console::log_lines().with_max_level(tracing::Level::WARN).init();
+        synod_daemon::begin_gateway_log();
     }
     run_program("synod-gateway", run(flags))
 }

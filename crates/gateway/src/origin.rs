@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use synod_console::eprintln;
 use synod_link::LinkError;
+use synod_protocol::printable;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::Status;
@@ -47,7 +47,7 @@ impl Peer {
         }
         let why = error.to_string();
         if self.denials.admit(&why, self.address).is_some() {
-            eprintln!("synod-gateway: refused a connection from {}: {why}", self.address);
+            warn!("refused a connection from {}: {}", self.address, printable(&why));
         }
     }
 
@@ -92,13 +92,13 @@ impl Origin {
         let who = if user.is_empty() { "no user".into() } else { format!("user {user:?}") };
         let others =
             if unlogged > 0 { format!("; {unlogged} earlier denials got no line") } else { String::new() };
-        eprintln!("synod-gateway: denied {method} for {who} from {address}: {}{others}", status.message());
+        warn!("denied {method} for {who} from {address}: {}{others}", status.message());
     }
 
     /// Closes the connection of a client that has stopped reading.
     pub(crate) fn evict(&self) {
-        eprintln!(
-            "synod-gateway: closes a connection from {}: it reads no watch events, and its caller's held_bytes are used up",
+        warn!(
+            "closes a connection from {}: it reads no watch events, and its caller's held_bytes are used up",
             self.peer.address
         );
         self.peer.eviction.notify_one();

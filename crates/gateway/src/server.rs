@@ -4,7 +4,7 @@
 //! has its own runtime and its own [`client_pool`], so workers share no client. A request passes
 //! through [`connection`], perhaps [`http2`], [`origin`], perhaps [`json`], and the [`router`].
 
-mod authority;
+pub(crate) mod authority;
 pub(crate) mod bare;
 mod client_pool;
 mod connection;
@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use futures::future::select_all;
 use synod_client::Options;
-use synod_console::{eprintln, file_limit};
+use synod_console::file_limit;
 use synod_daemon::Probes;
 use synod_link::host;
 use synod_member::member_list::Registry;
@@ -40,9 +40,9 @@ use synod_protocol::Cluster;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tracing::debug;
+use tracing::{debug, warn};
 
-use crate::authentication::Logins;
+use crate::authentication::{Logins, TokenConfig};
 use crate::membership::{Membership, scheme};
 use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
@@ -130,7 +130,8 @@ impl Server {
         settings: Settings,
     ) -> io::Result<Server> {
         let ports = ports.into_iter().map(Into::into).collect();
-        Server::bind_beside(&ScopedCluster::of(cluster), ports, settings, None, None).await
+        Server::bind_beside(&ScopedCluster::of(cluster), ports, settings, TokenConfig::default(), None, None)
+            .await
     }
 
     /// Like [`Server::bind_with`], beside the roles that these `probes` reach, and with the member
@@ -139,6 +140,7 @@ impl Server {
         cluster: &ScopedCluster,
         ports: Vec<PortPlan>,
         mut settings: Settings,
+        tokens: TokenConfig,
         probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
     ) -> io::Result<Server> {
@@ -164,7 +166,10 @@ impl Server {
         let membership = Arc::new(
             Membership::new(cluster, scheme(&port.config.cluster), bound, settings, probes, registry).await,
         );
-        let logins = Arc::default();
+        if let Some(key) = tokens.lasting_key {
+            membership.poller().key_ring().add(key);
+        }
+        let logins = Arc::new(Logins::new(tokens.policy));
         let exporter = Exporter::new(Arc::clone(&membership));
         let (poller, workers, threads) = Default::default();
         let open = listeners.iter().filter(|(_, port)| !port.config.only_health);
@@ -240,7 +245,7 @@ impl Server {
 
             if Instant::now() >= quiet_until {
                 quiet_until = Instant::now() + LOG_INTERVAL;
-                eprintln!("synod-gateway: can't accept a connection: {reason}");
+                warn!("can't accept a connection: {reason}");
             }
         }
         unreachable!("there is at least one worker")

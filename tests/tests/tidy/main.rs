@@ -337,6 +337,53 @@ fn programs_print_only_what_may_stay_unread() {
     hold(programs_print_through_the_console, &bad, 2);
 }
 
+/// A direct print would miss the format, the level and the outputs of a server's log.
+fn servers_only_log(files: &Files) -> Vec<String> {
+    const PRINTS: [&str; 7] = ["print", "println", "eprint", "eprintln", "dbg", "stdout", "stderr"];
+    // The commands in a server's program, and the outputs of its log.
+    const COMMANDS: [&str; 4] = ["/src/bin/", "/src/commands/", "gateway/src/import", "/log_outputs.rs"];
+    // An import's progress; `--version` and `--help`. Each count includes the macro's import.
+    const COUNTED: [(&str, usize); 2] =
+        [("crates/gateway/src/main.rs", 2), ("crates/gateway/src/like_etcd.rs", 3)];
+
+    let mut linked = vec!["server"];
+    for (_, used) in
+        ARROWS.iter().filter(|(name, _)| ["server", "gateway", "member", "learner", "daemon"].contains(name))
+    {
+        linked.extend(used.iter().filter(|used| **used != "console"));
+    }
+
+    let mut complaints = Vec::new();
+    for (path, text) in rust_files(files) {
+        let is_linked = crate_of(path).is_some_and(|name| linked.contains(&name)) && path.contains("/src/");
+        let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
+        if !is_linked || is_test || COMMANDS.iter().any(|part| path.contains(part)) {
+            continue;
+        }
+
+        let code = code_of(text.split("mod tests {").next().unwrap_or_default());
+        let words = code.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        let allowed = COUNTED.iter().find(|(known, _)| known == path).map_or(0, |(_, count)| *count);
+        if words.filter(|word| PRINTS.contains(word)).count() > allowed {
+            complaints.push(format!("{path}: prints in a server; use tracing's macros, or return an error"));
+        }
+    }
+    complaints
+}
+
+#[test]
+fn servers_say_everything_through_their_log() {
+    let bad = [
+        ("crates/gateway/src/origin.rs", "use synod_console::eprintln;"),
+        ("crates/gateway/src/main.rs", "use synod_console::eprintln; fn f() { eprintln!(); eprintln!() }"),
+        ("crates/engine/src/lsm.rs", "writeln!(io::stderr())"),
+        ("crates/gateway/src/import/copy.rs", "println!()"),
+        ("crates/synod/src/cli.rs", "println!()"),
+        ("crates/link/src/tls.rs", "fn fingerprint() {} // println!"),
+    ];
+    hold(servers_only_log, &bad, 3);
+}
+
 /// Whether a line is comment text, and too wide.
 fn is_wide_prose(line: &str) -> bool {
     let Some(comment) = line.trim_start().strip_prefix("//") else { return false };

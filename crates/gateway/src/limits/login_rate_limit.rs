@@ -13,9 +13,9 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use synod_console::eprintln;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
+use tracing::warn;
 
 use crate::error::EtcdError;
 use crate::limits::{Caller, CallerLimiter};
@@ -185,8 +185,8 @@ impl LoginRateLimiter {
         if !is_correct && let Caller::Address(address) = limiter.caller {
             let count = queue.borrow().failures;
             let delay = queue.borrow().delay().as_millis();
-            eprintln!(
-                "synod-gateway: a login failed: wrong password for {user:?} from {address}, {count} in a row; the next try waits {delay} ms"
+            warn!(
+                "a login failed: wrong password for {user:?} from {address}, {count} in a row; the next try waits {delay} ms"
             );
         }
         Ok(is_correct)

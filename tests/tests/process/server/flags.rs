@@ -391,6 +391,31 @@ fn logs(scene: &Scene) {
     );
     assert!(["one", "two", "three"].iter().all(|file| scene.read(file).contains("INFO")));
     assert!(log("--log-outputs none/file").contains("and not to none/file"));
+
+    let json = format!("{HTTPS} --log-format json");
+    let member = scene.start(&format!("{json} --log-outputs stderr,json.log"));
+    scene.switch_logins_on("https://@0");
+    assert_ne!(scene.range("https://@0"), Some(0));
+    assert_ne!(scene.grpc("https://@0", "Auth/Authenticate", "\n\x04root\x12\x01x"), Some(0));
+    assert!(!scene.answers("http://@0"));
+    assert_eq!(scene.launch("twin", &format!("{json} --log-outputs twin.json")).exit_code(), Some(1));
+    member.terminate();
+
+    assert_eq!(scene.read("m.log"), scene.read("json.log"));
+    assert_eq!(scene.read("twin.log"), "");
+    let all = scene.read("json.log") + &scene.read("twin.json");
+    let parse = |line: &str| line.parse::<Value>().expect(line);
+    for (level, words) in [
+        ("INFO", "ready to serve"),
+        ("WARN", "denied Range"),
+        ("WARN", "a login failed"),
+        ("WARN", "refused a connection"),
+        ("ERROR", "cannot listen"),
+    ] {
+        let says = |line: &Value| line["level"] == level && line["message"].to_string().contains(words);
+        assert!(all.lines().map(parse).filter(says).count() > 0, "no {words:?} in {all}");
+    }
+    assert!(few.lines().map(parse).all(|line| line.is_object()));
 }
 
 fn rotation(scene: &Scene) {
