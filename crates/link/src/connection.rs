@@ -19,6 +19,7 @@ use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
 use crate::error::LinkError;
 use crate::outbox::Outbox;
+use crate::pipe::IDLE_BUFFER_BYTES;
 use crate::stream::Reader;
 
 /// Initial bytes of the read buffer.
@@ -86,6 +87,8 @@ struct Framing {
     codec: LengthDelimitedCodec,
     /// When to report progress, unless a read ends with a frame before then.
     report_at: Option<Instant>,
+    /// Whether an empty buffer is replaced, which a large frame may have enlarged.
+    is_pipe: bool,
 }
 
 impl Framing {
@@ -107,6 +110,9 @@ impl Decoder for Framing {
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Self::Item>> {
         if buffer.is_empty() {
             self.report_at = None;
+            if self.is_pipe {
+                *buffer = BytesMut::with_capacity(IDLE_BUFFER_BYTES);
+            }
             return Ok(None);
         }
         Ok(match self.codec.decode(buffer)? {
@@ -137,8 +143,10 @@ impl FrameReader {
             .length_field_length(4)
             .max_frame_length(wire::CAP_BEFORE_HELLO)
             .new_codec();
+        let is_pipe = incoming.is_pipe();
+        let capacity = if is_pipe { IDLE_BUFFER_BYTES } else { READ_BUFFER_BYTES };
         let frames =
-            FramedRead::with_capacity(incoming, Framing { codec, report_at: None }, READ_BUFFER_BYTES);
+            FramedRead::with_capacity(incoming, Framing { codec, report_at: None, is_pipe }, capacity);
         FrameReader {
             frames,
             release: Release::Same,
@@ -265,7 +273,7 @@ mod tests {
     #[test]
     fn progress_is_reported_only_while_reads_end_within_frames() {
         let codec = LengthDelimitedCodec::builder().little_endian().new_codec();
-        let (mut framing, mut buffer) = (Framing { codec, report_at: None }, BytesMut::new());
+        let (mut framing, mut buffer) = (Framing { codec, report_at: None, is_pipe: false }, BytesMut::new());
         let mut read = |bytes: &[u8]| {
             std::thread::sleep(PROGRESS_INTERVAL);
             buffer.extend_from_slice(bytes);

@@ -60,9 +60,9 @@ pub(crate) async fn send_first_frame(
 ) -> Result<PendingLink, LinkError> {
     let credentials = credentials(cluster, &holder(greeting.from().ok_or(LinkError::OutOfTurn)?))?;
     let mut link = if let Some(to) = to
-        && let Some(socket) = local::connect(to, address)?
+        && let Some(halves) = local::connect(to, address)?
     {
-        PendingLink::new(stream::plain(socket))
+        PendingLink::new(halves)
     } else {
         let tls = credentials.map(|own| match to {
             Some(to) => own.client_session(certified_name(&holder(to), &cluster.name), address),
@@ -255,7 +255,7 @@ pub async fn accept_socket(
     let external = tls.filter(Credentials::is_external);
     if is_http || incoming.is_http() {
         let operator = ClientId(0).into();
-        if let Some(own) = external
+        if let Some(own) = external.filter(Credentials::verifies_callers)
             && incoming.certificate().and_then(|it| own.peers_rights(&it, cluster, operator)).is_none()
         {
             return Err(LinkError::OtherName(operator));
@@ -279,16 +279,20 @@ pub async fn accept_detached(
         Detached::Tcp(stream) => Socket::Tcp(TcpStream::from_std(stream)?),
         Detached::Memory(socket) => Socket::Memory(socket),
         Detached::Local(stream) => {
-            let pending = PendingLink::new(stream::plain(Socket::from_unix(stream)?));
-            let (greeting, mut pending) = pending.read_greeting().await?;
-            // A client in this process has the rights of its certificate, as over the network.
-            if let Some(NodeId::Client(_)) = greeting.from() {
-                pending.user = tls::own_user(cluster)?;
-            }
-            return Ok(Accepted::Greeted(greeting, Box::new(pending)));
+            return accept_local(cluster, stream::plain(Socket::from_unix(stream)?)).await;
         }
+        Detached::Pipe(pipe) => return accept_local(cluster, stream::piped(pipe)).await,
     };
     accept_socket(cluster, own, socket).await
+}
+
+async fn accept_local(cluster: &Cluster, halves: (Reader, Outgoing)) -> Result<Accepted, LinkError> {
+    let (greeting, mut pending) = PendingLink::new(halves).read_greeting().await?;
+    // A client in this process has the rights of its certificate, as over the network.
+    if let Some(NodeId::Client(_)) = greeting.from() {
+        pending.user = tls::own_user(cluster)?;
+    }
+    Ok(Accepted::Greeted(greeting, Box::new(pending)))
 }
 
 impl PendingLink {

@@ -19,6 +19,7 @@ mod listener;
 mod local;
 mod memory;
 mod outbox;
+mod pipe;
 mod seed;
 mod socket;
 mod stream;
@@ -52,10 +53,12 @@ pub use handshake::{
 };
 pub use listener::Listener;
 #[doc(hidden)]
-pub use local::{LocalPort, local_learner};
+pub use local::{LocalPort, local_learner, without_descriptors};
 #[doc(hidden)]
 pub use memory::MemorySocket;
 pub use outbox::Outbox;
+#[doc(hidden)]
+pub use pipe::Pipe;
 pub use seed::describe_cluster;
 #[doc(hidden)]
 pub use seed::{describe_cluster_observed, facts_at, members_at, with_lineage};
@@ -67,7 +70,10 @@ pub use stream::{Incoming, Outgoing};
 #[doc(hidden)]
 pub use survey::{last_call, last_call_for, question_choice};
 #[doc(hidden)]
-pub use tls::{ANY_AUTHORITY_FILE, ClientIdentity, ExternalCertificates};
+pub use tls::{
+    ANY_AUTHORITY_FILE, ClientIdentity, EXPIRY_WARNING_DAYS, ExternalCertificates, etcd_client_config,
+    report_expiry, walk_der,
+};
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,
     holder, inspect, own_user, user_holder,

@@ -1,4 +1,4 @@
-//! The connection to a role in this very process: a pair of Unix sockets, without TLS.
+//! The connection to a role in this very process: a pair of Unix sockets or a pipe, without TLS.
 //!
 //! So the roles of a server reach each other although their host's name doesn't resolve yet, or its
 //! advertised address doesn't lead back to it. Virtual hosts share a process, and use their
@@ -12,12 +12,26 @@ use synod_protocol::{Cluster, LearnerId, NodeId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::host;
+use crate::pipe::Pipe;
 use crate::socket::{Detached, Socket};
+use crate::stream::{self, Outgoing, Reader};
+
+tokio::task_local! {
+    /// Present within [`without_descriptors`]. A dial passes through released signatures, which
+    /// have no room for it.
+    static USES_PIPES: ();
+}
+
+/// Runs `dials`, whose connections within this process become pipes. A process can have thousands
+/// of those, since they keep no descriptors and only small buffers.
+pub fn without_descriptors<F: Future>(dials: F) -> impl Future<Output = F::Output> {
+    USES_PIPES.scope((), dials)
+}
 
 struct Route {
     node: NodeId,
     address: Option<String>,
-    connections: UnboundedSender<UnixStream>,
+    connections: UnboundedSender<Detached>,
 }
 
 fn routes() -> MutexGuard<'static, Vec<Route>> {
@@ -29,7 +43,7 @@ fn routes() -> MutexGuard<'static, Vec<Route>> {
 
 /// Where a role takes the connections from its own process. Dropping it closes it.
 #[derive(Debug)]
-pub struct LocalPort(UnboundedReceiver<UnixStream>);
+pub struct LocalPort(UnboundedReceiver<Detached>);
 
 impl LocalPort {
     /// Takes this process's connections to `node` at `address`, or without one at any address.
@@ -43,11 +57,11 @@ impl LocalPort {
 
     /// The next connection, or `None` if none can come. Cancel-safe.
     pub async fn accept(&mut self) -> Option<Detached> {
-        self.0.recv().await.map(Detached::Local)
+        self.0.recv().await
     }
 }
 
-fn port_of(node: NodeId, address: &str) -> Option<UnboundedSender<UnixStream>> {
+fn port_of(node: NodeId, address: &str) -> Option<UnboundedSender<Detached>> {
     let leads_there =
         |route: &&Route| route.node == node && route.address.as_ref().is_none_or(|it| it == address);
     routes().iter().rev().find(leads_there).map(|route| route.connections.clone())
@@ -60,12 +74,19 @@ pub fn local_learner(cluster: &Cluster) -> Option<LearnerId> {
 }
 
 /// Connects to `node` at `address`, if that is in this process.
-pub(crate) fn connect(node: NodeId, address: &str) -> io::Result<Option<Socket>> {
+pub(crate) fn connect(node: NodeId, address: &str) -> io::Result<Option<(Reader, Outgoing)>> {
     let Some(port) = port_of(node, address) else { return Ok(None) };
+    let offer = |end| port.send(end).map_err(|_| io::ErrorKind::ConnectionRefused);
+
+    if USES_PIPES.try_with(|()| ()).is_ok() {
+        let (own, other) = Pipe::pair();
+        offer(Detached::Pipe(other))?;
+        return Ok(Some(stream::piped(own)));
+    }
 
     let (own, other) = UnixStream::pair()?;
     own.set_nonblocking(true)?;
     other.set_nonblocking(true)?;
-    port.send(other).map_err(|_| io::ErrorKind::ConnectionRefused)?;
-    Socket::from_unix(own).map(Some)
+    offer(Detached::Local(other))?;
+    Ok(Some(stream::plain(Socket::from_unix(own)?)))
 }

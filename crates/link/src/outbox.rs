@@ -14,6 +14,7 @@ use synod_protocol::transport::handshake::Greeting;
 use synod_protocol::{Control, Slot, wire};
 use tokio::task::AbortHandle;
 
+use crate::pipe::IDLE_BUFFER_BYTES;
 use crate::stream::Outgoing;
 
 /// Maximum slices in one write.
@@ -280,6 +281,10 @@ impl Outbox {
             self.segments.pop_front();
         }
         self.heads.clear();
+        if self.half.is_pipe() && self.heads.capacity() > IDLE_BUFFER_BYTES {
+            self.heads = Vec::new();
+            self.segments = VecDeque::new();
+        }
     }
 
     /// Removes written heads from the buffer. For a peer that is always a little behind, the outbox

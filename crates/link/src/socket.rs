@@ -16,6 +16,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use crate::dns;
 use crate::host::{self, Host};
 use crate::memory::{self, DEAD_HOST_TIMEOUT, MemorySocket};
+use crate::pipe::{self, Pipe};
 
 /// TCP keepalive: the idle time before the kernel's first probe, and the interval between probes.
 const TCP_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(1));
@@ -38,6 +39,8 @@ pub enum Detached {
     Memory(MemorySocket),
     /// One from this very process.
     Local(UnixStream),
+    /// The same, without descriptors.
+    Pipe(Pipe),
 }
 
 impl Socket {
@@ -158,6 +161,7 @@ pub(crate) fn virtual_address(address: &str) -> io::Result<SocketAddr> {
 pub(crate) enum WriteHalf {
     Tcp(OwnedWriteHalf),
     Memory(memory::WriteHalf),
+    Pipe(pipe::WriteHalf),
 }
 
 impl WriteHalf {
@@ -165,6 +169,7 @@ impl WriteHalf {
         match self {
             WriteHalf::Tcp(half) => half.local_addr(),
             WriteHalf::Memory(half) => Ok(half.address),
+            WriteHalf::Pipe(_) => Err(ErrorKind::AddrNotAvailable.into()),
         }
     }
 
@@ -173,6 +178,7 @@ impl WriteHalf {
         match self {
             WriteHalf::Tcp(half) => half.try_write_vectored(slices),
             WriteHalf::Memory(half) => half.try_write(slices),
+            WriteHalf::Pipe(half) => half.try_write(slices),
         }
     }
 
@@ -180,6 +186,7 @@ impl WriteHalf {
         match self {
             WriteHalf::Tcp(half) => half.as_ref().poll_write_ready(context),
             WriteHalf::Memory(half) => half.poll_writable(context).map(Ok),
+            WriteHalf::Pipe(_) => unreachable!("only an outbox writes to a pipe, and it awaits `writable`"),
         }
     }
 
@@ -188,6 +195,7 @@ impl WriteHalf {
         match self {
             WriteHalf::Tcp(half) => half.writable().await,
             WriteHalf::Memory(_) => poll_fn(|context| self.poll_writable(context)).await,
+            WriteHalf::Pipe(half) => half.writable().await,
         }
     }
 
@@ -196,6 +204,7 @@ impl WriteHalf {
             WriteHalf::Tcp(half) => shutdown(half.as_ref(), how)?,
             WriteHalf::Memory(half) if how == Shutdown::Write => half.shut_down(),
             WriteHalf::Memory(half) => half.reset(),
+            WriteHalf::Pipe(half) => half.shut_down(),
         }
         Ok(())
     }

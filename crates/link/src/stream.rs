@@ -4,7 +4,7 @@
 //! waiting, which tokio's streams can't.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
@@ -12,15 +12,19 @@ use rustix::net::Shutdown;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 use synod_protocol::Cluster;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, Join, ReadBuf};
+use tokio::io::{
+    AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader, Join, ReadBuf,
+};
 use tokio::net::tcp::OwnedReadHalf;
 
+use crate::pipe::{self, Pipe};
 use crate::socket::{Socket, WriteHalf};
 use crate::tls::{ClientIdentity, Credentials, HTTP, to_io_error};
 use crate::{host, memory};
 
-/// Encrypted bytes that are read at once.
-const READ_AHEAD_BYTES: usize = 64 << 10;
+/// Encrypted bytes that are read at once: at first, and at most.
+const MIN_READ_AHEAD_BYTES: usize = 4 << 10;
+const MAX_READ_AHEAD_BYTES: usize = 64 << 10;
 
 /// The TLS session, which both halves share.
 type Tls = Arc<Mutex<Connection>>;
@@ -44,8 +48,49 @@ pub struct Reader(ReadHalf);
 
 #[derive(Debug)]
 enum ReadHalf {
-    Tcp(Incoming),
+    Plain(OwnedReadHalf),
+    Encrypted(ReadAhead, Tls),
     Memory(memory::ReadHalf, Option<Tls>),
+    Pipe(pipe::ReadHalf),
+}
+
+/// A buffer that doubles whenever a read fills it, so that a quiet connection takes little memory.
+#[derive(Debug)]
+struct ReadAhead {
+    /// Its own buffer has what the handshake has left. Later reads are long enough to bypass it.
+    socket: BufReader<OwnedReadHalf>,
+    bytes: Vec<u8>,
+    /// How many of the bytes the TLS session has taken.
+    taken: usize,
+}
+
+/// Where a TLS session gets its records from.
+trait Records {
+    /// Passes some bytes to the session, or the end of the stream.
+    fn poll_feed(&mut self, tls: &mut Connection, context: &mut Context<'_>) -> Poll<io::Result<()>>;
+}
+
+impl<R: AsyncBufRead + Unpin> Records for R {
+    fn poll_feed(&mut self, tls: &mut Connection, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let taken = tls.read_tls(&mut ready!(Pin::new(&mut *self).poll_fill_buf(context))?)?;
+        Pin::new(self).consume(taken);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Records for ReadAhead {
+    fn poll_feed(&mut self, tls: &mut Connection, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.taken == self.bytes.len() {
+            self.bytes.clear();
+            if self.taken == self.bytes.capacity() {
+                self.bytes.reserve_exact((2 * self.taken).clamp(MIN_READ_AHEAD_BYTES, MAX_READ_AHEAD_BYTES));
+            }
+            self.taken = 0;
+            ready!(pin!(self.socket.read_buf(&mut self.bytes)).poll(context))?;
+        }
+        self.taken += tls.read_tls(&mut &self.bytes[self.taken..])?;
+        Poll::Ready(Ok(()))
+    }
 }
 
 /// A connection that carries another protocol, such as HTTP.
@@ -63,11 +108,15 @@ pub(crate) fn plain(socket: Socket) -> (Reader, Outgoing) {
     let (read, half) = match socket {
         Socket::Tcp(stream) => {
             let (read, write) = stream.into_split();
-            (ReadHalf::Tcp(Incoming::Plain(read)), WriteHalf::Tcp(write))
+            (ReadHalf::Plain(read), WriteHalf::Tcp(write))
         }
         Socket::Memory(socket) => (ReadHalf::Memory(socket.read, None), WriteHalf::Memory(socket.write)),
     };
     (Reader(read), Outgoing { half: half.into(), tls: None })
+}
+
+pub(crate) fn piped(Pipe { read, write }: Pipe) -> (Reader, Outgoing) {
+    (Reader(ReadHalf::Pipe(read)), Outgoing { half: WriteHalf::Pipe(write).into(), tls: None })
 }
 
 /// Runs the TLS handshake, and splits the socket.
@@ -78,9 +127,10 @@ pub(crate) async fn encrypted(
     match socket {
         Socket::Tcp(stream) => {
             let (read, write) = stream.into_split();
-            let mut read = BufReader::with_capacity(READ_AHEAD_BYTES, read);
+            let mut read = BufReader::with_capacity(MIN_READ_AHEAD_BYTES, read);
             let (tls, outgoing) = shake_hands(&mut read, WriteHalf::Tcp(write), tls).await?;
-            Ok((Reader(ReadHalf::Tcp(Incoming::Encrypted(read, tls))), outgoing))
+            let read = ReadAhead { socket: read, bytes: Vec::new(), taken: 0 };
+            Ok((Reader(ReadHalf::Encrypted(read, tls)), outgoing))
         }
         Socket::Memory(mut socket) => {
             let (tls, outgoing) = shake_hands(&mut socket.read, WriteHalf::Memory(socket.write), tls).await?;
@@ -136,10 +186,14 @@ impl Incoming {
 impl Reader {
     fn tls(&self) -> Option<&Tls> {
         match &self.0 {
-            ReadHalf::Tcp(Incoming::Plain(_)) => None,
-            ReadHalf::Tcp(Incoming::Encrypted(_, tls)) => Some(tls),
+            ReadHalf::Plain(_) | ReadHalf::Pipe(_) => None,
+            ReadHalf::Encrypted(_, tls) => Some(tls),
             ReadHalf::Memory(_, tls) => tls.as_ref(),
         }
+    }
+
+    pub(crate) fn is_pipe(&self) -> bool {
+        matches!(self.0, ReadHalf::Pipe(_))
     }
 
     /// Whether it is encrypted.
@@ -174,10 +228,13 @@ impl Socket {
     }
 }
 
-/// The same stream in the released type. It must have been a TCP socket.
+/// The same stream in the released type. It must have been a TCP socket, and not been read.
 pub(crate) fn into_tcp(stream: ByteStream) -> Join<Incoming, Outgoing> {
-    let (Reader(ReadHalf::Tcp(incoming)), outgoing) = stream.into_inner() else {
-        unreachable!("a TCP socket has TCP halves")
+    let (Reader(half), outgoing) = stream.into_inner();
+    let incoming = match half {
+        ReadHalf::Plain(half) => Incoming::Plain(half),
+        ReadHalf::Encrypted(read, tls) => Incoming::Encrypted(read.socket, tls),
+        ReadHalf::Memory(..) | ReadHalf::Pipe(_) => unreachable!("a TCP socket has TCP halves"),
     };
     tokio::io::join(incoming, outgoing)
 }
@@ -190,7 +247,9 @@ impl AsyncRead for Reader {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &mut self.get_mut().0 {
-            ReadHalf::Tcp(incoming) => Pin::new(incoming).poll_read(context, into),
+            ReadHalf::Plain(half) => Pin::new(half).poll_read(context, into),
+            ReadHalf::Encrypted(read, tls) => poll_decrypt(read, tls, context, into),
+            ReadHalf::Pipe(half) => half.poll_read(context, into).map(Ok),
             ReadHalf::Memory(half, None) => Pin::new(half).poll_read(context, into),
             ReadHalf::Memory(half, Some(tls)) => poll_decrypt(half, tls, context, into),
         }
@@ -211,7 +270,7 @@ impl AsyncRead for Incoming {
 }
 
 fn poll_decrypt(
-    read: &mut (impl AsyncBufRead + Unpin),
+    read: &mut impl Records,
     tls: &Tls,
     context: &mut Context<'_>,
     into: &mut ReadBuf<'_>,
@@ -231,14 +290,16 @@ fn poll_decrypt(
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Poll::Ready(Ok(())),
             Err(error) => return Poll::Ready(Err(error)),
         }
-        let mut bytes = ready!(Pin::new(&mut *read).poll_fill_buf(context))?;
-        let taken = tls.read_tls(&mut bytes)?;
-        Pin::new(&mut *read).consume(taken);
+        ready!(read.poll_feed(&mut tls, context))?;
         tls.process_new_packets().map_err(|error| to_io_error(&error))?;
     }
 }
 
 impl Outgoing {
+    pub(crate) fn is_pipe(&self) -> bool {
+        matches!(*self.half, WriteHalf::Pipe(_))
+    }
+
     /// The socket, without keeping it open.
     pub(crate) fn socket(&self) -> Weak<WriteHalf> {
         Arc::downgrade(&self.half)
