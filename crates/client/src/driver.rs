@@ -82,6 +82,8 @@ pub(crate) struct Driver {
     session: Session<ReplySender>,
     /// Whether the client acts for the callers of a gateway.
     is_gateway: bool,
+    /// Whether its connections within this process are pipes.
+    is_frugal: bool,
     start: Instant,
     connections: BTreeMap<NodeId, Connection>,
     /// The id of the latest connection.
@@ -124,6 +126,7 @@ impl Driver {
         let driver = Driver {
             session,
             is_gateway,
+            is_frugal: false,
             configured,
             cluster,
             cluster_id: None,
@@ -228,6 +231,10 @@ impl Driver {
             Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
             Request::WaitForDisks => self.session.wait_for_disks(),
             Request::LeaveIdleSessions => self.session.leave_idle_sessions(),
+            Request::MakeFrugal => {
+                self.is_frugal = true;
+                self.session.make_frugal(synod_link::local_learner(&self.cluster));
+            }
             Request::AttachTo(cluster, learner) => self.attach_to(*cluster, learner, now),
             Request::Attachment(reply_to) => {
                 // The caller may have gone.
@@ -409,13 +416,18 @@ impl Driver {
     fn dial(&mut self, node: NodeId) {
         self.last_connection_id += 1;
         let clusters = [&self.configured, &self.cluster].map(Arc::clone);
-        let task = host::spawn(connection::connect(
+        let connect = connection::connect(
             Arc::clone(&self.affiliation),
             clusters,
             node,
             self.last_connection_id,
             self.event_sender.clone(),
-        ));
+        );
+        let task = if self.is_frugal {
+            host::spawn(synod_link::without_descriptors(connect))
+        } else {
+            host::spawn(connect)
+        };
         let connection = Connection {
             id: self.last_connection_id,
             task: task.abort_handle(),

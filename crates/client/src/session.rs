@@ -43,7 +43,7 @@ use synod_protocol::command::{Operation, Refusal, check_lengths};
 use synod_protocol::message::{Consistency, KeyRange, RangeQuery};
 use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
-use synod_protocol::{Cluster, NodeId, Revision, Slot};
+use synod_protocol::{Cluster, LearnerId, NodeId, Revision, Slot};
 
 pub use crate::compat::in_session::*;
 use crate::outcome::Failure;
@@ -253,6 +253,14 @@ impl<T> Session<T> {
     #[inline]
     fn write_grace(&self) -> Duration {
         if self.waits_for_disks { 3 * self.disk_delay } else { Duration::ZERO }
+    }
+
+    /// See [`Client::frugal`](crate::Client::frugal). `home` is the learner in this process.
+    pub(crate) fn make_frugal(&mut self, home: Option<LearnerId>) {
+        self.router.make_frugal(home);
+        if home.is_some() {
+            self.queries.probe_rarely();
+        }
     }
 
     pub(crate) fn leave_idle_sessions(&mut self) {
@@ -512,6 +520,7 @@ impl<T> Session<T> {
         if !is_ready {
             return;
         }
+        self.router.adapt_to_load(|| self.writes.has_backlog(), now);
         let Some(node) = self.router.route_proposal(now, &mut self.effects) else { return };
         let to =
             Destination { node, max_round_trip: self.router.max_round_trip(), disk_delay: self.disk_delay };

@@ -1,11 +1,14 @@
 //! `synod-server` as a real process. What needs no signal, thread or tool of etcd's is tested in
 //! virtual time.
 
+mod authorities;
+mod callers;
 mod certificates;
 mod chains;
 mod flags;
 mod http;
 mod lost_host;
+mod names;
 mod scene;
 mod snapshots;
 

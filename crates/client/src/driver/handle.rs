@@ -51,6 +51,7 @@ pub(super) enum Request {
     WatchProgress(KeyRange),
     WaitForCounts(Duration),
     LeaveIdleSessions,
+    MakeFrugal,
     WaitForDisks,
     AttachTo(Box<Cluster>, LearnerId),
     Attachment(oneshot::Sender<Option<(Arc<Cluster>, LearnerId)>>),
@@ -246,6 +247,11 @@ impl DriverHandle {
     pub(crate) fn wait_for_disks(&self) {
         // A closed client has no writes.
         let _ = self.requests.send(Request::WaitForDisks);
+    }
+
+    pub(crate) fn make_frugal(&self) {
+        // A closed client has no connections.
+        let _ = self.requests.send(Request::MakeFrugal);
     }
 
     pub(crate) fn leave_idle_sessions(&self) {

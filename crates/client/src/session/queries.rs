@@ -36,6 +36,8 @@ use delete_counts::{DeleteCounts, WriteId};
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two progress probes, and the deadline of each.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a client that is one of thousands at its learner. Each probe is a quorum read.
+const RARE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest time between two failovers in search of an older revision.
 const FAILOVER_INTERVAL: Duration = Duration::from_secs(1);
 /// How many watches may be sent and not known to have arrived, before further ones wait.
@@ -152,6 +154,7 @@ pub(super) struct Queries<T> {
     /// When the latest progress probe began.
     last_probe_at: Duration,
     last_probe_id: u64,
+    probe_interval: Duration,
     /// The ids of the watches that were sent after every range query with a reply, in order.
     unconfirmed_watches: VecDeque<u64>,
     progress: Progress,
@@ -178,6 +181,7 @@ impl<T> Queries<T> {
             watch_count: 0,
             last_probe_at: Duration::ZERO,
             last_probe_id: 0,
+            probe_interval: PROBE_INTERVAL,
             unconfirmed_watches: VecDeque::new(),
             progress: Progress { below_id: 0, revision: Revision::ZERO },
             starvation: Starvation::default(),
@@ -316,7 +320,7 @@ impl<T> Queries<T> {
         if self.is_empty() && !self.wants_failover {
             return None;
         }
-        let probe = (self.watch_count > 0).then(|| self.last_probe_at + PROBE_INTERVAL);
+        let probe = (self.watch_count > 0).then(|| self.last_probe_at + self.probe_interval);
         let failover = self.last_failover_at.filter(|_| self.wants_failover).map(|at| at + FAILOVER_INTERVAL);
         let timer = self.timers.range((now, u64::MAX)..).next().map(|(time, _)| *time);
         [timer, probe, failover].into_iter().flatten().min()
@@ -384,15 +388,19 @@ impl<T> Queries<T> {
 
     /// Begins a progress probe if there are watches, and the interval has passed.
     pub(super) fn probe_progress_if_due(&mut self, now: Duration) {
-        if self.watch_count > 0 && now >= self.last_probe_at + PROBE_INTERVAL {
+        if self.watch_count > 0 && now >= self.last_probe_at + self.probe_interval {
             self.begin_probe(now);
         }
+    }
+
+    pub(super) fn probe_rarely(&mut self) {
+        self.probe_interval = RARE_PROBE_INTERVAL;
     }
 
     fn begin_probe(&mut self, now: Duration) {
         self.last_probe_at = now;
         self.last_probe_id =
-            self.begin(None, QueryRequest::Look(RangeQuery::read_barrier(0)), now + PROBE_INTERVAL);
+            self.begin(None, QueryRequest::Look(RangeQuery::read_barrier(0)), now + self.probe_interval);
     }
 
     /// Handles a reply. `learner_count` says how many learners there are to try.

@@ -3,7 +3,7 @@
 //! Proposals go to the presumed leader (`leader`), or through a learner if the leader can't be
 //! reached. Reads and queries go to the attached learner (`attached_learner`), which also sends the
 //! replies to writes. `links` tracks the connections to both, and `latency_probe` looks for a
-//! quicker learner.
+//! quicker learner. `frugality` makes a client do with one connection.
 //!
 //! Safety doesn't depend on the router: a proposer that doesn't lead refuses proposals, and all
 //! learners give the same reply to a write. The router knows nothing about calls. When it changes
@@ -11,6 +11,7 @@
 
 mod attached_learner;
 mod diagnosis;
+mod frugality;
 mod latency_probe;
 mod leader;
 mod links;
@@ -30,6 +31,7 @@ use super::down_reason::DownReason;
 use super::effect::{Effect, Effects};
 use crate::outcome::Failure;
 use attached_learner::{AttachedLearner, Attachment};
+use frugality::{Frugality, PATIENCE};
 use latency_probe::{Action, LatencyProbe};
 use leader::{LeaderTracker, Route};
 use links::{Availability, Links};
@@ -56,6 +58,8 @@ pub(super) struct Router {
     leader: LeaderTracker,
     learner: AttachedLearner,
     latency_probe: LatencyProbe,
+    /// Only a frugal client has it.
+    frugality: Option<Frugality>,
     /// For the advice in error messages.
     deployment: Deployment,
 }
@@ -78,7 +82,39 @@ impl Router {
             leader: LeaderTracker::new(proposers_of(cluster), start),
             learner: AttachedLearner::new(learners_of(cluster), start),
             latency_probe: LatencyProbe::new(),
+            frugality: None,
             deployment: Deployment::of(&cluster.name),
+        }
+    }
+
+    pub(super) fn make_frugal(&mut self, home: Option<LearnerId>) {
+        self.frugality = Some(Frugality::default());
+        if let Some(home) = home {
+            self.links.wait_longer_for(home.into(), PATIENCE);
+            self.latency_probe.set_home(home);
+        }
+    }
+
+    fn forwards(&self, now: Duration) -> bool {
+        self.frugality.as_ref().is_some_and(|it| it.forwards(now))
+    }
+
+    /// Lets a frugal client with a backlog of writes use a connection of its own.
+    #[inline]
+    pub(super) fn adapt_to_load(&mut self, has_backlog: impl FnOnce() -> bool, now: Duration) {
+        if let Some(frugality) = &mut self.frugality
+            && has_backlog()
+        {
+            frugality.go_direct(now);
+        }
+    }
+
+    /// Closes what a backlog or a failover has left open. A proposal that is lost so times out.
+    fn hang_up_on_unused<T>(&mut self, effects: &mut Effects<T>) {
+        let learners = self.learner.all().iter().copied().filter(|it| !self.latency_probe.is_rival(*it));
+        let nodes = learners.map(NodeId::from).chain(self.leader.all().iter().copied().map(NodeId::from));
+        for node in Vec::from_iter(nodes.filter(|it| self.links.is_up(*it) && !self.learner.is(*it))) {
+            self.hang_up(node, effects);
         }
     }
 
@@ -253,6 +289,9 @@ impl Router {
     /// The node that should get proposals, if one can take them now. Dials proposers as necessary.
     pub(super) fn route_proposal<T>(&mut self, now: Duration, effects: &mut Effects<T>) -> Option<NodeId> {
         let relay = self.connected_learner();
+        if self.forwards(now) {
+            return if now < self.paused_until() { None } else { relay.map(NodeId::from) };
+        }
         loop {
             match self.leader.route(&self.links, relay, now) {
                 Route::Send(node) => return Some(node),
@@ -263,9 +302,9 @@ impl Router {
         }
     }
 
-    /// Whether `node` is the presumed leader.
+    /// Whether `node` is the presumed leader, or the usual way to it.
     pub(super) fn is_leader(&self, node: NodeId) -> bool {
-        self.leader.is_target(node)
+        self.leader.is_target(node) || self.frugality.is_some() && self.learner.is(node)
     }
 
     /// No proposal is sent before this time.
@@ -280,6 +319,7 @@ impl Router {
         now: Duration,
         random: &mut Random,
     ) {
+        self.frugality.iter_mut().for_each(|it| it.on_failure(now));
         self.leader.on_not_leader(from, hint, now, random);
     }
 
@@ -289,6 +329,7 @@ impl Router {
 
     /// A proposal to `to` got no reply in time. Its commands have timed out up to `timeouts` times.
     pub(super) fn on_proposal_timeout(&mut self, to: NodeId, timeouts: u32, now: Duration) {
+        self.frugality.iter_mut().for_each(|it| it.on_failure(now));
         if timeouts > 1 {
             self.leader.suspect(to, now);
         }
@@ -298,6 +339,7 @@ impl Router {
 
     /// `from` has reported that a command was applied, so the whole route works.
     pub(super) fn on_write_reply(&mut self, from: NodeId, now: Duration) {
+        self.frugality.iter_mut().for_each(Frugality::on_progress);
         self.leader.on_progress();
         self.on_read_reply(from, now);
     }
@@ -365,7 +407,10 @@ impl Router {
 
     /// When the attached learner times out. `reply_timeout` is how long a reply may take.
     pub(super) fn learner_deadline(&self, reply_timeout: impl FnOnce() -> Duration) -> Option<Duration> {
-        self.learner.deadline(reply_timeout)
+        self.learner.deadline(|| {
+            let is_home = self.latency_probe.home().is_some_and(|home| self.learner.is(home.into()));
+            if is_home { reply_timeout().max(PATIENCE) } else { reply_timeout() }
+        })
     }
 
     /// Replies are delayed, so the timeout of the attached learner begins only at `until`.
@@ -469,6 +514,9 @@ impl Router {
         effects: &mut Effects<T>,
     ) -> Option<Failover> {
         let attached = self.connected_learner();
+        if attached.is_some() && self.forwards(now) {
+            self.hang_up_on_unused(effects);
+        }
         match self.latency_probe.poll((attached, self.learner.all()), is_active, now, random)? {
             Action::Probe(id) => {
                 for learner in self

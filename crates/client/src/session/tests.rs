@@ -2,6 +2,7 @@
 //! repeats and reorders messages.
 
 mod congestion;
+mod frugality;
 mod latency_probe;
 #[path = "../../tests/support/machine.rs"]
 mod machine;

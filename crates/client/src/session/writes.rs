@@ -35,6 +35,9 @@ pub(super) const MIN_UNSENT_LIMIT: u64 = 1_024;
 const PROPOSAL_BYTES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 4, 1..=200);
 /// A proposal of this many bytes isn't retried while any transfer may delay it or its replies.
 const LARGE_PROPOSAL_BYTES: usize = 16 << 10;
+/// More open writes than this are a backlog, and so are more bytes than the next.
+const BACKLOG_CALLS: usize = 16;
+const BACKLOG_BYTES: u64 = 64 << 10;
 /// The shortest timeout of a proposal. The timeout is longer while replies are slow.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// The timeout doubles up to this, plus four round trips.
@@ -178,6 +181,11 @@ impl<T> Writes<T> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.calls.is_empty()
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        self.calls.iter().nth(BACKLOG_CALLS).is_some()
+            || self.calls.iter().map(Call::bytes).sum::<u64>() > BACKLOG_BYTES
     }
 
     /// Whether any write of the user hasn't ended.

@@ -2,12 +2,17 @@
 //!
 //! Each actor has its own client, and the cluster decides what that actor may do. Anonymous callers
 //! share one client: they may do everything, unless logins are required.
+//!
+//! A cluster may have a certificate name for each of thousands of hosts. So all but the first few
+//! clients are [frugal](Client::frugal). The cluster still knows the actor of each request, and the
+//! pool never needs to know whether logins are on (A7, A8).
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::join_all;
 use hyper::Request;
 use synod_client::rights::Actor;
 use synod_client::{Client, Options};
@@ -17,7 +22,7 @@ use synod_protocol::metamorphic::Cap;
 
 use crate::authentication::Logins;
 use crate::authentication::identity::Authenticator;
-use crate::context::{CallContext, HAS_LEADER, JSON_HAS_LEADER};
+use crate::context::{CallContext, requires_leader};
 use crate::error::EtcdError;
 use crate::limits::Caller;
 use crate::membership::Membership;
@@ -26,6 +31,8 @@ use crate::settings::RETRY_PAUSE;
 
 /// The number of cached user contexts at which the unused ones are dropped.
 const MAX_CACHED_USERS: Cap<usize> = Cap::size(256, 1..=2);
+/// So many users get clients with their own sockets to the leader, which is the quickest route.
+const MAX_DIRECT_USERS: usize = 4;
 /// How long an applied delete waits for the count of its keys, which etcd's response must contain.
 const DELETE_COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
@@ -115,9 +122,11 @@ impl ClientPool {
             users.retain(|_, ctx| Arc::strong_count(ctx) > 1);
         }
 
+        let is_crowded = users.len() >= MAX_DIRECT_USERS;
         let ctx = users.entry(actor).or_insert_with_key(|actor| {
             let client = Client::acting_for(Some(actor.clone()), self.cluster.to_cluster(), self.options)
                 .leaving_idle_sessions();
+            let client = if is_crowded { client.frugal() } else { client };
             client.wait_for_counts(DELETE_COUNT_TIMEOUT);
             client.wait_for_disks();
             let limiter =
@@ -138,9 +147,7 @@ impl ClientPool {
     pub(crate) async fn close(&self) {
         let users: Vec<_> =
             self.users.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
-        for ctx in users.iter().chain([&self.base_context]) {
-            let _result = ctx.client.close().await;
-        }
+        join_all(users.iter().chain([&self.base_context]).map(|ctx| ctx.client.close())).await;
         // That has ended the calls that waited for locks. Wait until their keys are removed.
         if let Err(error) = self.base_context.admin_client.close().await {
             tracing::warn!(
@@ -155,7 +162,5 @@ impl ClientPool {
 /// error "no leader".
 fn waits_through_outages<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
-    let is_set = |name| request.headers().get(name).is_some_and(|value| value == "true");
-    (path == "/etcdserverpb.Watch/Watch" || path.ends_with("/watch"))
-        && ![&HAS_LEADER, &JSON_HAS_LEADER].into_iter().any(is_set)
+    (path == "/etcdserverpb.Watch/Watch" || path.ends_with("/watch")) && !requires_leader(request.headers())
 }

@@ -8,6 +8,9 @@
 //!
 //! Latency probes back off while they find nothing. They also back off while each leads to a move,
 //! since it is then the client's own load that slows its learner. This is a pure state machine.
+//!
+//! A client with a [home](super::frugality) probes only while it is away. Its home is then the only
+//! rival, and wins unless it is much slower.
 
 use std::time::Duration;
 
@@ -25,6 +28,8 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// A learner is clearly quicker if it saves a quarter of the latency, and this much more.
 const MARGIN: Duration = Duration::from_millis(4);
+/// By how much a home may be slower, and still win.
+const HOME_ADVANTAGE: Duration = Duration::from_millis(100);
 /// The rounds that a learner must win.
 const WINS: u8 = 4;
 /// The rounds that it may lose.
@@ -79,6 +84,7 @@ pub(super) struct LatencyProbe {
     /// Latency probes in a row that found nothing, and that led to a move.
     misses: u32,
     moves: u32,
+    home: Option<LearnerId>,
 }
 
 impl LatencyProbe {
@@ -92,7 +98,17 @@ impl LatencyProbe {
             id: FIRST_ID,
             misses: 0,
             moves: 0,
+            home: None,
         }
+    }
+
+    pub(super) fn set_home(&mut self, home: LearnerId) {
+        self.home = Some(home);
+    }
+
+    #[inline]
+    pub(super) fn home(&self) -> Option<LearnerId> {
+        self.home
     }
 
     #[inline]
@@ -127,7 +143,13 @@ impl LatencyProbe {
         now: Duration,
         random: &mut Random,
     ) -> Option<Action> {
+        let home = self.home.filter(|home| learners.contains(home));
         if self.incumbent.is_none() {
+            if home.is_some() && attached == home {
+                self.moves = 0;
+                self.due = now + INTERVAL.delay(0);
+                return None;
+            }
             if learners.len() < 2 {
                 self.due = now + INTERVAL.delay(0);
                 return None;
@@ -144,7 +166,8 @@ impl LatencyProbe {
             return Some(Action::Probe(self.id));
         };
         let latency = latency.unwrap_or(ROUND_TIMEOUT).min(round_trip.unwrap_or(Duration::MAX));
-        let to_beat = (latency * 3 / 4).saturating_sub(MARGIN);
+        let to_beat =
+            if home.is_some() { latency + HOME_ADVANTAGE } else { (latency * 3 / 4).saturating_sub(MARGIN) };
         self.due = now + random.between(PAUSE.0, PAUSE.1);
         if !self.rivals.is_empty() {
             return self.judge(to_beat, learners, now, random);
@@ -154,6 +177,7 @@ impl LatencyProbe {
             return Some(self.end(None, INTERVAL.jittered(0, random), now));
         }
         let others = learners.iter().copied().filter(|learner| Some(*learner) != attached);
+        let others = others.filter(|learner| home.is_none_or(|home| home == *learner));
         self.rivals.extend(others.map(|learner| Rival {
             learner,
             is_probed: false,
@@ -226,7 +250,8 @@ impl LatencyProbe {
         let Some(round) = self.round.as_mut().filter(|_| id == self.id) else { return };
         let latency = Some(now.saturating_sub(round.began_at));
         if self.incumbent == Some(from) {
-            (round.latency, self.due) = (latency, now);
+            round.latency = latency;
+            self.due = if self.home.is_some() { now + HOME_ADVANTAGE } else { now };
         } else if let Some(rival) = self.rivals.iter_mut().find(|rival| rival.learner == from) {
             rival.latency = latency;
         }

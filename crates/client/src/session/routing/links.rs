@@ -58,6 +58,8 @@ pub(super) enum Availability {
 struct Link {
     node: NodeId,
     state: State,
+    /// How long a dial is waited for, before another peer is dialed too.
+    head_start: Duration,
     /// The peer's keepalives and round-trip time, over all its connections.
     keepalive: Keepalive,
     /// How many dials or connections have failed since the peer's last reply.
@@ -108,10 +110,20 @@ impl Links {
         let index = self.links.binary_search_by_key(&node, |link| link.node).unwrap_or_else(|index| {
             // Keepalives depend on the kind of node, but not on the client's number.
             let keepalive = Keepalive::new(ClientId(0).into(), node);
-            self.links.insert(index, Link { node, state: State::Idle, keepalive, failures: 0 });
+            self.links.insert(
+                index,
+                Link { node, state: State::Idle, head_start: head_start(node), keepalive, failures: 0 },
+            );
             index
         });
         &mut self.links[index]
+    }
+
+    /// Gives `node` this much time for a dial, and for the reply to a keepalive.
+    pub(super) fn wait_longer_for(&mut self, node: NodeId, time: Duration) {
+        let link = self.get_or_insert(node);
+        link.head_start = time;
+        link.keepalive = link.keepalive.at_least(time);
     }
 
     fn state(&self, node: NodeId) -> State {
@@ -123,10 +135,10 @@ impl Links {
     }
 
     pub(super) fn availability(&self, node: impl Into<NodeId>, now: Duration) -> Availability {
-        let node = node.into();
-        match self.state(node) {
+        let Some(link) = self.get(node.into()) else { return Availability::Dialable };
+        match link.state {
             State::Up => Availability::Connected,
-            State::Dialing { since } if now < since + head_start(node) => Availability::Connecting,
+            State::Dialing { since } if now < since + link.head_start => Availability::Connecting,
             State::Dialing { .. } => Availability::Unavailable,
             State::Backoff { until } if now < until => Availability::Unavailable,
             State::Backoff { .. } | State::Idle => Availability::Dialable,
@@ -137,9 +149,7 @@ impl Links {
     pub(super) fn next_change(&self, now: Duration) -> Option<Duration> {
         let times = self.links.iter().filter_map(|link| match link.state {
             State::Backoff { until } => Some(until),
-            State::Dialing { since } if now < since + head_start(link.node) => {
-                Some(since + head_start(link.node))
-            }
+            State::Dialing { since } if now < since + link.head_start => Some(since + link.head_start),
             State::Dialing { since } => matches!(link.node, NodeId::Learner(_)).then(|| since + LONGEST_DIAL),
             State::Idle | State::Up => None,
         });

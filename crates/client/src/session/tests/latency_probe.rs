@@ -8,7 +8,7 @@ use crate::session::QueryRequest;
 
 /// Makes one query after the other for `seconds`. `latency_ms` says how long a learner takes, given
 /// the attached one. Returns the learners that were attached in turn, and the number of hang-ups.
-fn run(
+pub(super) fn run(
     harness: &mut Harness,
     seconds: u64,
     latency_ms: impl Fn(NodeId, NodeId) -> u64,

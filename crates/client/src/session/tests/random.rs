@@ -275,6 +275,9 @@ fn run(seed: u64, uniform: bool) -> Counts {
         ended_at: BTreeMap::new(),
         has_faults: true,
     };
+    if seed % 3 == 2 {
+        world.session.make_frugal(world.session.attached_learner());
+    }
     // Every field, and every entry of any table, prints a comma.
     let entries = |world: &World| format!("{:?}", world.session).matches(',').count();
     let (mut calls, at_first) = (0, entries(&world));
