@@ -18,19 +18,25 @@ import (
 )
 
 type certificates struct {
-	flags  []string // for each member
-	client *tls.Config
+	flags     []string // for each member
+	client    *tls.Config
+	authority *tls.Certificate
 }
 
 // Makes a certificate with a new key. Without an issuer, it is that of an authority.
 func issue(name string, issuer *tls.Certificate, addresses ...net.IP) (*tls.Certificate, error) {
+	// A common name would count as a login.
+	return issueTo(pkix.Name{Organization: []string{name}}, issuer, addresses...)
+}
+
+func issueTo(subject pkix.Name, issuer *tls.Certificate, addresses ...net.IP) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(time.Now().UnixNano()),
-		Subject:               pkix.Name{Organization: []string{name}}, // A common name would count as a login.
+		Subject:               subject,
 		NotBefore:             time.Now().Add(-time.Hour),
 		NotAfter:              time.Now().AddDate(0, 1, 0),
 		IPAddresses:           addresses,
@@ -87,5 +93,5 @@ func issueCertificates() (*certificates, error) {
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(authority.Leaf)
-	return &certificates{flags, &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{*client}}}, nil
+	return &certificates{flags, &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{*client}}, authority}, nil
 }

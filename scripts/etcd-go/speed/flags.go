@@ -28,7 +28,7 @@ var (
 	storeGB  = flag.Float64("store-gb", 0, "before the workloads, load so many GB in values of -day-bytes")
 	floor    = flag.String("floor", "", "a program with canned answers, as one more side of gets, kube-lists and fan-out")
 
-	settleLength = flag.Duration("settle", 15*time.Second, "idle: the time between the last write and the measurement")
+	settleLength = flag.Duration("settle", 15*time.Second, "idle, names: the time between the last write and the measurement")
 	idleLength   = flag.Duration("idle", 30*time.Second, "idle: the length of the measurement")
 
 	members     = positive("members", 3, "members of each cluster")
@@ -42,6 +42,7 @@ var (
 	updateBytes = positive("update-bytes", 4096, "the size of a value in kube-updates")
 	largeBytes  = positive("large-bytes", 100_000, "the size of a value in large and large-gets")
 	watchers    = positive("watchers", 400, "watchers in fan-out")
+	names       = positive("names", 2000, "clients in the case names")
 
 	dayKeys    = positive("day-keys", 300_000, "day: the keys of the store")
 	dayBytes   = positive("day-bytes", 5000, "day: the size of their values")
@@ -93,6 +94,7 @@ func usage() {
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "scattered", "the cases whose names begin so; they need -store-gb")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "all", "workloads, and the cases with a modest caller")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "idle", "the servers' CPU and disk writes at rest")
+	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "names", "the servers' memory and descriptors, with a certificate name for each client")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "written", "a member's bytes to disk for each byte put, in a store of the day's size")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "day", "a large store is loaded, counted, listed and saved, and members restart and are replaced")
 	for _, one := range allScenarios {
@@ -129,6 +131,8 @@ func parseCases() (workloads []workload, scenarios []scenario, others []func([]*
 			workloads = append(workloads, otherWorkloads()...)
 		case one == "idle":
 			others = append(others, compareIdle)
+		case one == "names":
+			others = append(others, compareNames)
 		case one == "written":
 			others = append(others, compareWritten)
 		case one == "day":

@@ -33,13 +33,19 @@ type side struct {
 	rounds        int
 }
 
-// Starts a new cluster. If it is the only one, its processes are named, for a profiler.
-func (s *side) start(isAlone bool) {
+// The program of a member, and its first flags.
+func (s *side) command() (string, []string) {
 	// Synod ignores the first flag. The quota is far above what any case stores.
 	program, flags := s.program, []string{"--snapshot-count=10000", fmt.Sprint("--quota-backend-bytes=", int64(64<<30))}
 	if outside.Must(os.Stat(program)).IsDir() {
 		program, flags = filepath.Join(program, "synod-gateway"), []string{"--like-etcd"}
 	}
+	return program, flags
+}
+
+// Starts a new cluster. If it is the only one, its processes are named, for a profiler.
+func (s *side) start(isAlone bool) {
+	program, flags := s.command()
 	*s = side{name: s.name, program: s.program, isFloor: s.isFloor, clients: map[int]*clientv3.Client{}, filled: map[string]bool{}}
 	switch {
 	case s.isFloor:
