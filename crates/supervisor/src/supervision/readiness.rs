@@ -1,7 +1,7 @@
 //! Tells the user when the cluster serves, and of data that it has lost: what was found, what that
 //! means, and the command that mends it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -55,17 +55,19 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
         println!("ready: {synod} put greeting hello");
     };
     let tell = async {
-        let mut told = BTreeSet::new();
+        let mut told = Finding::default();
         loop {
-            let found =
-                supervisor.wait_for(|state| Some(without_data(state)).filter(|found| *found != told)).await;
+            let found = supervisor
+                .wait_for(|state| Some(Finding::of(&state.statuses)).filter(|found| *found != told))
+                .await;
             sleep(GRACE).await;
             let state = supervisor.state();
-            if found != without_data(&state) {
+            if found != Finding::of(&state.statuses) {
                 continue;
             }
-            if !found.is_subset(&told)
-                && let Some(text) = advice(&found, &state, &state.members(), &local.data_dir, &synod)
+            if found.adds_to(&told)
+                && let Some(text) =
+                    advice(&found, is_serving(&state), &state.members(), &local.data_dir, &synod)
             {
                 println!("{text}");
             }
@@ -75,20 +77,43 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
     tokio::join!(ready, tell);
 }
 
-/// The acceptors that are empty, and the learners that need a peer's state.
-fn without_data(state: &ClusterState) -> BTreeSet<NodeId> {
-    let lacks = |status: &Status| match status {
-        Status::Acceptor(acceptor) => acceptor.formation == Formation::Empty,
-        Status::Learner(learner) => learner.transfer.is_some(),
-        Status::Proposer(_) => false,
-    };
-    state.statuses.iter().filter(|(_, status)| lacks(status)).map(|(node, _)| *node).collect()
+/// What the processes that answer say of their data.
+#[derive(Default, PartialEq)]
+struct Finding {
+    /// The acceptors that are empty, and the learners that need a peer's state.
+    without_data: BTreeSet<NodeId>,
+    /// Whether one of them proves that the cluster was formed. Until then, nothing can be lost.
+    was_formed: bool,
 }
 
-/// What to do about the `lost` ones among the present `members`, unless time mends it.
+impl Finding {
+    fn of(statuses: &BTreeMap<NodeId, Status>) -> Finding {
+        let lacks = |status: &Status| match status {
+            Status::Acceptor(acceptor) => acceptor.formation == Formation::Empty,
+            Status::Learner(learner) => learner.transfer.is_some(),
+            Status::Proposer(_) => false,
+        };
+        let was_formed = statuses.values().any(|status| match status {
+            Status::Acceptor(acceptor) => {
+                matches!(acceptor.formation, Formation::Open { .. } | Formation::Earlier(_))
+            }
+            Status::Learner(learner) => learner.applied > Slot::ZERO,
+            Status::Proposer(_) => false,
+        });
+        let without_data =
+            statuses.iter().filter(|(_, status)| lacks(status)).map(|(node, _)| *node).collect();
+        Finding { without_data, was_formed }
+    }
+
+    fn adds_to(&self, told: &Finding) -> bool {
+        !self.without_data.is_subset(&told.without_data) || (self.was_formed && !told.was_formed)
+    }
+}
+
+/// What to do about those of the present `members` that lack data, unless time mends it.
 fn advice(
-    lost: &BTreeSet<NodeId>,
-    state: &ClusterState,
+    Finding { without_data: lost, was_formed }: &Finding,
+    is_serving: bool,
     members: &Cluster,
     data_dir: &Path,
     synod: &str,
@@ -99,14 +124,16 @@ fn advice(
     );
     let has_quorum = quorums.count() - empty.len() >= quorums.phase1().max(quorums.phase2());
     let (names, dir) = (empty.join(", "), data_dir.display());
-    let finding = if empty.len() == quorums.count()
-        && state.learners().all(|(_, it)| it.applied == Slot::ZERO)
-    {
+    let finding = if !was_formed {
+        // The other acceptors are slow to answer, or are being formed.
+        if empty.len() < quorums.count() {
+            return None;
+        }
         return Some(format!(
             "all acceptors are empty: are their disks mounted? If the cluster is new, run `{synod} admin form`. If its data was \
              deleted: stop this, remove {dir}, and start it again for a new, empty cluster"
         ));
-    } else if !has_quorum && !is_serving(state) {
+    } else if !has_quorum && !is_serving {
         format!("the directories of {names} are empty, so no quorum is left")
     } else if members.learners.keys().all(|id| lost.contains(&(*id).into())) {
         "every learner lacks keys that the acceptors have dropped".into()
@@ -120,4 +147,52 @@ fn advice(
          place, and move them back. Otherwise stop this and all clients, run `mv {dir} {old}`, and start it again. BEFORE ANY WRITE, this brings back what is \
          left, and takes any backup as a further path: `{synod} admin recover {old}/[al][0-9]*`"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::message::AcceptorStatus;
+    use synod_protocol::{AcceptorId, Ballot, ClusterId, DiskId};
+
+    use super::*;
+
+    const EMPTY: Formation = Formation::Empty;
+    const PREPARED: Formation = Formation::Prepared { formation: 1, disk: DiskId(1) };
+    const OPEN: Formation = Formation::Open { disk: DiskId(1), cluster: ClusterId(1) };
+
+    /// Only these acceptors answer.
+    fn finding(formations: &[Formation]) -> Finding {
+        let statuses = formations.iter().cloned().map(|formation| {
+            Status::Acceptor(AcceptorStatus {
+                formation,
+                promised: Ballot::NONE,
+                silent: false,
+                floor: Slot::FIRST,
+                held: Slot::ZERO,
+                highest: Slot::ZERO,
+                full: false,
+            })
+        });
+        Finding::of(&(1..).map(|id| AcceptorId(id).into()).zip(statuses).collect())
+    }
+
+    #[test]
+    fn only_a_cluster_that_was_formed_is_told_of_a_loss() {
+        let tables = synod_protocol::cluster::tables((3, 1, 1), |node| format!("{node}:1"));
+        let members = Cluster::parse(&format!("name = 'x'\n{tables}"), &[]).unwrap();
+        let told = |formations: &[Formation]| {
+            advice(&finding(formations), false, &members, Path::new("data"), "synod")
+        };
+        for unformed in
+            [&[EMPTY][..], &[EMPTY, EMPTY], &[EMPTY, EMPTY, PREPARED], &[EMPTY, PREPARED, PREPARED]]
+        {
+            assert_eq!(told(unformed), None, "a new cluster has lost nothing");
+        }
+        assert!(told(&[EMPTY, EMPTY, EMPTY]).unwrap().contains("admin form"));
+        assert!(told(&[EMPTY, EMPTY, OPEN]).unwrap().contains("admin recover"));
+        assert!(told(&[EMPTY, OPEN]).unwrap().contains("--replace a1"));
+
+        assert!(finding(&[EMPTY, OPEN]).adds_to(&finding(&[EMPTY])), "a late proof is passed over");
+        assert!(!finding(&[EMPTY, OPEN]).adds_to(&finding(&[EMPTY, EMPTY, OPEN])));
+    }
 }
