@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use synod_protocol::{Control, Defragmentation, LearnerId, Slot};
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use crate::rpc::{Connection, RpcError};
 use crate::scoped_cluster::ScopedCluster;
@@ -20,8 +21,18 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn defragment(cluster: &ScopedCluster, slot: Slot) -> Vec<LearnerId> {
     let learners: Vec<LearnerId> = cluster.learners.keys().copied().collect();
     let replies = cluster.poller(learners, TIMEOUT).once(|connection| follow(connection, slot)).await;
-    let full = replies.into_iter().filter(|(_, reply)| matches!(reply, Ok(Defragmentation::NoRoom)));
-    full.map(|(learner, _)| learner).collect()
+
+    let mut full = Vec::new();
+    for (learner, reply) in replies {
+        match reply {
+            Ok(Defragmentation::Done) => {}
+            Ok(Defragmentation::NoRoom) => full.push(learner),
+            Ok(Defragmentation::Behind | Defragmentation::Running) | Err(_) => {
+                warn!("{learner} is down or behind, and may not be defragmented; ask again once it serves");
+            }
+        }
+    }
+    full
 }
 
 async fn follow(mut connection: Connection, slot: Slot) -> Result<Defragmentation, RpcError> {
@@ -30,13 +41,54 @@ async fn follow(mut connection: Connection, slot: Slot) -> Result<Defragmentatio
     }
 
     let began = Instant::now();
+    let mut attempt = Attempt::default();
     loop {
         let extract = |reply| if let Control::Defragmentation(state) = reply { Some(state) } else { None };
-        match connection.control(&Control::Defragment(slot), extract).await? {
-            Defragmentation::Running => {}
-            Defragmentation::Behind if began.elapsed() < TIMEOUT => {}
-            ended => return Ok(ended),
+        let state = connection.control(&Control::Defragment(slot), extract).await?;
+        if let Some(result) = attempt.on_reply(state, began.elapsed()) {
+            return Ok(result);
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// What one learner does for this caller.
+#[derive(Default)]
+struct Attempt {
+    has_begun: bool,
+}
+
+impl Attempt {
+    /// Returns the result, or `None` if the learner is to be asked again.
+    fn on_reply(&mut self, state: Defragmentation, waited: Duration) -> Option<Defragmentation> {
+        self.has_begun |= state == Defragmentation::Running;
+        match state {
+            Defragmentation::Running => None,
+            Defragmentation::Behind if waited < TIMEOUT => None,
+            // That failure was kept for a caller who has left. The next request tries again.
+            Defragmentation::NoRoom if !self.has_begun => None,
+            Defragmentation::Behind | Defragmentation::NoRoom | Defragmentation::Done => Some(state),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Defragmentation::{Behind, Done, NoRoom, Running};
+
+    #[test]
+    fn a_caller_gets_only_the_failure_of_an_attempt_that_it_has_waited_for() {
+        for replies in [
+            &[Running, NoRoom][..],
+            &[NoRoom, Running, Done],
+            &[NoRoom, Running, NoRoom],
+            &[Behind, NoRoom, Running, Done],
+            &[Done],
+        ] {
+            let mut attempt = Attempt::default();
+            let last = replies.iter().position(|reply| attempt.on_reply(*reply, Duration::ZERO).is_some());
+            assert_eq!(last, Some(replies.len() - 1), "another reply counts: {replies:?}");
+        }
     }
 }

@@ -18,7 +18,8 @@ pub(super) struct Defragmenter {
     done: Slot,
     /// The slot that the running merge covers, and its reply.
     merging: Option<(Slot, Receiver<bool>)>,
-    /// The slot of an attempt that lacked room, until a caller is told.
+    /// The slot of an attempt that lacked room, until a caller is told. That may be a later one,
+    /// who knows it for old because it hasn't seen the attempt running, and asks again.
     failed: Slot,
 }
 
@@ -36,6 +37,9 @@ impl Defragmenter {
             return Defragmentation::NoRoom;
         }
 
+        if !self.is_active() {
+            tracing::info!(%slot, "defragmentation has begun, and goes on if its caller's deadline passes");
+        }
         self.wanted = self.wanted.max(slot);
         Defragmentation::Running
     }
@@ -54,7 +58,10 @@ impl Defragmenter {
         if let Some((slot, reply)) = &self.merging {
             match reply.try_recv() {
                 Err(TryRecvError::Empty) => return Ok(()),
-                Ok(true) | Err(TryRecvError::Disconnected) => self.done = *slot,
+                Ok(true) | Err(TryRecvError::Disconnected) => {
+                    tracing::info!(%slot, "defragmentation has finished");
+                    self.done = *slot;
+                }
                 Ok(false) => self.give_up(),
             }
             self.merging = None;
@@ -73,6 +80,9 @@ impl Defragmenter {
     }
 
     fn give_up(&mut self) {
+        tracing::warn!(
+            "defragmentation has ended for lack of room; nothing is lost; free space in the data directory, and ask again"
+        );
         self.failed = self.wanted;
         self.wanted = self.done;
     }
