@@ -7,20 +7,21 @@ use synod_client::rights::{Access, Rights, RightsChange, Secret};
 use synod_client::{CallError, Client, Consistency, Failure, Refusal};
 use synod_protocol::command::Operation;
 use synod_protocol::wire;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::api::authpb::Permission;
 use crate::api::authpb::permission::Type;
 use crate::api::etcdserverpb as api;
 use crate::api::etcdserverpb::ResponseHeader;
 use crate::authentication::password::{self, UserAdd, UserChangePassword};
-use crate::authentication::token;
+use crate::authentication::{TokenPolicy, token};
 use crate::context::CallContext;
 use crate::convert::{key_range, parse_enum, permission};
 use crate::error::EtcdError;
 
 impl CallContext {
     async fn change_rights(&self, change: RightsChange) -> Result<Option<ResponseHeader>, EtcdError> {
+        self.check_subject().await?;
         self.write(Operation::Rights { change: wire::encode_opaque(&change) }).await
     }
 
@@ -30,6 +31,7 @@ impl CallContext {
     /// Hashing is expensive, so the caller is authorized first, with an invalid change: root is
     /// told that the change is invalid, and every other caller is denied.
     async fn password_hash(&self, password: String, hashed_password: &str) -> Result<Secret, EtcdError> {
+        self.check_subject().await?;
         match self.client.change_rights(RightsChange::AddRole { role: String::new() }).await {
             Ok(()) | Err(CallError::Failed(Failure::Refused(Refusal::Unfit(_)))) => {
                 if password.is_empty() && !hashed_password.is_empty() {
@@ -86,6 +88,11 @@ impl CallContext {
             .await?
         {
             return Err(auth_failed());
+        }
+        if self.logins.policy() == TokenPolicy::VerifyOnly {
+            return Err(EtcdError::Other(Status::unknown(
+                "auth: token signing attempted with verify-only key",
+            )));
         }
         self.logins.bcrypt_cache().record(&self.admin_client, &name, stored, password).await;
 

@@ -1,8 +1,8 @@
 //! Authentication: a client presents its password once, and then sends a token with each call.
 //!
 //! [`identity`] decides who makes a call, [`token`] defines what a token is bound to, and
-//! [`password`] hashes and verifies passwords. This file has the idle timeout: a token is valid for
-//! `--auth-token-ttl` after it was issued or last used.
+//! [`password`] hashes and verifies passwords. This file has the [`TokenPolicy`], by which tokens
+//! expire.
 
 pub(crate) mod bcrypt_cache;
 pub(crate) mod identity;
@@ -17,15 +17,37 @@ use tokio::time::Instant;
 
 use crate::authentication::bcrypt_cache::BcryptCache;
 use crate::limits::login_rate_limit::LoginRateLimiter;
+use crate::membership::signing_keys::SigningKey;
 use crate::origin::DenialLog;
 use crate::util::{lock, unix_seconds};
 
 /// The number of tracked tokens at which the expired ones are pruned.
 const PRUNE_THRESHOLD: Cap<usize> = Cap::size(1_024, 1..=2);
 
+/// What etcd's `--auth-token` says of a gateway's tokens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum TokenPolicy {
+    /// `simple`: each use restarts a token's time to live.
+    #[default]
+    Sliding,
+    /// `jwt`: that time counts from the login.
+    Fixed,
+    /// `jwt` with only a public key: the same, but only other members issue tokens.
+    VerifyOnly,
+}
+
+/// How a gateway issues and accepts tokens.
+#[derive(Default)]
+pub(crate) struct TokenConfig {
+    pub(crate) policy: TokenPolicy,
+    /// The key from the operator's file, with which tokens outlive a restart of all members.
+    pub(crate) lasting_key: Option<SigningKey>,
+}
+
 /// The login state that all threads of a gateway share.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
+    policy: TokenPolicy,
     bcrypt_cache: BcryptCache,
     rate_limiter: LoginRateLimiter,
     denials: Arc<DenialLog>,
@@ -34,6 +56,14 @@ pub(crate) struct Logins {
 }
 
 impl Logins {
+    pub(crate) fn new(policy: TokenPolicy) -> Logins {
+        Logins { policy, ..Logins::default() }
+    }
+
+    pub(crate) fn policy(&self) -> TokenPolicy {
+        self.policy
+    }
+
     pub(crate) fn bcrypt_cache(&self) -> &BcryptCache {
         &self.bcrypt_cache
     }
@@ -46,9 +76,17 @@ impl Logins {
         &self.denials
     }
 
-    /// Whether a token was issued, or used at this gateway, within `ttl_s` seconds. If so, records
-    /// this use.
+    /// Whether a token has reached an end that no use postpones.
+    fn is_past_fixed_end(&self, issued: u64, ttl_s: u64) -> bool {
+        self.policy != TokenPolicy::Sliding && unix_seconds().abs_diff(issued) >= ttl_s
+    }
+
+    /// Whether a token is within its time to live at this gateway. If so, records this use.
     fn is_fresh(&self, token: &str, issued: u64, ttl_s: u64) -> bool {
+        if self.policy != TokenPolicy::Sliding {
+            return !self.is_past_fixed_end(issued, ttl_s);
+        }
+
         let (mut last_used, is_recent) =
             (lock(&self.last_used), |last: &Instant| last.elapsed().as_secs() < ttl_s);
         if let Some(last) = last_used.get_mut(token).filter(|last| is_recent(last)) {

@@ -12,8 +12,8 @@ use synod_member::member_list::Entry;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Settings;
 
+use crate::authentication::TokenConfig;
 use crate::membership::entry_of;
-use crate::membership::signing_keys::SigningKey;
 use crate::server::rules::PortPlan;
 use crate::server::{ListenConfig, Server};
 
@@ -61,7 +61,7 @@ impl ClientPorts for OnePort {
         Box::pin(open(
             vec![ListenConfig::new(&beside.cluster, &self.address).into()],
             &self.settings,
-            None,
+            TokenConfig::default(),
             beside,
         ))
     }
@@ -70,17 +70,20 @@ impl ClientPorts for OnePort {
 pub(crate) async fn open(
     ports: Vec<PortPlan>,
     settings: &crate::settings::Settings,
-    token_key: Option<SigningKey>,
+    tokens: TokenConfig,
     beside: Beside,
 ) -> Result<Box<dyn Gateway>> {
     let all = Vec::from_iter(ports.iter().map(|port| port.config.address.as_str())).join(", ");
-    let server =
-        Server::bind_beside(&beside.cluster, ports, settings.clone(), Some(beside.probes), beside.registry)
-            .await;
+    let server = Server::bind_beside(
+        &beside.cluster,
+        ports,
+        settings.clone(),
+        tokens,
+        Some(beside.probes),
+        beside.registry,
+    )
+    .await;
     let server = server.with_context(|| format!("cannot listen for etcd's clients at {all}"))?;
-    if let Some(key) = token_key {
-        server.membership().poller().key_ring().add(key);
-    }
     Ok(Box::new(Embedded(server)))
 }
 

@@ -35,6 +35,7 @@ use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use response_queue::{Charge, ResponseSender, response_queue};
 use watcher::{Watcher, WatcherCommand, as_go_prints, cancel_reason};
 
+use crate::authentication::identity::Login;
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, key_range};
 use crate::error::EtcdError;
@@ -62,6 +63,7 @@ struct WatchHandle {
 struct WatchSession {
     ctx: Arc<CallContext>,
     origin: Origin,
+    login: Option<Login>,
     sender: ResponseSender,
     watchers: BTreeMap<i64, WatchHandle>,
     /// The watchers' tasks, which end with the stream. Each returns its watch id.
@@ -79,6 +81,7 @@ struct WatchSession {
 pub(crate) fn watch(
     ctx: Arc<CallContext>,
     origin: Origin,
+    login: Option<Login>,
     requests: Requests<WatchRequest>,
 ) -> impl Stream<Item = Result<Vec<WithTail<WatchResponse>>, Status>> {
     let (sender, responses) = response_queue(&ctx.limiter);
@@ -86,6 +89,7 @@ pub(crate) fn watch(
         ended_reservation: ctx.limiter.empty_reservation(),
         ctx,
         origin: origin.clone(),
+        login,
         sender: sender.clone(),
         watchers: BTreeMap::new(),
         tasks: JoinSet::new(),
@@ -339,6 +343,12 @@ impl WatchSession {
         keys: &KeyRange,
         is_restricted: bool,
     ) -> Option<String> {
+        if let Some(login) = &self.login
+            && Box::pin(login.has_expired()).await
+        {
+            return Some(cancel_reason(&self.ctx, &self.origin, EtcdError::BadToken));
+        }
+
         Some(match () {
             () if create.start_revision < 0 => EtcdError::Compacted.message(),
             () if keys.is_empty() => "mvcc: watcher range is empty".into(),

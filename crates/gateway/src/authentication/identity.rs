@@ -75,6 +75,8 @@ pub(crate) struct Authenticator {
 pub(crate) struct Login {
     authenticator: Arc<Authenticator>,
     header: HeaderValue,
+    /// The time of the login, in seconds since 1970.
+    issued: u64,
     /// Whether the connection's certificate restricts it even while logins are off.
     is_certified: bool,
     /// The epoch of the view in which the token was last valid.
@@ -147,7 +149,7 @@ impl Authenticator {
         match valid {
             Some((actor, issued)) if self.logins.is_fresh(text, issued, ttl_s) => {
                 let (authenticator, header) = (Arc::clone(self), header.clone());
-                Ok((actor, Some(Login { authenticator, header, is_certified, epoch: view.epoch })))
+                Ok((actor, Some(Login { authenticator, header, issued, is_certified, epoch: view.epoch })))
             }
             // The view may be the cached one if the token has only expired.
             Some(_) if self.admin_client.rights_of("", Consistency::Linearizable).await?.login => {
@@ -269,6 +271,13 @@ impl Authenticator {
 }
 
 impl Login {
+    /// Whether the token may begin nothing more, not even on its open stream.
+    pub(crate) async fn has_expired(&self) -> bool {
+        let Authenticator { admin_client, membership, logins, .. } = &*self.authenticator;
+        logins.is_past_fixed_end(self.issued, membership.settings().auth_token_ttl)
+            && !admin_client.rights_of("", Consistency::Stale).await.is_ok_and(|rights| !rights.login)
+    }
+
     /// Fails if the token has become invalid in a way that the cluster would not notice by itself.
     pub(crate) async fn confirm(&mut self) -> Result<(), EtcdError> {
         if self.is_certified || self.epoch != self.authenticator.membership.poller().epoch() {

@@ -11,8 +11,10 @@ use synod_member::like_etcd::plan::{DEFAULT_CLIENT_URL, listen_address, name, pe
 use synod_member::syntax::is_https;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
+use tracing::warn;
 
-use crate::membership::signing_keys::{SigningKey, lasting_key};
+use crate::authentication::{TokenConfig, TokenPolicy};
+use crate::membership::signing_keys::lasting_key;
 use crate::server::ListenConfig;
 use crate::server::rules::{IDLE_TIMEOUT, PortPlan, PortRules, SubjectCounts};
 use crate::settings::Settings;
@@ -121,19 +123,31 @@ pub(super) fn settings(flags: &Flags) -> Result<Settings> {
     })
 }
 
-/// The key that `--auth-token jwt` asks for, or a warning. Clients don't look into tokens, so the
-/// file only serves as a secret.
-pub(super) fn token_key(flags: &Flags) -> Result<Option<SigningKey>, String> {
-    let AuthToken::Jwt { key_file, .. } = &flags.auth_token else { return Ok(None) };
-    let warning = |why: String| {
-        format!("--auth-token: a restart of all members ends the tokens that this one issues, since {why}")
+/// What `--auth-token` asks for, with a warning if `jwt` has no private key. Clients don't look
+/// into tokens, so that file only serves as a secret.
+pub(super) fn tokens(flags: &Flags) -> TokenConfig {
+    let AuthToken::Jwt { key_file, has_public_key, .. } = &flags.auth_token else {
+        return TokenConfig::default();
     };
-    let path = key_file.as_ref().ok_or_else(|| warning("it has no priv-key".into()))?;
-    match std::fs::read(path) {
-        Ok(secret) if secret.trim_ascii().is_empty() => Err(warning(format!("{path} is empty"))),
-        Ok(secret) => Ok(Some(lasting_key(secret.trim_ascii()))),
-        Err(error) => Err(warning(format!("{path} can't be read: {error}"))),
-    }
+
+    let read = |path| std::fs::read(path).map_err(|error| format!("{path} can't be read: {error}"));
+    let why = match key_file.as_ref().map(read).transpose() {
+        Ok(Some(secret)) if !secret.trim_ascii().is_empty() => {
+            let lasting_key = Some(lasting_key(secret.trim_ascii()));
+            return TokenConfig { policy: TokenPolicy::Fixed, lasting_key };
+        }
+        Ok(_) if *has_public_key => {
+            warn!(
+                "--auth-token: with only a public key, this member refuses all passwords. It takes the tokens of other \
+                 members, but none that another service has signed; for logins here, give it a priv-key"
+            );
+            return TokenConfig { policy: TokenPolicy::VerifyOnly, lasting_key: None };
+        }
+        Ok(_) => "its priv-key is missing or empty".into(),
+        Err(why) => why,
+    };
+    warn!("--auth-token: a restart of all members ends the tokens that this one issues, since {why}");
+    TokenConfig { policy: TokenPolicy::Fixed, lasting_key: None }
 }
 
 /// Seconds for which a token lasts.
@@ -178,6 +192,8 @@ mod tests {
         assert_eq!(of("--auth-token-ttl=2").unwrap().auth_token_ttl, 2);
         assert_eq!(of("--auth-token-ttl 0").unwrap().auth_token_ttl, 300);
         assert_eq!(of("--auth-token jwt,priv-key=k,ttl=10m").unwrap().auth_token_ttl, 600);
+        assert_eq!(of("--auth-token jwt,ttl=0s").unwrap().auth_token_ttl, 1);
+        assert_eq!(of("--auth-token jwt,ttl= --auth-token-ttl 9").unwrap().auth_token_ttl, 300);
         let ms = |time| {
             let settings = of(&format!("--experimental-watch-progress-notify-interval={time}"));
             Some(settings?.watch_progress_notify_interval.as_millis())

@@ -184,7 +184,7 @@ table! {
         "peer-key-file" => peer_key_file: Option<String>,
         "peer-trusted-ca-file" => peer_trusted_ca_file: Option<String>,
         "peer-client-cert-auth" => peer_client_cert_auth: Switch,
-    } "Members prove their hosts to each other. Several members need all three files.";
+    } "Members prove their hosts to each other. Without a trust file, callers prove nothing.";
     Obeyed {
         "peer-client-cert-file" => peer_client_cert_file: Option<String>,
         "peer-client-key-file" => peer_client_key_file: Option<String>,
@@ -217,8 +217,8 @@ table! {
     Obeyed {
         "auth-token" => auth_token: AuthToken,
         "auth-token-ttl" => auth_token_ttl: Tolerated<usize>,
-    } "How long an unused token lasts. Of `jwt,...`, `ttl` counts, and with `priv-key` tokens outlive restarts. They are \
-       Synod's own, and valid at every member.";
+    } "How long an unused token lasts. With `jwt,...`, it ends `ttl` after its login, and with `priv-key` it outlives \
+       restarts. `pub-key` alone refuses passwords.";
     Obeyed {
         "election-timeout" => election_timeout: Tolerated<usize>,
     } "Sets `election_timeout_ms`, up to 10 s. Without it, that is 250 ms.";

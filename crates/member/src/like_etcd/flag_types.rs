@@ -335,6 +335,7 @@ pub enum AuthToken {
     Simple,
     Jwt {
         key_file: Option<String>,
+        has_public_key: bool,
         ttl: Option<Duration>,
     },
 }
@@ -343,12 +344,15 @@ impl FlagType for AuthToken {
     const NAME: &'static str = Vec::<String>::NAME;
 
     fn parse(given: Given<'_>) -> Result<Self, BadValue> {
-        let option = |prefix: &str| items(given.text).find_map(|option| option.strip_prefix(prefix));
+        let option = |prefix: &str| {
+            items(given.text).find_map(|option| option.strip_prefix(prefix)).filter(|value| !value.is_empty())
+        };
         match items(given.text).next() {
             Some("simple") => Ok(AuthToken::Simple),
             Some("jwt") => Ok(AuthToken::Jwt {
                 key_file: option("priv-key=").map(Into::into),
-                ttl: option("ttl=").map(interval).transpose().map_err(|why| given.bad(why))?,
+                has_public_key: option("pub-key=").is_some(),
+                ttl: option("ttl=").map(duration).transpose().map_err(|why| given.bad(why))?,
             }),
             Some(_) | None => Err(given.is_not("not `simple` or `jwt,...`")),
         }

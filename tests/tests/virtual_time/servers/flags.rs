@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use serde_json::json;
+use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use synod_gateway::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use tokio::time::{Instant, sleep};
 
 use super::etcds::{error_of, found, hosts};
 use super::peer_port::switch_logins_on;
 use super::until;
 use crate::for_seeds;
+use crate::frames::Connection;
 
 #[test]
 fn an_election_waits_as_long_as_its_flag_says() {
@@ -81,6 +84,47 @@ fn tokens_of_jwt_outlive_all_members_but_not_their_file() {
         sleep(Duration::from_secs(10)).await;
         expect("16 invalid auth token").await;
     });
+}
+
+#[test]
+fn a7_use_renews_no_token_of_jwt_but_its_watches_go_on() {
+    for (flags, is_jwt) in [("--auth-token-ttl 30", false), ("--auth-token jwt,ttl=30s", true)] {
+        for_seeds(async || {
+            let all = hosts::<2>();
+            let [issuer, other] = &all;
+            issuer.start_new(&all, flags);
+            other.start_new(&all, &flags.replace("jwt", "jwt,pub-key=file"));
+            issuer.ready().await;
+            other.ready().await;
+            let token = switch_logins_on(issuer).await;
+
+            let connection = Connection::open(&other.address()).await;
+            let mut stream = connection.call("/etcdserverpb.Watch/Watch", &[("token", &token)]).await;
+            for is_late in [false, false, false, true] {
+                let has_ended = is_jwt && is_late;
+                for member in &all {
+                    let read =
+                        member.call_within(Duration::from_secs(9), &token, "kv/range", json!({"key": "a"}));
+                    let expected = if has_ended { "16 invalid auth token" } else { "" };
+                    assert_eq!(error_of(&read.await), expected, "A7: the token's end with {flags}");
+                }
+
+                let create = WatchCreateRequest { key: "a".into(), ..Default::default() };
+                stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+                let created: WatchResponse = stream.next().await.unwrap().unwrap();
+                assert_eq!(created.canceled, has_ended, "A7: a new watch with {flags}");
+                sleep(Duration::from_secs(10)).await;
+            }
+
+            let root = json!({"name": "root", "password": "word"});
+            assert_eq!(other.call("auth/authenticate", root.clone()).await["token"].is_null(), is_jwt);
+            let fresh = issuer.call("auth/authenticate", root).await["token"].take();
+            issuer
+                .call_within(Duration::from_secs(9), fresh.as_str().unwrap(), "kv/put", json!({"key": "a"}))
+                .await;
+            assert_eq!(stream.next::<WatchResponse>().await.unwrap().unwrap().events.len(), 1);
+        });
+    }
 }
 
 #[test]
