@@ -3,13 +3,15 @@
 //! A JSON request is transcoded into the same gRPC call, and the responses are transcoded back. So
 //! both protocols behave alike.
 
+pub(super) mod metadata;
 mod request;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::header::WWW_AUTHENTICATE;
@@ -22,7 +24,7 @@ use tonic::{Code, Status};
 
 use crate::api::DESCRIPTORS;
 use crate::api::etcdserverpb::RangeResponse;
-use crate::context::{CallContext, HAS_LEADER, JSON_HAS_LEADER};
+use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::grpc::{self, RequestReader};
 use crate::limits::CallerLimiter;
@@ -31,6 +33,7 @@ use crate::metrics::RpcRecorder;
 use crate::origin::Origin;
 use crate::server::http::{not_found, paced_response, text_response};
 use crate::server::router;
+use metadata::Deadline;
 
 /// Maximum size of a JSON request.
 const MAX_BYTES: usize = 16 << 20;
@@ -122,19 +125,20 @@ pub(crate) async fn transcode_call(
         recorder.finish(status.code());
         Err(status)
     };
+    let deadline = match Deadline::of(&head.headers) {
+        Ok(deadline) => deadline,
+        Err(status) => return fail(recorder, status),
+    };
     let body = match request::read(&ctx, &head.headers, body, &method.input()).await {
         Ok(body) => body,
         Err(status) => return fail(recorder, status),
     };
 
-    if let Some(needs) = head.headers.remove(&JSON_HAS_LEADER) {
-        head.headers.insert(&HAS_LEADER, needs);
-    }
     head.uri = format!("/{call}").parse().expect("calls are paths");
     let request = Request::from_parts(head, Body::new(Full::new(body)));
 
     if name == "Range" {
-        return match transcode_range(&ctx, request, method.output()).await {
+        return match deadline.limit(pin!(transcode_range(&ctx, request, method.output()))).await {
             Ok(response) => {
                 recorder.finish(Code::Ok);
                 Ok(response)
@@ -143,10 +147,15 @@ pub(crate) async fn transcode_call(
         };
     }
 
-    let response = recorder.observe(router::dispatch(Arc::clone(&ctx), request.into(), origin).await);
+    let response =
+        deadline.limit(pin!(router::dispatch(Arc::clone(&ctx), request.into(), origin).map(Ok))).await?;
+    let response = recorder.observe(response);
     if method.is_server_streaming() {
         let lines = transcode_stream(Arc::clone(&ctx.limiter), response, method.output());
-        return Ok(stream_response(lines, matches!(name, "Watch" | "Observe")).await);
+        let lines = stream::try_unfold(lines, move |mut lines| async move {
+            Ok(deadline.limit(lines.try_next()).await?.map(|line| (line, lines)))
+        });
+        return Ok(stream_response(lines.boxed(), matches!(name, "Watch" | "Observe")).await);
     }
 
     let (head, body) = response.into_parts();

@@ -23,6 +23,20 @@ const ROUTES: &str = "kv/put kv/range kv/txn kv/deleterange kv/compaction lease/
 const OTHER_ROUTES: &str = "watch election/observe auth/enable auth/disable";
 const PAGES: &str = "health version metrics nothing";
 const METHODS: &str = "KV/Put KV/Range KV/DeleteRange KV/Nothing Auth/UserGet";
+/// Headers that carry metadata or a deadline in JSON, or only seem to.
+const METADATA: [&str; 11] = [
+    "Grpc-Metadata-Token:TOKEN",
+    "Grpc-Metadata-Token:old.1",
+    "Grpc-Metadata-Other:TOKEN",
+    "Grpc-Metadata-Authorization:TOKEN Token:old.1",
+    "Grpc-Metadata-Token:TOKEN Authorization:old.1",
+    "Grpc-Metadata-Token:old.1 Authorization:TOKEN",
+    "Grpc-Metadata-Token:TOKEN Grpc-Metadata-Token:old.1",
+    "Authorization:TOKEN Token:old.1 Grpc-Metadata-Hasleader:true",
+    "Authorization:TOKEN Grpc-Timeout:60000000000n",
+    "Authorization:TOKEN Grpc-Timeout:0S",
+    "Authorization:TOKEN Grpc-Timeout:soon",
+];
 
 /// The body with which a route is called.
 fn body(route: &str) -> &'static str {
@@ -175,9 +189,7 @@ fn every_route_answers_in_http_as_etcds_does() {
             assert_eq!(both.scene.grpc(url, &format!("Auth/{method}"), message), Some(0));
         }
         both.scene.switch_logins_on(url);
-        let text =
-            both.scene.curl(&format!(r#"-d {{"name":"u","password":"w"}} {url}/v3/auth/authenticate"#)).1;
-        text.split(r#""token":""#).nth(1).unwrap().split('"').next().unwrap().into()
+        both.scene.token(url, "u")
     });
     for (class, options) in
         [("no token", ""), ("bad token", "-H authorization:old.1"), ("no right", "-H authorization:TOKEN")]
@@ -185,6 +197,11 @@ fn every_route_answers_in_http_as_etcds_does() {
         both.post(class, ROUTES, options, body);
         both.call(class, options);
     }
+    for headers in METADATA {
+        let options = String::from_iter(headers.split(' ').map(|header| format!("-H {header} ")));
+        both.post(headers, "kv/put kv/range", &options, |_| r#"{"key":"eg=="}"#);
+    }
+    both.call("no token", "-H grpc-metadata-token:TOKEN");
     both.post("bad token", "kv/put kv/range", "-H authorization:old.1 --limit-rate 500k", body);
     for url in URLS {
         assert!(both.scene.curl(&format!("-XOPTIONS {url}/")).0, "{url} fails a proxy's check");

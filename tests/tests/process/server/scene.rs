@@ -164,6 +164,13 @@ impl Scene {
         self.grpc(url, "KV/Range", "\n\x01k")
     }
 
+    /// The token of a user whose password is `w`.
+    pub(super) fn token(&self, url: &str, user: &str) -> String {
+        let text =
+            self.curl(&format!(r#"-d {{"name":"{user}","password":"w"}} {url}/v3/auth/authenticate"#)).1;
+        text.split(r#""token":""#).nth(1).unwrap().split('"').next().unwrap().into()
+    }
+
     /// Adds root with the password `w`, and switches logins on.
     pub(super) fn switch_logins_on(&self, url: &str) {
         for (method, message) in [

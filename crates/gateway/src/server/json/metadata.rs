@@ -1,0 +1,54 @@
+//! The headers of a JSON request that grpc-gateway passes on: metadata, and the deadline.
+
+use hyper::HeaderMap;
+use hyper::header::AUTHORIZATION;
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use crate::metrics::client_timeout;
+
+/// The metadata that means something to etcd, by its header in JSON. Any other is left alone, so
+/// that it can't pass for a header of HTTP.
+const METADATA: [(&str, &str); 3] = [
+    ("grpc-metadata-token", "token"),
+    ("grpc-metadata-authorization", "authorization"),
+    ("grpc-metadata-hasleader", "hasleader"),
+];
+
+/// Gives the metadata the names that it has in gRPC.
+pub(crate) fn rename(headers: &mut HeaderMap) {
+    // etcd ignores a plain `Token`. Programs written for Synod may send it, so it comes last.
+    if headers.contains_key(AUTHORIZATION) || headers.contains_key("grpc-metadata-authorization") {
+        headers.remove("token");
+    }
+
+    for (in_json, in_grpc) in METADATA {
+        if let Some(value) = headers.remove(in_json).filter(|value| value.to_str().is_ok()) {
+            headers.insert(in_grpc, value);
+        }
+    }
+}
+
+/// When a call ends by its `Grpc-Timeout`. A gRPC client keeps that time itself; one in JSON relies
+/// on the server.
+#[derive(Clone, Copy)]
+pub(super) struct Deadline(Option<Instant>);
+
+impl Deadline {
+    pub(super) fn of(headers: &HeaderMap) -> Result<Deadline, Status> {
+        if headers.get("grpc-timeout").is_none_or(|value| value.is_empty()) {
+            return Ok(Deadline(None));
+        }
+        let timeout = client_timeout(headers).ok_or_else(|| {
+            Status::invalid_argument("invalid grpc-timeout: write a number and one of H, M, S, m, u and n")
+        })?;
+        Ok(Deadline((!timeout.is_zero()).then(|| Instant::now() + timeout)))
+    }
+
+    /// The result of `work`, which is cancelled at the deadline.
+    pub(super) async fn limit<T>(self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let Some(deadline) = self.0 else { return work.await };
+        let exceeded = |_| Status::deadline_exceeded("context deadline exceeded");
+        timeout_at(deadline, work).await.map_err(exceeded)?
+    }
+}
