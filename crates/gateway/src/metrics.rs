@@ -3,27 +3,26 @@
 //! An etcd member has a log and a disk of its own. A gateway has neither, so it reports those of
 //! the processes behind it: see [`processes`].
 
+pub(crate) mod activity;
 mod calls;
 mod processes;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use synod_console::MetricsPage;
+use synod_protocol::ClientId;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::convert::etcd_revision;
 use crate::grpc;
 use crate::membership::Membership;
 use crate::version::{CLUSTER_VERSION, VERSION};
 pub(crate) use calls::{RpcRecorder, client_timeout, short_calls};
 use processes::Processes;
-
-/// The number of open watches.
-pub(crate) static OPEN_WATCHES: AtomicU64 = AtomicU64::new(0);
 
 /// Answers scrapes. All threads share it.
 pub(crate) struct Exporter {
@@ -35,8 +34,8 @@ pub(crate) struct Exporter {
 
 impl Exporter {
     pub(crate) fn new(membership: Arc<Membership>) -> Arc<Exporter> {
-        let processes = Mutex::new(Processes::new(membership.cluster().clone()));
-        let exporter = Arc::new(Exporter { membership, started: Instant::now(), processes });
+        let exporter =
+            Arc::new(Exporter { membership, started: Instant::now(), processes: Mutex::default() });
         if let Some(probes) = exporter.membership.probes() {
             let weak = Arc::downgrade(&exporter);
             probes.include_gateway(Box::new(move || {
@@ -54,6 +53,10 @@ impl Exporter {
         }
         let mut page = MetricsPage::default();
         page.process(self.started.elapsed());
+        if let Some(end) = synod_link::report_expiry(self.membership.cluster(), ClientId(0).into()) {
+            let help = "When the first certificate that it relies on ends, in seconds since 1970";
+            page.gauge("synod_certificate_end_seconds", help).value(end as f64);
+        }
         page.merge(self.page().await, None);
         page.encode()
     }
@@ -62,13 +65,12 @@ impl Exporter {
     async fn page(&self) -> MetricsPage {
         let asked_at = Instant::now();
         let mut processes = self.processes.lock().await;
-        processes
-            .poll_unless_since(asked_at, self.membership.cluster(), self.membership.poller().has_leader())
-            .await;
+        processes.poll_unless_since(asked_at, self.membership.cluster(), self.membership.poller()).await;
         let mut page = MetricsPage::default();
         self.render_own(&mut page);
         processes.render(&mut page);
         calls::render(&mut page);
+        activity::render(&mut page);
         page
     }
 
@@ -95,11 +97,25 @@ impl Exporter {
             1.0,
         );
 
-        for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
+        for name in [
+            "etcd_mvcc_db_total_size_in_bytes",
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "etcd_debugging_mvcc_db_total_size_in_bytes",
+        ] {
             page.gauge(name, "Bytes of keys and values.").value(poller.bytes() as f64);
         }
-        page.gauge("etcd_debugging_mvcc_watcher_total", "Open watches.")
-            .value(OPEN_WATCHES.load(Relaxed) as f64);
+        page.gauge(
+            "etcd_debugging_mvcc_current_revision",
+            "The highest revision that this gateway has seen.",
+        )
+        .value(etcd_revision(poller.high_water().get()) as f64);
+
+        page.gauge("etcd_network_active_peers", "Whether another member serves.");
+        let serving = self.membership.serving();
+        for peer in self.membership.all().iter().filter(|peer| peer.id != id && !peer.is_learner) {
+            let labels = [("Local", format!("{id:x}")), ("Remote", format!("{:x}", peer.id))];
+            page.labelled(labels, serving.iter().any(|member| member.id == peer.id).into());
+        }
 
         for (name, help, bytes) in [
             ("client_grpc_received", "Bytes of clients' requests.", grpc::RECEIVED_BYTES.load(Relaxed)),

@@ -12,14 +12,14 @@
 //! writes. A cluster that was loaded from an etcd counts its terms from above that etcd's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use synod_client::txn::Txn;
-use synod_client::{CallError, Client, Consistency, Failure, Options};
+use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Options};
 use synod_link::host;
 use synod_operator::membership::gateway_address;
 use synod_operator::rpc::{Connection, RpcError};
@@ -190,6 +190,8 @@ pub(crate) struct ClusterPoller {
     high_water: HighWaterMark,
     /// The highest limit of a value that a lookup has found, in bytes.
     value_limit: AtomicU64,
+    /// The client of its probes, once it runs.
+    client: OnceLock<Client>,
 }
 
 impl ClusterPoller {
@@ -220,6 +222,7 @@ impl ClusterPoller {
             successful_probes,
             high_water,
             value_limit: AtomicU64::new(0),
+            client: OnceLock::new(),
         }
     }
 
@@ -246,6 +249,16 @@ impl ClusterPoller {
             sleep(LIMIT_INTERVAL).await;
             // The next round tries again.
             let _ = self.look_up_value_limit(client).await;
+        }
+    }
+
+    /// The first revision that a learner can read, if one answers in time.
+    pub(crate) async fn oldest_revision(&self, patience: Duration) -> Option<Revision> {
+        let client = self.client.get()?.with_deadline(patience);
+        match client.list(KeyRange::none()).at(Revision::ZERO).with(Consistency::Stale).next().await {
+            Ok(_) => Some(Revision::ZERO),
+            Err(CallError::Failed(Failure::Compacted { oldest })) => Some(oldest),
+            Err(_) => None,
         }
     }
 
@@ -495,12 +508,13 @@ impl ClusterPoller {
             }
         };
 
-        let client =
-            Client::connect(file.to_cluster(), Options { deadline: POLL_TIMEOUT }).leaving_idle_sessions();
+        let client = self.client.get_or_init(|| {
+            Client::connect(file.to_cluster(), Options { deadline: POLL_TIMEOUT }).leaving_idle_sessions()
+        });
         let is_polled = |node| !matches!(node, NodeId::Acceptor(_));
         tokio::join!(
-            self.probe(&client),
-            self.follow_value_limit(&client),
+            self.probe(client),
+            self.follow_value_limit(client),
             discover,
             StatusPoller::follow_scoped(clusters, is_polled, POLL_TIMEOUT, &polls)
         );

@@ -22,12 +22,32 @@ const BOUNDS_US: [u64; 11] =
     [5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000];
 /// The methods of the KV and Lease services that write. etcd counts their calls as proposals.
 const WRITES: [&str; 6] = ["Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke"];
+/// The methods that wait for another client.
+const WAITS: [&str; 2] = ["Lock", "Campaign"];
+/// The other methods that take long in a sound cluster: they go through all keys, change the
+/// members or the leader, or hash a password.
+const SLOW_BY_DESIGN: [&str; 11] = [
+    "Defragment",
+    "Hash",
+    "HashKV",
+    "MoveLeader",
+    "MemberAdd",
+    "MemberRemove",
+    "MemberUpdate",
+    "MemberPromote",
+    "Authenticate",
+    "UserAdd",
+    "UserChangePassword",
+];
+/// The units of histograms, in microseconds.
+pub(super) const SECOND_US: f64 = 1e6;
+pub(super) const MILLISECOND_US: f64 = 1e3;
 /// The header with a call's deadline.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// The counters of one gRPC method.
 #[derive(Default)]
-struct MethodCounters {
+pub(super) struct MethodCounters {
     /// The values of `grpc_method`, `grpc_service` and `grpc_type`.
     labels: [String; 3],
     is_stream: bool,
@@ -62,6 +82,11 @@ static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
     methods
 });
 
+/// The counters of `SERVICE/METHOD` in etcd's main package.
+pub(super) fn counters_of(method: &str) -> &'static MethodCounters {
+    &METHODS[&format!("etcdserverpb.{method}")]
+}
+
 /// Counts one call. The call is counted as finished when this is dropped.
 pub(crate) struct RpcRecorder {
     method: Option<&'static MethodCounters>,
@@ -78,19 +103,19 @@ pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     headers.get(&TIMEOUT).and_then(|timeout| parse_timeout(timeout.to_str().ok()?))
 }
 
-/// The value of `grpc-timeout`: up to eight digits, and a unit.
+/// The value of `grpc-timeout`: a number, and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let unit = match unit {
-        "H" => Duration::from_secs(3_600),
-        "M" => Duration::from_secs(60),
-        "S" => Duration::from_secs(1),
-        "m" => Duration::from_millis(1),
-        "u" => Duration::from_micros(1),
-        "n" => Duration::from_nanos(1),
+    let unit_ns: u64 = match unit {
+        "H" => 3_600_000_000_000,
+        "M" => 60_000_000_000,
+        "S" => 1_000_000_000,
+        "m" => 1_000_000,
+        "u" => 1_000,
+        "n" => 1,
         _ => return None,
     };
-    unit.checked_mul(number.parse().ok()?)
+    Some(Duration::from_nanos(unit_ns.saturating_mul(number.parse().ok()?)))
 }
 
 /// The code of a call that its client has abandoned. A client cancels a call at its deadline, and
@@ -148,7 +173,10 @@ impl Drop for RpcRecorder {
     fn drop(&mut self) {
         if let Some(method) = self.method {
             let elapsed = self.began.elapsed();
-            let code = self.code.unwrap_or_else(|| abandoned_code(elapsed, self.timeout));
+            let code = self.code.unwrap_or_else(|| {
+                // A client that stops waiting for others has met no failure, so no alert counts it.
+                if method.is_open_ended() { Code::Cancelled } else { abandoned_code(elapsed, self.timeout) }
+            });
             let us = elapsed.as_micros() as u64;
             method.latencies[BOUNDS_US.iter().take_while(|bound| us > **bound).count()].fetch_add(1, Relaxed);
             method.latency_sum_us.fetch_add(us, Relaxed);
@@ -162,8 +190,39 @@ impl MethodCounters {
         names.contains(&self.labels[0].as_str())
     }
 
+    /// Whether its calls may last for as long as clients like.
+    fn is_open_ended(&self) -> bool {
+        self.is_stream || self.is_one_of(&WAITS)
+    }
+
+    pub(super) fn ended_with(&self, code: Code) -> u64 {
+        self.handled[code as usize].load(Relaxed)
+    }
+
+    /// Calls that took longer than this one of [`BOUNDS_US`].
+    pub(super) fn slower_than(&self, us: u64) -> u64 {
+        let first = BOUNDS_US.partition_point(|bound| *bound <= us);
+        self.latencies[first..].iter().map(|calls| calls.load(Relaxed)).sum()
+    }
+
+    /// Adds its histogram to the metric that `page` has begun.
+    pub(super) fn add_latencies(
+        &self,
+        page: &mut MetricsPage,
+        labels: impl IntoIterator<Item = (&'static str, String)>,
+        unit_us: f64,
+    ) {
+        let mut count = 0;
+        let cumulative = self.latencies.each_ref().map(|calls| {
+            count += calls.load(Relaxed);
+            count
+        });
+        let buckets = BOUNDS_US.map(|us| us as f64 / unit_us).into_iter().zip(cumulative);
+        page.distribution(labels, buckets, self.latency_sum_us.load(Relaxed) as f64 / unit_us, count);
+    }
+
     /// Calls that have begun and not ended.
-    fn open(&self) -> u64 {
+    pub(super) fn open(&self) -> u64 {
         let ended: u64 = self.handled.iter().map(|count| count.load(Relaxed)).sum();
         self.started.load(Relaxed).saturating_sub(ended)
     }
@@ -191,8 +250,7 @@ pub(crate) struct ShortCalls {
 }
 
 pub(crate) fn short_calls() -> ShortCalls {
-    let short =
-        || METHODS.values().filter(|method| !method.is_stream && !method.is_one_of(&["Lock", "Campaign"]));
+    let short = || METHODS.values().filter(|method| !method.is_open_ended());
     ShortCalls {
         started: short().map(|method| method.started.load(Relaxed)).sum(),
         open: short().map(MethodCounters::open).sum(),
@@ -206,8 +264,7 @@ pub(super) fn render(page: &mut MetricsPage) {
         .value(writes().map(MethodCounters::open).sum::<u64>() as f64);
     let failed = writes().flat_map(|method| {
         // As in etcd, a write whose client has given up counts too.
-        [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled]
-            .map(|code| method.handled[code as usize].load(Relaxed))
+        [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled].map(|code| method.ended_with(code))
     });
     page.counter(
         "etcd_server_proposals_failed_total",
@@ -228,14 +285,11 @@ pub(super) fn render(page: &mut MetricsPage) {
         }
     }
 
-    page.histograms("grpc_server_handling_seconds", "How long calls took, for the methods that were called.");
+    // etcd's alert takes each unary call over 0.15 s in this histogram for a fault.
+    page.histograms("grpc_server_handling_seconds", "How long calls took, except those that wait by design.");
     for method in METHODS.values().filter(|method| method.started.load(Relaxed) > 0) {
-        let mut count = 0;
-        let cumulative = method.latencies.each_ref().map(|calls| {
-            count += calls.load(Relaxed);
-            count
-        });
-        let buckets = BOUNDS_US.map(|us| us as f64 / 1e6).into_iter().zip(cumulative);
-        page.distribution(method.labels(), buckets, method.latency_sum_us.load(Relaxed) as f64 / 1e6, count);
+        if !method.is_one_of(&WAITS) && !method.is_one_of(&SLOW_BY_DESIGN) {
+            method.add_latencies(page, method.labels(), SECOND_US);
+        }
     }
 }

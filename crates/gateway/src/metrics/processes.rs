@@ -7,16 +7,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::join;
 use synod_console::MetricsPage;
 use synod_operator::ScopedCluster;
 use synod_operator::rpc::{Connection, RpcError};
-use synod_protocol::NodeId;
 use synod_protocol::message::Status;
 use synod_protocol::trace::histogram::DurationHistogram;
+use synod_protocol::{NodeId, Revision};
 use tokio::time::Instant;
+
+use crate::convert::etcd_revision;
+use crate::membership::poller::ClusterPoller;
 
 /// How long a process may take to accept a connection, and then for each reply.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The bound of a histogram that is nearest to the 100 ms after which etcd calls a step slow.
+const SLOW_STEP_US: u64 = 1 << 17;
 
 /// What is known of one process.
 #[derive(Default)]
@@ -27,6 +33,8 @@ struct Peer {
     round_trips: DurationHistogram,
     /// An acceptor's syncs or a learner's steps, as it last reported them.
     commits: DurationHistogram,
+    /// Its slow steps since it started.
+    slow_steps: u64,
 }
 
 /// One process's answer to a poll.
@@ -34,13 +42,15 @@ struct Reply {
     status: Status,
     round_trip: Duration,
     commits: DurationHistogram,
+    slow_steps: u64,
     free_bytes: Option<u64>,
 }
 
 /// The results of all polls so far.
+#[derive(Default)]
 pub(super) struct Processes {
     /// The cluster with the members that were last discovered.
-    cluster: ScopedCluster,
+    cluster: Option<ScopedCluster>,
     /// When the last poll began.
     polled_at: Option<Instant>,
     peers: BTreeMap<NodeId, Peer>,
@@ -51,30 +61,41 @@ pub(super) struct Processes {
     applied: u64,
     keys: u64,
     quota_bytes: Option<u64>,
+    /// The first revision that can be read, and how many were dropped since the first poll.
+    oldest: Option<Revision>,
+    dropped_revisions: u64,
+    /// The slow steps of all learners and of all proposers, over their restarts.
+    slow_applies: u64,
+    late_heartbeats: u64,
+    /// The learners that are fetching a snapshot.
+    transfers: usize,
 }
 
 impl Processes {
-    pub(super) fn new(cluster: ScopedCluster) -> Processes {
-        let (polled_at, peers, chosen, applied, keys, quota_bytes) = Default::default();
-        Processes { cluster, polled_at, peers, chosen, applied, keys, quota_bytes, reaches_acceptors: false }
-    }
-
     /// Polls all members, unless a poll has begun since `asked_at`. `file` is the cluster file.
     pub(super) async fn poll_unless_since(
         &mut self,
         asked_at: Instant,
         file: &ScopedCluster,
-        has_leader: bool,
+        poller: &ClusterPoller,
     ) {
         if self.polled_at.is_some_and(|polled_at| polled_at > asked_at) {
             return;
         }
 
         let began = Instant::now();
-        if let Some(members) = self.cluster.discover_members(TIMEOUT).await {
-            self.cluster = file.locate_members(&members.rosters, TIMEOUT).await;
+        let cluster = self.cluster.get_or_insert_with(|| file.clone());
+        if let Some(members) = cluster.discover_members(TIMEOUT).await {
+            *cluster = file.locate_members(&members.rosters, TIMEOUT).await;
         }
-        let replies = self.cluster.poller_of_members(TIMEOUT).once(ask).await;
+        let (replies, oldest) =
+            join(cluster.poller_of_members(TIMEOUT).once(ask), Box::pin(poller.oldest_revision(TIMEOUT)))
+                .await;
+        if let Some(oldest) = oldest {
+            let before = self.oldest.replace(oldest).unwrap_or(oldest);
+            self.dropped_revisions += oldest.0.saturating_sub(before.0);
+        }
+
         let interval_s = self.polled_at.replace(began).map_or(0, |last| (began - last).as_secs()).max(1);
         self.peers.retain(|node, _| replies.iter().any(|(member, _)| member == node));
 
@@ -86,7 +107,7 @@ impl Processes {
         let mut learners = Vec::new();
         let mut free_bytes = None;
         for (node, reply) in replies {
-            if is_acceptor(&node) && !self.reaches_acceptors && has_leader {
+            if is_acceptor(&node) && !self.reaches_acceptors && poller.has_leader() {
                 continue;
             }
 
@@ -97,6 +118,15 @@ impl Processes {
             };
             peer.round_trips.record(reply.round_trip.as_micros() as u64);
             peer.commits = reply.commits;
+
+            // The count of a restarted process begins anew.
+            let new_slow_steps = reply.slow_steps.checked_sub(peer.slow_steps).unwrap_or(reply.slow_steps);
+            peer.slow_steps = reply.slow_steps;
+            match reply.status {
+                Status::Learner(_) => self.slow_applies += new_slow_steps,
+                Status::Proposer(_) => self.late_heartbeats += new_slow_steps,
+                Status::Acceptor(_) => {}
+            }
 
             let is_full = match &reply.status {
                 Status::Acceptor(acceptor) => acceptor.full,
@@ -109,6 +139,7 @@ impl Processes {
             }
         }
 
+        self.transfers = learners.iter().filter(|learner| learner.transfer.is_some()).count();
         if let Some(learner) = learners.iter().max_by_key(|learner| learner.applied) {
             (self.chosen, self.applied) = (learner.known.max(learner.applied).0, learner.applied.0);
             self.keys = learner.keys;
@@ -128,6 +159,21 @@ impl Processes {
             let help = "The size quota, or if that is less, the size plus the least free space of a process.";
             page.gauge("etcd_server_quota_backend_bytes", help).value(bytes as f64);
         }
+
+        let compacted = self.oldest.filter(|oldest| *oldest > Revision::ZERO).map_or(0, etcd_revision);
+        page.gauge("etcd_debugging_mvcc_compact_revision", "The history begins at this revision.")
+            .value(compacted as f64);
+        page.counter(
+            "etcd_debugging_mvcc_db_compaction_keys_total",
+            "Revisions that the history has dropped.",
+        )
+        .value(self.dropped_revisions as f64);
+        page.counter("etcd_server_slow_apply_total", "Learners' steps that took over 0.13 s.")
+            .value(self.slow_applies as f64);
+        page.counter("etcd_server_heartbeat_send_failures_total", "Proposers' steps that took over 0.13 s.")
+            .value(self.late_heartbeats as f64);
+        page.gauge("etcd_server_snapshot_apply_in_progress_total", "Learners that are fetching a snapshot.")
+            .value(self.transfers as f64);
 
         page.histograms("etcd_disk_wal_fsync_duration_seconds", "How long an acceptor's disk takes to sync.");
         for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_))) {
@@ -160,9 +206,13 @@ async fn ask(mut connection: Connection) -> Result<Reply, RpcError> {
     let status = connection.status().await?;
     let round_trip = began.elapsed();
     let trace = connection.counters().await?;
+    let steps = &trace.counts.turns;
+    let quick_steps = steps.cumulative_buckets().find(|(us, _)| *us >= SLOW_STEP_US);
+    let slow_steps = quick_steps.map_or(0, |(_, quick)| steps.count() - quick);
+
     // A learner's checkpoints run in the background, so only its steps delay writes.
     let commits = if matches!(status, Status::Learner(_)) { trace.counts.turns } else { trace.counts.synced };
-    Ok(Reply { status, round_trip, commits, free_bytes: trace.health.free_bytes })
+    Ok(Reply { status, round_trip, commits, slow_steps, free_bytes: trace.health.free_bytes })
 }
 
 fn add_durations(page: &mut MetricsPage, label: (&'static str, &NodeId), durations: &DurationHistogram) {

@@ -14,6 +14,7 @@ use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::membership::condition::Condition;
 use crate::metrics::Exporter;
+use crate::metrics::activity::{HEALTHY, UNHEALTHY};
 use crate::server::http::text_response;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
@@ -83,6 +84,8 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
     let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
 
     if uri.path() == "/health" {
+        let answers = if reason.is_none() { &HEALTHY } else { &UNHEALTHY };
+        answers.add(1);
         let health = json!({"health": reason.is_none().to_string(), "reason": reason.unwrap_or_default()});
         return Some(text_response(code, "application/json", health.to_string()));
     }

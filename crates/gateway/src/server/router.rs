@@ -17,7 +17,7 @@ use crate::lease;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::limits::request_size::max_message_bytes;
 use crate::maintenance::snapshot;
-use crate::metrics::client_timeout;
+use crate::metrics::activity;
 use crate::origin::Origin;
 use crate::server::health;
 use crate::settings::RETRY_PAUSE;
@@ -151,6 +151,12 @@ fn route<'a>(
 ) -> ResponseFuture<'a> {
     match reader.path() {
         "/etcdserverpb.KV/Range" => async move { ctx.range_unary(reader.unary().await?).await }.boxed(),
+        "/etcdserverpb.KV/Txn" => async move {
+            let response = ctx.txn(reader.unary().await?).await?;
+            activity::count_operations(&response);
+            grpc::unary_charged(&ctx.limiter, &response)
+        }
+        .boxed(),
         "/etcdserverpb.KV/RangeStream" => async move {
             let (pages, reservation) = ctx.range_stream(reader.unary().await?).await?;
             let response = streaming_response(ctx, origin.clone(), Guards::default(), one_by_one(pages));
@@ -158,7 +164,8 @@ fn route<'a>(
         }
         .boxed(),
         "/etcdserverpb.Watch/Watch" => async move {
-            let batches = watch::watch(Arc::clone(&ctx), origin.clone(), reader.streaming());
+            let batches =
+                watch::watch(Arc::clone(&ctx), origin.clone(), guards.login.clone(), reader.streaming());
             Ok(streaming_response(ctx, origin.clone(), guards, batches))
         }
         .boxed(),
@@ -170,11 +177,6 @@ fn route<'a>(
         "/v3electionpb.Election/Observe" => async move {
             let leaders = election::observe(Arc::clone(&ctx), &reader.unary().await?);
             Ok(streaming_response(ctx, origin.clone(), guards, one_by_one(leaders)))
-        }
-        .boxed(),
-        "/etcdserverpb.Maintenance/Defragment" => async move {
-            let patience = client_timeout(reader.headers());
-            grpc::unary_charged(&ctx.limiter, &ctx.defragment(reader.unary().await?, patience).await?)
         }
         .boxed(),
         "/v3lockpb.Lock/Lock" => async move {
@@ -225,7 +227,6 @@ fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'
     calls! {
         "/etcdserverpb.KV/Put" => put,
         "/etcdserverpb.KV/DeleteRange" => delete_range,
-        "/etcdserverpb.KV/Txn" => txn,
         "/etcdserverpb.KV/Compact" => compact,
         "/etcdserverpb.Lease/LeaseGrant" => lease_grant,
         "/etcdserverpb.Lease/LeaseRevoke" => lease_revoke,
@@ -238,6 +239,7 @@ fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'
         "/etcdserverpb.Cluster/MemberPromote" => member_promote,
         "/etcdserverpb.Maintenance/Alarm" => alarm,
         "/etcdserverpb.Maintenance/Status" => status,
+        "/etcdserverpb.Maintenance/Defragment" => defragment,
         "/etcdserverpb.Maintenance/Hash" => hash,
         "/etcdserverpb.Maintenance/HashKV" => hash_kv,
         "/etcdserverpb.Maintenance/MoveLeader" => move_leader,

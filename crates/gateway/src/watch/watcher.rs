@@ -2,7 +2,6 @@
 //! clients accept.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision, WatchEvent};
@@ -19,7 +18,7 @@ use crate::convert::{etcd_revision, parse_revision};
 use crate::error::EtcdError;
 use crate::grpc::WithTail;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
-use crate::metrics::OPEN_WATCHES;
+use crate::metrics::activity::{Counted, OPEN_WATCHES, SENT_EVENTS, SLOW_WATCHES};
 use crate::origin::Origin;
 use crate::shared_watch::{Changes, Events, SharedWatch};
 
@@ -73,12 +72,7 @@ pub(super) struct Watcher {
     notify_at: Instant,
     /// The number of its responses with events.
     responses: usize,
-}
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        OPEN_WATCHES.fetch_sub(1, Ordering::Relaxed);
-    }
+    _open: Counted,
 }
 
 impl Watcher {
@@ -94,7 +88,6 @@ impl Watcher {
         let after =
             parse_revision(request.start_revision).map_or(now, |first| Revision(first.0.saturating_sub(1)));
         let changes = SharedWatch::new(ctx.client.clone(), Arc::clone(&ctx.watch_polls), keys, after);
-        OPEN_WATCHES.fetch_add(1, Ordering::Relaxed);
         Watcher {
             id,
             notify_at: Instant::now() + ctx.membership.settings().watch_progress_notify_interval,
@@ -108,6 +101,7 @@ impl Watcher {
             fetched: after,
             responses: 0,
             sent: after.min(now),
+            _open: OPEN_WATCHES.enter(),
         }
     }
 
@@ -169,6 +163,7 @@ impl Watcher {
         let hides_previous =
             self.request.prev_kv && self.after < now && self.compaction_of(self.after).await.is_some();
 
+        let _slow = (self.fetched < now).then(|| SLOW_WATCHES.enter());
         for _ in 0..CATCH_UP_BATCHES.get() {
             let mut reservation = self.ctx.limiter.empty_reservation();
             if self.fetched < now && reservation.grow_refetchable(memory_bytes(&self.events)) {
@@ -214,7 +209,7 @@ impl Watcher {
             Box::pin(self.buffer(changes)).await?;
             return Box::pin(self.send_all()).await;
         };
-        drop(changes);
+        SENT_EVENTS.add(changes.map_or(0, |changes| changes.events.len()));
         self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;
         self.fetched = self.changes.revision();
         self.sent = self.sent.max(self.fetched);
@@ -341,6 +336,7 @@ impl Watcher {
         } else {
             (self.fetched, self.events) = (Revision(first.revision.0 - 1), Vec::new());
             self.changes.rewind(self.fetched);
+            let _slow = SLOW_WATCHES.enter();
             let overdraft = Box::pin(self.sender.overdraft()).await;
             while self.fetched < up_to {
                 Box::pin(self.fetch_batch()).await?;
@@ -365,6 +361,7 @@ impl Watcher {
         if responses.is_empty() {
             return Ok(());
         }
+        SENT_EVENTS.add(responses.iter().map(|response| response.events.len()).sum());
         self.responses += responses.len();
         self.postpone_progress();
         self.sender.send(Ok(responses), charge).await

@@ -73,6 +73,8 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
     for (name, count) in [
         ("etcd_server_has_leader", " 0"),
         ("etcd_debugging_mvcc_watcher_total", " 1"),
+        ("etcd_debugging_mvcc_watch_stream_total", " 1"),
+        ("etcd_server_health_failures", " 1"),
         (r#"grpc_server_started_total{grpc_method="Watch",grpc_service="etcd"#, " 2"),
         (r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Check""#, " 1"),
         (r#"grpc_server_handled_total{grpc_code="Unavailable",grpc_method="Watch",grpc_service="etcd"#, " 1"),

@@ -21,7 +21,7 @@ const POSITIVE: &str = "etcd_disk_backend_commit_duration_seconds_bucket etcd_di
     etcd_network_peer_round_trip_time_seconds_bucket etcd_server_has_leader etcd_server_leader_changes_seen_total \
     etcd_server_proposals_applied_total etcd_server_proposals_committed_total etcd_server_quota_backend_bytes \
     etcd_mvcc_db_total_size_in_bytes etcd_mvcc_db_total_size_in_use_in_bytes grpc_server_handled_total \
-    grpc_server_handling_seconds_bucket grpc_server_started_total process_resident_memory_bytes";
+    grpc_server_handling_seconds_bucket grpc_server_started_total etcd_network_active_peers process_resident_memory_bytes";
 
 /// The response to a request without a body.
 fn get(mut stream: impl Read + Write, path: &str) -> String {

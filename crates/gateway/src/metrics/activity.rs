@@ -1,0 +1,129 @@
+//! What the clients of this gateway have done, under the names of etcd's store, leases and probes.
+//!
+//! Most figures follow from the [counters of calls](super::calls), so a put or get counts nothing
+//! twice. Each member of etcd counts the writes of all; here, the sum over the gateways does.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use synod_console::MetricsPage;
+use tonic::Code;
+
+use super::calls::{MILLISECOND_US, SECOND_US, counters_of};
+use crate::api::etcdserverpb::TxnResponse;
+use crate::api::etcdserverpb::response_op::Response;
+
+/// The time after which etcd calls a read index slow, in microseconds.
+const SLOW_READ_US: u64 = 500_000;
+
+pub(crate) static OPEN_WATCHES: Count = Count::new();
+/// The watches that are fetching events which they are behind with.
+pub(crate) static SLOW_WATCHES: Count = Count::new();
+pub(crate) static SENT_EVENTS: Count = Count::new();
+pub(crate) static RENEWALS: Count = Count::new();
+/// The answers of `/health`.
+pub(crate) static HEALTHY: Count = Count::new();
+pub(crate) static UNHEALTHY: Count = Count::new();
+/// The operations that transactions have run.
+static TXN_PUTS: Count = Count::new();
+static TXN_DELETES: Count = Count::new();
+static TXN_RANGES: Count = Count::new();
+
+/// A counter or gauge of this process.
+pub(crate) struct Count(AtomicU64);
+
+/// Counts as one until it is dropped.
+pub(crate) struct Counted(&'static Count);
+
+impl Count {
+    const fn new() -> Count {
+        Count(AtomicU64::new(0))
+    }
+
+    pub(crate) fn add(&self, count: usize) {
+        self.0.fetch_add(count as u64, Relaxed);
+    }
+
+    pub(crate) fn enter(&'static self) -> Counted {
+        self.add(1);
+        Counted(self)
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Counts the operations that a call of Txn has run.
+pub(crate) fn count_operations(txn: &TxnResponse) {
+    for response in txn.responses.iter().filter_map(|operation| operation.response.as_ref()) {
+        match response {
+            Response::ResponsePut(_) => TXN_PUTS.add(1),
+            Response::ResponseDeleteRange(_) => TXN_DELETES.add(1),
+            Response::ResponseRange(_) => TXN_RANGES.add(1),
+            Response::ResponseTxn(inner) => count_operations(inner),
+        }
+    }
+}
+
+pub(super) fn render(page: &mut MetricsPage) {
+    let done = |method| counters_of(method).ended_with(Code::Ok);
+    for (name, count) in [
+        ("put", done("KV/Put") + TXN_PUTS.get()),
+        ("delete", done("KV/DeleteRange") + TXN_DELETES.get()),
+        ("range", done("KV/Range") + done("KV/RangeStream") + TXN_RANGES.get()),
+        ("txn", done("KV/Txn")),
+    ] {
+        // Dashboards for etcd 3.3 have the second name.
+        for prefix in ["etcd_mvcc", "etcd_debugging_mvcc"] {
+            page.counter(&format!("{prefix}_{name}_total"), "Such operations of this gateway's clients.")
+                .value(count as f64);
+        }
+    }
+
+    let ranges = counters_of("KV/Range");
+    for (name, help, count) in [
+        ("server_slow_read_indexes_total", "Ranges that took over 0.5 s.", ranges.slower_than(SLOW_READ_US)),
+        (
+            "server_read_indexes_failed_total",
+            "Ranges without an answer.",
+            ranges.ended_with(Code::Unavailable),
+        ),
+        ("server_health_success", "Good answers of /health.", HEALTHY.get()),
+        ("server_health_failures", "Bad answers of /health.", UNHEALTHY.get()),
+        ("server_learner_promote_successes", "Members promoted here.", done("Cluster/MemberPromote")),
+        ("debugging_lease_granted_total", "Leases granted here.", done("Lease/LeaseGrant")),
+        ("debugging_lease_revoked_total", "Leases revoked here.", done("Lease/LeaseRevoke")),
+        ("debugging_lease_renewed_total", "Leases renewed here.", RENEWALS.get()),
+        ("debugging_mvcc_events_total", "Events sent to watches.", SENT_EVENTS.get()),
+    ] {
+        page.counter(&format!("etcd_{name}"), help).value(count as f64);
+    }
+
+    for (name, help, count) in [
+        ("debugging_mvcc_watcher_total", "Open watches.", OPEN_WATCHES.get()),
+        ("debugging_mvcc_slow_watcher_total", "Watches that are behind.", SLOW_WATCHES.get()),
+        ("debugging_mvcc_watch_stream_total", "Open streams of watches.", counters_of("Watch/Watch").open()),
+        ("disk_defrag_inflight", "Open calls of Defragment.", counters_of("Maintenance/Defragment").open()),
+    ] {
+        page.gauge(&format!("etcd_{name}"), help).value(count as f64);
+    }
+
+    for (name, method, unit_us) in [
+        ("disk_backend_defrag_duration_seconds", "Maintenance/Defragment", SECOND_US),
+        ("disk_backend_snapshot_duration_seconds", "Maintenance/Snapshot", SECOND_US),
+        ("debugging_snap_save_total_duration_seconds", "Maintenance/Snapshot", SECOND_US),
+        ("mvcc_hash_duration_seconds", "Maintenance/Hash", SECOND_US),
+        ("mvcc_hash_rev_duration_seconds", "Maintenance/HashKV", SECOND_US),
+        ("debugging_mvcc_db_compaction_total_duration_milliseconds", "KV/Compact", MILLISECOND_US),
+    ] {
+        page.histograms(&format!("etcd_{name}"), &format!("How long calls of {method} took."));
+        counters_of(method).add_latencies(page, [], unit_us);
+    }
+}
