@@ -17,7 +17,7 @@ use crate::api::etcdserverpb::{
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
     MemberUpdateResponse, ResponseHeader,
 };
-use crate::context::CallContext;
+use crate::context::{Audience, CallContext};
 use crate::error::EtcdError;
 use crate::membership::for_clients;
 use crate::settings::REQUEST_TIMEOUT;
@@ -40,7 +40,8 @@ impl CallContext {
         };
 
         // These share one quorum read.
-        let (known, current, is_current) = try_join3(self.refresh_status(), current, is_current).await?;
+        let (known, current, is_current) =
+            try_join3(self.refresh_status(Audience::Identified), current, is_current).await?;
         let revision = current.unwrap_or(known.value);
 
         if !is_current && let Some(registry) = registry {

@@ -34,9 +34,15 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The metadata with which a client asks to fail at once while there is no leader.
-pub(crate) static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
-/// The same in a JSON request.
-pub(crate) static JSON_HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
+static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+
+/// Who may make a call that needs no right to any key, while logins are on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Users,
+    /// Also the holder of a certificate whose [subject](CallContext::subject) is no user.
+    Identified,
+}
 
 /// What a service needs to handle a call: the caller's client and limits, and the gateway's shared
 /// state. There is one for each user on a thread, and one for the anonymous calls of each
@@ -116,6 +122,11 @@ impl CallContext {
         self.actor.borrowed().name()
     }
 
+    /// The common name of the certificate, if that identifies the caller. It needn't be a user's.
+    pub(crate) fn subject(&self) -> Option<&str> {
+        if let Actor::Login { user, since: None } = &self.actor { Some(user) } else { None }
+    }
+
     /// The current revision, from a linearizable read.
     pub(crate) async fn current_revision(&self) -> Result<Revision, EtcdError> {
         let client = self.admin_client.with_deadline(self.membership.poller().read_timeout(REQUEST_TIMEOUT));
@@ -188,11 +199,38 @@ impl CallContext {
 
     pub(crate) async fn rights_with(&self, consistency: Consistency) -> Result<(Rights, bool), EtcdError> {
         let _job = self.limiter.begin_job().await;
-        let rights = self.client.rights_with(consistency).await?;
+        // Every user may read its own rights.
+        let rights =
+            self.client.rights_with(consistency).await.map_err(|error| self.as_no_user(error.into()))?;
         let is_auth_disabled = !rights.login && !matches!(self.actor, Actor::User(_));
         let user = rights.users.get(self.user());
         let is_root = is_auth_disabled || user.is_some_and(|user| user.roles.contains(ROOT));
         Ok((rights, is_root))
+    }
+
+    /// etcd's error in a call for root, after a check that every existing user passes has failed.
+    fn as_no_user(&self, error: EtcdError) -> EtcdError {
+        match (error, self.subject()) {
+            (EtcdError::Denied, Some("")) => EtcdError::NotLoggedIn,
+            (EtcdError::Denied, Some(_)) => EtcdError::UnknownCaller,
+            (error, _) => error,
+        }
+    }
+
+    /// Refuses a certificate that names no user, as etcd does in the calls that it keeps for root.
+    pub(crate) async fn check_subject(&self) -> Result<(), EtcdError> {
+        if self.subject().is_none() {
+            return Ok(());
+        }
+        self.admit(Audience::Users, Consistency::Linearizable).await
+    }
+
+    /// Refuses a caller outside this audience.
+    pub(crate) async fn admit(&self, audience: Audience, consistency: Consistency) -> Result<(), EtcdError> {
+        if audience == Audience::Identified && self.subject().is_some() {
+            return Ok(());
+        }
+        self.check_login(consistency).await.map_err(|error| self.as_no_user(error))
     }
 
     /// Fails unless the caller has root's rights. Returns all users and roles.
@@ -216,11 +254,11 @@ impl CallContext {
 
     /// Checks the login, and refreshes the poller. Returns the current revision, or without a
     /// quorum that of some learner.
-    pub(crate) async fn refresh_status(&self) -> Result<At<Revision>, EtcdError> {
+    pub(crate) async fn refresh_status(&self, audience: Audience) -> Result<At<Revision>, EtcdError> {
         let mark = self.membership.poller().high_water().get();
         let short_client = self.admin_client.with_deadline(QUORUM_TIMEOUT);
         let newest = self.membership.poller().while_has_leader(async {
-            let login = self.check_login(Consistency::Linearizable).map(Ok);
+            let login = self.admit(audience, Consistency::Linearizable).map(Ok);
             Ok(try_join(short_client.record("", Consistency::Linearizable), login).await?)
         });
 
@@ -228,7 +266,7 @@ impl CallContext {
             Ok((newest, login)) => login.map(|()| (newest, Consistency::Linearizable))?,
             Err(_) => {
                 let known = self.admin_client.record("", Consistency::Stale).await?;
-                self.check_login(Consistency::Stale).await?;
+                self.admit(audience, Consistency::Stale).await?;
                 (known, Consistency::Stale)
             }
         };

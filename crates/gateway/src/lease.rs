@@ -23,11 +23,12 @@ use crate::api::etcdserverpb::{
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
-use crate::context::CallContext;
+use crate::context::{Audience, CallContext};
 use crate::convert::{etcd_lease_id, parse_lease_id};
 use crate::error::EtcdError;
 use crate::grpc::Requests;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use crate::metrics::activity::RENEWALS;
 use crate::settings::RETRY_PAUSE;
 
 /// The range of TTLs. A shorter TTL is raised, and a longer one is refused.
@@ -84,8 +85,8 @@ impl CallContext {
         let keys = OptionFuture::from(id.filter(|_| request.keys).map(|id| self.keys_of_lease(id)));
         // Together they share a quorum read.
         let revision = self.revision(Consistency::Linearizable);
-        let (login, found, keys, revision) =
-            join4(self.check_login(Consistency::Linearizable), found, keys, revision).await;
+        let login = self.admit(Audience::Identified, Consistency::Linearizable);
+        let (login, found, keys, revision) = join4(login, found, keys, revision).await;
         login?;
 
         let header = self.header(revision?);
@@ -115,9 +116,18 @@ impl CallContext {
         &self,
         LeaseLeasesRequest {}: LeaseLeasesRequest,
     ) -> Result<LeaseLeasesResponse, EtcdError> {
-        self.check_login(Consistency::Linearizable).await?;
+        let is_user = match self.check_login(Consistency::Linearizable).await {
+            Err(EtcdError::Denied) if self.subject().is_some() => false,
+            checked => checked.map(|()| true)?,
+        };
+
+        // etcd asks for the right to read all attached keys. Only root is told how many there are.
         let _job = self.limiter.begin_job().await;
-        let leases = self.client.leases().await?;
+        let leases = if is_user { &self.client } else { &self.admin_client }.leases().await?;
+        if !is_user && leases.iter().any(|info| info.keys > 0) {
+            return Err(EtcdError::Denied);
+        }
+
         let leases = leases.iter().map(|info| LeaseStatus { id: etcd_lease_id(Some(info.lease)) }).collect();
         Ok(LeaseLeasesResponse { header: self.header(self.current_revision().await?), leases })
     }
@@ -140,6 +150,7 @@ impl CallContext {
             }
         };
 
+        RENEWALS.add(ttls_ms.iter().flatten().count());
         let header = self.header(revision);
         let mut ttls_ms = ttls_ms.into_iter();
         let response = |id| {

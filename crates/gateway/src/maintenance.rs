@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{join, try_join};
 use synod_client::{At, CallError, Consistency, Failure, KeyRange, Refusal, Slot};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use tonic::Status;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -20,7 +20,7 @@ use crate::api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, StatusRequest, StatusResponse,
 };
-use crate::context::CallContext;
+use crate::context::{Audience, CallContext};
 use crate::convert::{etcd_revision, parse_enum, parse_revision, to_i64};
 use crate::error::EtcdError;
 use crate::membership::condition::Condition;
@@ -34,7 +34,7 @@ impl CallContext {
         let action = parse_enum("action", request.action)?;
         let checked = async {
             match action {
-                AlarmAction::Get => self.check_login(Consistency::Linearizable).await?,
+                AlarmAction::Get => self.admit(Audience::Identified, Consistency::Linearizable).await?,
                 AlarmAction::Activate | AlarmAction::Deactivate => _ = self.check_root().await?,
             }
             self.membership.poller().refresh_unless_busy().await;
@@ -91,7 +91,7 @@ impl CallContext {
         // The empty key is the only one that a loading cluster answers.
         let other_key = self.admin_client.record("\0", Consistency::Stale).map(Ok);
         let (At { value: revision, slot: Slot(slot) }, other_key) =
-            try_join(self.refresh_status(), other_key).await?;
+            try_join(self.refresh_status(Audience::Users), other_key).await?;
 
         let poller = self.membership.poller();
         let size = to_i64(poller.bytes());
@@ -122,26 +122,18 @@ impl CallContext {
     }
 
     /// Has all learners give back disk space, since the size in a status may be that of any. Tools
-    /// read that size next, so it waits for them, but not beyond the caller's `deadline`.
+    /// read that size next, so it waits for them. As in etcd, a caller whose deadline passes first
+    /// gets no success, and the work goes on.
     pub(crate) async fn defragment(
         &self,
         DefragmentRequest {}: DefragmentRequest,
-        deadline: Option<Duration>,
     ) -> Result<DefragmentResponse, EtcdError> {
-        let began = Instant::now();
         self.check_root().await?;
-        let slot = self.refresh_status().await?.slot;
+        let slot = self.refresh_status(Audience::Users).await?.slot;
 
-        let work = async {
-            let cluster = self.membership.poller().with_members(self.membership.cluster());
-            let full = synod_operator::defragment(&cluster, slot).await;
-            self.membership.poller().refresh().await;
-            full
-        };
-        let full = match deadline {
-            Some(deadline) => timeout_at(began + deadline / 4 * 3, work).await.unwrap_or_default(),
-            None => work.await,
-        };
+        let cluster = self.membership.poller().with_members(self.membership.cluster());
+        let full = synod_operator::defragment(&cluster, slot).await;
+        self.membership.poller().refresh().await;
         if let Some(learner) = full.first() {
             return Err(EtcdError::Other(Status::failed_precondition(format!(
                 "no space to defragment: learner {learner} needs room for a copy of its live data; nothing is lost; free space in its data directory"

@@ -55,6 +55,7 @@ impl CallContext {
     /// Compacts the MVCC history before a revision. That is optional here: each learner keeps only
     /// a limited history, by default ten minutes.
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, EtcdError> {
+        self.check_subject().await?;
         if request.revision < 0 {
             self.check_login(Consistency::Linearizable).await?;
             return Err(EtcdError::Compacted);

@@ -2,8 +2,8 @@
 
 use std::error::Error;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -47,6 +47,9 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const IGNORED_SUBJECT: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
+/// For etcd, a certificate without a common name identifies its holder too, as no existing user.
+static NAMELESS: ClientIdentity = ClientIdentity::Subject(Some(String::new()));
+
 type ConnectionError = Box<dyn Error + Send + Sync>;
 
 /// What the calls on a connection share.
@@ -58,6 +61,8 @@ struct Connection {
     identity: ClientIdentity,
     /// The context for calls that name no user.
     anonymous: Arc<CallContext>,
+    /// The context for calls of [`NAMELESS`].
+    nameless: OnceLock<Arc<CallContext>>,
     /// Whether the connection came over loopback, without TLS.
     is_local: bool,
     port: Arc<PortPlan>,
@@ -104,6 +109,7 @@ pub(crate) async fn serve(
         peer,
         identity: reader.client_identity(&port.config.cluster),
         anonymous,
+        nameless: OnceLock::new(),
         is_local: is_loopback && !reader.is_encrypted(),
         port,
         is_active: Arc::default(),
@@ -176,14 +182,24 @@ impl Connection {
 
     /// Whom the certificate names in this call.
     fn identity_in(&self, request: &Request<Body>, is_grpc: bool) -> &ClientIdentity {
-        let ClientIdentity::Subject(Some(_)) = &self.identity else { return &self.identity };
+        let ClientIdentity::Subject(name) = &self.identity else { return &self.identity };
         let counts = match self.port.rules.subject_counts {
-            SubjectCounts::Always => true,
+            SubjectCounts::Always => name.is_some(),
             // A proxy that translates JSON has that header, and a certificate of its own.
             SubjectCounts::InGrpc => is_grpc && !request.headers().contains_key("grpcgateway-accept"),
             SubjectCounts::Never => false,
         };
-        if counts { &self.identity } else { &ClientIdentity::Subject(None) }
+        if !counts {
+            return &ClientIdentity::Subject(None);
+        }
+        if name.is_some() { &self.identity } else { &NAMELESS }
+    }
+
+    /// Certificates without a name have nothing in common, so each has the limits of its address.
+    fn limited_by_address(&self, nameless: &CallContext) -> Arc<CallContext> {
+        Arc::clone(self.nameless.get_or_init(|| {
+            Arc::new(CallContext { limiter: Arc::clone(&self.anonymous.limiter), ..nameless.clone() })
+        }))
     }
 
     /// Whether the certificate names a user that wouldn't count in JSON, while logins are on.
@@ -242,8 +258,11 @@ impl Connection {
         if config.only_health || !is_served {
             return not_found();
         }
-        if !is_grpc && Box::pin(self.would_ignore_subject()).await {
-            return text_response(StatusCode::BAD_REQUEST, "text/plain", IGNORED_SUBJECT.into());
+        if !is_grpc {
+            if Box::pin(self.would_ignore_subject()).await {
+                return text_response(StatusCode::BAD_REQUEST, "text/plain", IGNORED_SUBJECT.into());
+            }
+            json::metadata::rename(request.headers_mut());
         }
 
         let identity = self.identity_in(&request, !is_web);
@@ -266,6 +285,7 @@ impl Connection {
         };
 
         let ctx = match found {
+            Ok(ctx) if ctx.subject() == Some("") => self.limited_by_address(&ctx),
             Ok(ctx) => ctx,
             Err(error @ EtcdError::BadToken) if is_watch => {
                 origin.log_denial(&claimed_user(identity, request.headers()), &error.into());
