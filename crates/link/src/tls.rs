@@ -37,13 +37,19 @@ macro_rules! signatures_by_authority {
 
 mod any_member;
 mod crypto;
+mod der;
 mod errors;
+mod expiry;
 mod external;
 mod fields;
+mod fuzzing;
 mod identity;
 pub mod inspect;
+mod names;
+mod policies;
 mod reload;
 mod restrictions;
+mod stand_in;
 mod trust;
 
 use std::fmt;
@@ -52,22 +58,23 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use rustls::client::{Resumption, verify_server_name};
+use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 use synod_protocol::cluster::{Cluster, Protection};
 use synod_protocol::ids::{ClientId, NodeId};
-use webpki::EndEntityCert;
 
 pub(crate) use errors::{Mismatch, describe, to_io_error};
-pub use external::ExternalCertificates;
+pub use expiry::EXPIRY_WARNING_DAYS;
+use expiry::Expiry;
+pub use external::{ExternalCertificates, etcd_client_config};
 use fields::Fields;
+pub use fuzzing::walk_der;
 pub use identity::ClientIdentity;
 use restrictions::ServerAt;
 use trust::Trust;
@@ -130,8 +137,8 @@ pub(crate) struct Credentials {
     /// Verifies the certificates of peers.
     verifier: Arc<dyn ClientCertVerifier>,
     source: Arc<Source>,
-    /// When the certificate expires for other processes, if they verify it.
-    expiry: Option<UnixTime>,
+    /// The first end among the certificates that these rely on.
+    expiry: Option<Expiry>,
     /// Verifies servers by their hosts, if the certificates are external.
     by_host: Option<ServerAt>,
     external: Option<Arc<ExternalCertificates>>,
@@ -143,6 +150,25 @@ struct Source {
     file: PathBuf,
     /// The name that other processes verify, if they do.
     name: Option<String>,
+}
+
+impl Source {
+    /// That of `holder`, if the cluster's connections are encrypted.
+    fn of(cluster: &Cluster, holder: &str) -> Option<Source> {
+        let Protection::Tls(directory) = &cluster.protection else { return None };
+        Some(Source {
+            file: directory.join(format!("{holder}.pem")),
+            name: Some(certified_name(holder, &cluster.name)),
+        })
+    }
+
+    /// That of a gateway, if the connections of etcd's clients are encrypted.
+    fn of_gateway(cluster: &Cluster) -> Option<Source> {
+        match &cluster.gateway_tls {
+            Some(directory) => Some(Source { file: directory.join(format!("{GATEWAY}.pem")), name: None }),
+            None => Source::of(cluster, GATEWAY),
+        }
+    }
 }
 
 /// The ALPN name of HTTP.
@@ -166,14 +192,25 @@ pub fn certified_name(holder: &str, cluster: &str) -> String {
     format!("{holder}.{cluster}.synod.internal")
 }
 
-/// When a process's certificate expires, in seconds since 1970; `None` if its cluster has no TLS.
+/// When a process's certificate expires, or an authority that it relies on, in seconds since 1970;
+/// `None` if its cluster has no TLS.
 ///
 /// # Errors
 /// If it has no usable certificate.
 pub fn certificate_expiry(cluster: &Cluster, node: NodeId) -> Result<Option<u64>, CredentialsError> {
     Ok(credentials(cluster, &holder(node))?
         .and_then(|credentials| credentials.expiry)
-        .map(|expiry| expiry.as_secs()))
+        .map(|expiry| expiry.at))
+}
+
+/// Like [`certificate_expiry`], but also counts the certificates of the gateway and of the clients
+/// that run in this process. If that end is near, the log names the certificate.
+pub fn report_expiry(cluster: &Cluster, node: NodeId) -> Option<u64> {
+    let beside = [Source::of(cluster, &holder(ClientId(0).into())), Source::of_gateway(cluster)];
+    let in_use =
+        beside.into_iter().flatten().filter(Source::is_loaded).chain(Source::of(cluster, &holder(node)));
+    let ends = in_use.filter_map(|source| source.latest().ok()?.expiry);
+    ends.inspect(Expiry::warn_if_near).map(|expiry| expiry.at).min()
 }
 
 /// Checks the certificates of a gateway: the one for the cluster, and the one for etcd's clients.
@@ -187,22 +224,17 @@ pub fn check_gateway_credentials(cluster: &Cluster) -> Result<(), CredentialsErr
 
 /// The current credentials of `holder`, if the cluster's connections are encrypted.
 pub(crate) fn credentials(cluster: &Cluster, holder: &str) -> Result<Option<Credentials>, CredentialsError> {
-    let Protection::Tls(directory) = &cluster.protection else { return Ok(None) };
-    latest(directory, holder, Some(&certified_name(holder, &cluster.name))).map(Some)
+    Source::of(cluster, holder).as_ref().map(latest).transpose()
 }
 
 /// The credentials that a gateway presents to etcd's clients, if their connections are encrypted.
 pub(crate) fn gateway_credentials(cluster: &Cluster) -> Result<Option<Credentials>, CredentialsError> {
-    match &cluster.gateway_tls {
-        Some(directory) => latest(directory, GATEWAY, None).map(Some),
-        None => credentials(cluster, GATEWAY),
-    }
+    Source::of_gateway(cluster).as_ref().map(latest).transpose()
 }
 
-/// The latest usable credentials of `holder`. Without a `name`, other processes don't verify them.
-fn latest(directory: &Path, holder: &str, name: Option<&str>) -> Result<Credentials, CredentialsError> {
+fn latest(source: &Source) -> Result<Credentials, CredentialsError> {
     check_provider()?;
-    Source { file: directory.join(format!("{holder}.pem")), name: name.map(Into::into) }.latest()
+    source.latest()
 }
 
 /// Loads the credentials in `file`. Without an `authority`, clients need no certificate.
@@ -237,7 +269,14 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     if let Some(name) = name.filter(|name| !is_holders(name)) {
         return Err(refuse(file, format!("it isn't the certificate of {name}")));
     }
-    let expiry = name.map(|_| expiry(&*verifier, &chain)).transpose().map_err(own)?;
+    if name.is_some() {
+        verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(own)?;
+    }
+
+    let trusted = trust.as_deref().map_or(&[][..], Trust::certificates);
+    let of_authorities = authority.and_then(|authority| Expiry::of_authorities(authority, trusted));
+    let expiry = Expiry::of_chain(file, &chain, trusted).into_iter().chain(of_authorities).min();
+    let identity = stand_in::certified_key(chain, key, &provider).map_err(own)?;
 
     // Some of etcd's clients know only TLS 1.2, or only NIST's curves.
     let is_gateway = file.file_stem() == Some(GATEWAY.as_ref());
@@ -246,8 +285,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         .with_protocol_versions(if is_gateway { rustls::ALL_VERSIONS } else { &tls13 })
         .map_err(own)?
         .with_client_cert_verifier(Arc::clone(&verifier))
-        .with_single_cert(chain.clone(), key.clone_key())
-        .map_err(own)?;
+        .with_cert_resolver(identity.clone());
     server.send_tls13_tickets = 0;
     server.session_storage = Arc::new(NoServerSessionStorage {});
     // Synod's own processes send no ALPN name.
@@ -260,8 +298,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         .with_protocol_versions(&tls13)
         .map_err(own)?
         .with_root_certificates(RootCertStore::empty())
-        .with_client_auth_cert(chain, key)
-        .map_err(own)?;
+        .with_client_cert_resolver(identity);
     if let Some(trust) = trust {
         client.dangerous().set_certificate_verifier(trust);
     }
@@ -277,25 +314,6 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         by_host: None,
         external: None,
     })
-}
-
-/// The first moment at which peers will refuse a certificate, by binary search. Fails if they
-/// refuse it now.
-fn expiry(
-    verifier: &dyn ClientCertVerifier,
-    chain: &[CertificateDer<'_>],
-) -> Result<UnixTime, rustls::Error> {
-    let at = |time| verifier.verify_client_cert(&chain[0], &chain[1..], time).map(drop);
-    at(UnixTime::now())?;
-    // No certificate lasts a hundred years.
-    let later =
-        |seconds| UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs() + seconds));
-    let (mut good, mut bad) = (0, 100 * 365 * 24 * 60 * 60);
-    while bad - good > 1 {
-        let middle = (good + bad) / 2;
-        *if at(later(middle)).is_ok() { &mut good } else { &mut bad } = middle;
-    }
-    Ok(later(bad))
 }
 
 /// The certificates in a file: at least one.
@@ -335,7 +353,7 @@ pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError>
         let labels = format!(".{}", name.strip_suffix(".synod.internal")?);
         Some(labels.rsplit_once(".client.")?.1.to_string())
     };
-    let found = EndEntityCert::try_from(&chain[0]).ok().and_then(|own| own.valid_dns_names().find_map(name));
+    let found = dns_names(&chain[0]).into_iter().find_map(name);
     found.ok_or_else(|| CredentialsError::new(&path, "it isn't a client's certificate".into()))
 }
 
@@ -349,26 +367,32 @@ fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     Fields::of(certificate)?.common_name
 }
 
+fn dns_names(certificate: &[u8]) -> Vec<&str> {
+    Fields::of(certificate).map(|fields| fields.names.valid_dns().collect()).unwrap_or_default()
+}
+
 /// The labels that precede `name` in the certificate's DNS name.
 fn user_under(certificate: &CertificateDer<'_>, name: &str) -> Option<String> {
-    let parsed = EndEntityCert::try_from(certificate).ok()?;
     // DNS names are case-insensitive.
     let suffix = name.to_lowercase();
     let user = |name: &str| Some(name.to_lowercase().strip_suffix(&suffix)?.strip_suffix('.')?.to_string());
-    parsed.valid_dns_names().find_map(user)
+    dns_names(certificate).into_iter().find_map(user)
 }
 
 /// Whether a certificate has this name.
 pub(crate) fn has_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
-    let parsed = ParsedCertificate::try_from(certificate);
-    let name = ServerName::try_from(name);
-    parsed.is_ok_and(|parsed| name.is_ok_and(|name| verify_server_name(&parsed, &name).is_ok()))
+    Fields::of(certificate).is_some_and(|fields| fields.names.cover(name))
 }
 
 impl Credentials {
     /// Whether certificates name hosts, and not processes.
     pub(crate) fn is_external(&self) -> bool {
         self.external.is_some()
+    }
+
+    /// Whether callers must show a certificate.
+    pub(crate) fn verifies_callers(&self) -> bool {
+        self.verifier.client_auth_mandatory()
     }
 
     /// Whether a verified external certificate may call as `from`. If so, returns the members to

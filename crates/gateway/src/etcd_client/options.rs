@@ -7,9 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::ServerName;
 use synod_client::rights::Secret;
 use synod_link::Socket;
 use tokio_rustls::TlsConnector;
@@ -96,30 +94,12 @@ impl ConnectOptions {
     }
 
     fn tls(&self, ca_file: &Path) -> Result<TlsConnector> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(ca_file)?);
-        let config =
-            ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
-        let config = config.with_safe_default_protocol_versions()?.with_root_certificates(roots);
-        let mut config = match &self.cert {
-            None => config.with_no_client_auth(),
-            Some(file) => {
-                let path = self.key.as_ref().unwrap_or(file);
-                let key = PrivateKeyDer::from_pem_file(path)
-                    .with_context(|| format!("no key in {}", path.display()))?;
-                config
-                    .with_client_auth_cert(certificates(file)?, key)
-                    .context("--cert and --key can't be used")?
-            }
-        };
+        let own =
+            self.cert.as_ref().map(|file| [file, self.key.as_ref().unwrap_or(file)].map(PathBuf::clone));
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let mut config = synod_link::etcd_client_config(ca_file, own, provider.into())
+            .context("--cacert, --cert or --key can't be used")?;
         config.alpn_protocols = vec![b"h2".into()];
         Ok(Arc::new(config).into())
     }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let chain = chain.with_context(|| format!("cannot read {}", path.display()))?;
-    ensure!(!chain.is_empty(), "{} has no certificate", path.display());
-    Ok(chain)
 }

@@ -9,7 +9,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
-use webpki::EndEntityCert;
+
+use super::dns_names;
 
 #[derive(Debug)]
 pub(super) struct AnyMember {
@@ -42,8 +43,7 @@ impl ServerCertVerifier for AnyMember {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.authority.verify_client_cert(certificate, intermediates, now)?;
-        let parsed = EndEntityCert::try_from(certificate).map_err(|_| CertificateError::BadEncoding)?;
-        let is_member = parsed.valid_dns_names().any(|name| names_member(name, &self.suffix));
+        let is_member = dns_names(certificate).iter().any(|name| names_member(name, &self.suffix));
         if is_member {
             Ok(ServerCertVerified::assertion())
         } else {

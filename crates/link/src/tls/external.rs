@@ -7,7 +7,6 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -15,15 +14,17 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{
     CertificateError, CipherSuite, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 use serde::{Deserialize, Serialize};
 
+use super::expiry::Expiry;
 use super::fields::{Fields, Side};
 use super::restrictions::{RestrictedClients, Restrictions, ServerAt, host_of, revoked_serials};
+use super::stand_in::certified_key;
 use super::trust::Trust;
 use super::{Credentials, CredentialsError, HTTP, Source, certificates, crypto, describe, has_name};
 
@@ -37,6 +38,10 @@ pub struct ExternalCertificates {
     pub client_identity: Option<[PathBuf; 2]>,
     /// The trusted authorities. Without them, callers need no certificate.
     pub authority: Option<PathBuf>,
+    /// The files and directories of the system's authorities. Without `authority`, they vouch for
+    /// the hosts that are dialed, and never for a caller. Release 0.1.3 refuses this key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub system_authorities: Vec<PathBuf>,
     /// A revocation list.
     pub revoked: Option<PathBuf>,
     /// Unless this is empty, the other side must have one of these common names.
@@ -87,7 +92,8 @@ impl ExternalCertificates {
     /// tells peers from clients just as well, and etcd takes a certificate that names no host.
     pub(super) fn must_name_host(&self, caller: &CertificateDer<'_>) -> bool {
         !self.skips_callers_hosts
-            && (self.allowed_common_names.is_empty() || Fields::of(caller).is_none_or(|it| it.names_hosts))
+            && (self.allowed_common_names.is_empty()
+                || Fields::of(caller).is_none_or(|it| it.names.has_hosts()))
     }
 
     /// Why peers can't take the certificates of the member at `address`, if that shows here. They
@@ -114,7 +120,8 @@ impl ExternalCertificates {
     /// The files that it refers to.
     pub(super) fn files(&self) -> impl Iterator<Item = &Path> {
         let identities = self.identity.iter().chain(self.client_identity.iter().flatten());
-        identities.chain(&self.authority).chain(&self.revoked).map(PathBuf::as_path)
+        let system = self.system_authorities.iter().filter(|place| place.exists());
+        identities.chain(&self.authority).chain(&self.revoked).chain(system).map(PathBuf::as_path)
     }
 
     pub(super) fn load(&self, source: Source) -> Result<Credentials, CredentialsError> {
@@ -123,12 +130,20 @@ impl ExternalCertificates {
 
         // Only a gateway's certificate has no name that members verify.
         let is_gateway = source.name.is_none();
-        let (verifier, by_host) = match &self.authority {
-            Some(authority) => {
-                self.verifiers(authority, &provider).map(|(clients, servers)| (clients, Some(servers)))?
-            }
-            None if is_gateway => (WebPkiClientVerifier::no_client_auth(), None),
-            None => return Err(refuse("members need an authority to verify each other".into())),
+        let trust = match &self.authority {
+            Some(authority) => Some(Trust::read(authority, &provider)?),
+            None if is_gateway => None,
+            None => Some(Trust::of_system(&self.system_authorities, &provider).ok_or_else(|| {
+                refuse("members need an authority to verify each other, and the system has none: give --peer-trusted-ca-file".into())
+            })?),
+        };
+        let expiry = self.expiry(trust.as_ref().map_or(&[], Trust::certificates))?;
+
+        let (clients, by_host) = trust.map(|trust| self.verifiers(trust.into())).transpose()?.unzip();
+        let verifier = match clients {
+            Some(clients) if self.authority.is_some() => clients,
+            // Anybody can get a certificate from one of the system's authorities.
+            Some(_) | None => WebPkiClientVerifier::no_client_auth(),
         };
 
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -151,8 +166,6 @@ impl ExternalCertificates {
             )?);
         client.resumption = Resumption::disabled();
 
-        let expiry = Fields::of(&certificates(&self.identity[0])?[0])
-            .map(|own| UnixTime::since_unix_epoch(Duration::from_secs(own.not_after)));
         Ok(Credentials {
             client: client.into(),
             server: server.into(),
@@ -162,6 +175,16 @@ impl ExternalCertificates {
             by_host,
             external: Some(self.clone().into()),
         })
+    }
+
+    /// Of the system's authorities, only those count that have signed its own certificates.
+    fn expiry(&self, trusted: &[CertificateDer<'_>]) -> Result<Option<Expiry>, CredentialsError> {
+        let mut ends =
+            Vec::from_iter(self.authority.as_ref().and_then(|file| Expiry::of_authorities(file, trusted)));
+        for [file, _] in self.client_identity.iter().chain([&self.identity]) {
+            ends.extend(Expiry::of_chain(file, &certificates(file)?, trusted));
+        }
+        Ok(ends.into_iter().min())
     }
 
     fn algorithms(&self) -> Result<(Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>), String> {
@@ -187,10 +210,8 @@ impl ExternalCertificates {
     /// The verifiers of clients and of servers.
     fn verifiers(
         &self,
-        authority: &Path,
-        provider: &Arc<CryptoProvider>,
+        trust: Arc<Trust>,
     ) -> Result<(Arc<dyn ClientCertVerifier>, ServerAt), CredentialsError> {
-        let trust = Arc::new(Trust::read(authority, provider)?);
         let serials = self.revoked.as_deref().map(revoked_serials).transpose()?.unwrap_or_default();
         let on_clients = Restrictions {
             revoked_serials: serials.clone(),
@@ -209,6 +230,30 @@ impl ExternalCertificates {
     }
 }
 
+/// The configuration for dialing an etcd as `etcdctl` does, with the files of a certificate and of
+/// its key if it needs one.
+///
+/// # Errors
+/// If a file can't be used.
+pub fn etcd_client_config(
+    authority: &Path,
+    own: Option<[PathBuf; 2]>,
+    provider: Arc<CryptoProvider>,
+) -> Result<ClientConfig, CredentialsError> {
+    let external = |error| CredentialsError { is_external: true, ..error };
+    let trust = Trust::read(authority, &provider).map_err(external)?;
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| external(CredentialsError::new(authority, describe(&error))))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(trust));
+
+    Ok(match own {
+        Some(files) => builder.with_client_cert_resolver(identity(&files, &provider).map_err(external)?),
+        None => builder.with_no_client_auth(),
+    })
+}
+
 /// Whether Go has this name for the suite. It also takes those of ChaCha20 without their hash.
 fn is_called(suite: CipherSuite, name: &str) -> bool {
     suite.as_str().map(|own| own.replace("TLS13_", "TLS_")).is_some_and(|own| {
@@ -225,11 +270,10 @@ fn identity(
     let secret = PrivateKeyDer::from_pem_slice(&text)
         .map_err(|_| CredentialsError::new(key, "it has no private key".into()))?;
 
-    let both = CertifiedKey::from_der(chain, secret, provider).map_err(|error| {
+    certified_key(chain, secret, provider).map_err(|error| {
         CredentialsError::new(
             certificate,
             format!("it can't be used with {}: {}", key.display(), describe(&error)),
         )
-    })?;
-    Ok(Arc::new(both.into()))
+    })
 }

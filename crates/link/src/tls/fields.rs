@@ -1,26 +1,29 @@
 //! The fields of a certificate that Go's `crypto/x509` judges, and webpki doesn't (RFC 5280, 4.1).
-//!
-//! It decodes only those, since x509-cert refuses whole certificates that Go takes, such as one
-//! with a long serial number.
 
-use std::collections::BTreeSet;
-
+use x509_cert::der::asn1::BitStringRef;
+use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::{rfc4519, rfc5280};
-use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
-use x509_cert::der::{AnyRef, Decode, Encode, Reader, SliceReader, Tag, Tagged};
-use x509_cert::ext::Extension;
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectAltName};
+use x509_cert::der::{AnyRef, Decode, Encode, Tag, Tagged};
 use x509_cert::time::Time;
 
-/// The extensions that may be critical.
-const UNDERSTOOD: [ObjectIdentifier; 7] = [
+use super::der::{Parts, content, count, items};
+use super::names::Names;
+use super::policies::Policies;
+
+/// The number of bits that a key usage has, and the index of `keyCertSign` among them.
+const KEY_USAGES: usize = 9;
+const KEY_CERT_SIGN: usize = 5;
+
+/// The extensions that may be critical, besides the alternative names.
+const UNDERSTOOD: [ObjectIdentifier; 9] = [
     rfc5280::ID_CE_BASIC_CONSTRAINTS,
     rfc5280::ID_CE_KEY_USAGE,
     rfc5280::ID_CE_EXT_KEY_USAGE,
-    rfc5280::ID_CE_SUBJECT_ALT_NAME,
     rfc5280::ID_CE_NAME_CONSTRAINTS,
     rfc5280::ID_CE_CERTIFICATE_POLICIES,
+    rfc5280::ID_CE_POLICY_MAPPINGS,
+    rfc5280::ID_CE_POLICY_CONSTRAINTS,
+    rfc5280::ID_CE_INHIBIT_ANY_POLICY,
     rfc5280::ID_CE_CRL_DISTRIBUTION_POINTS,
 ];
 
@@ -32,32 +35,23 @@ pub(super) enum Side {
 }
 
 #[derive(Debug)]
-pub(super) struct Fields {
-    pub(super) is_version_1: bool,
+pub(super) struct Fields<'a> {
+    pub(super) parts: Parts<'a>,
     /// In seconds since 1970. An earlier time counts as 0.
     pub(super) not_before: u64,
     pub(super) not_after: u64,
     /// The last one in the subject, as in Go. Absent if that is empty.
     pub(super) common_name: Option<String>,
-    /// Whether it has a DNS name or an IP address.
-    pub(super) names_hosts: bool,
-    has_negative_serial: bool,
-    constraints: Option<BasicConstraints>,
-    key_usage: Option<KeyUsage>,
-    purposes: Option<ExtendedKeyUsage>,
-    unknown_critical: Option<ObjectIdentifier>,
-}
-
-/// The items of a sequence, a set or an explicit tag.
-pub(super) fn items<'a>(outer: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
-    let mut reader = SliceReader::new(outer.value()).ok()?;
-    std::iter::from_fn(|| (!reader.is_finished()).then(|| AnyRef::decode(&mut reader).ok())).collect()
-}
-
-/// `None` if it is malformed, and `Some(None)` if it is absent.
-fn extension<'a, T: AssociatedOid + Decode<'a>>(all: &'a [Extension]) -> Option<Option<T>> {
-    let found = all.iter().find(|one| one.extn_id == T::OID);
-    found.map(|one| T::from_der(one.extn_value.as_bytes())).transpose().ok()
+    pub(super) names: Names<'a>,
+    pub(super) policies: Policies<'a>,
+    /// Whether it has `CA:TRUE`.
+    pub(super) is_authority: bool,
+    /// The path length: how many intermediates may be below it.
+    max_below: Option<u64>,
+    /// If no bit is set, the key may do everything.
+    key_usage: Vec<bool>,
+    /// The object identifiers in the extended key usage. If there is none, all are allowed.
+    purposes: Vec<&'a [u8]>,
 }
 
 fn seconds(time: &AnyRef<'_>) -> u64 {
@@ -84,44 +78,47 @@ fn common_name(subject: &AnyRef<'_>) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-impl Fields {
+impl<'a> Fields<'a> {
     /// `None` if the certificate is malformed.
-    pub(super) fn of(certificate: &[u8]) -> Option<Fields> {
-        let all = items(items(&AnyRef::from_der(certificate).ok()?)?.first()?)?;
-        // Version 1 has no version field, and begins with the serial number.
-        let is_version_1 = all.first()?.tag() == Tag::Integer;
-        let [serial, _algorithm, _issuer, validity, subject, _key, optional @ ..] =
-            &all[usize::from(!is_version_1)..]
-        else {
-            return None;
-        };
+    pub(super) fn of(certificate: &'a [u8]) -> Option<Fields<'a>> {
+        let parts = Parts::of(certificate)?;
+        let [not_before, not_after] = items(&parts.validity)?[..] else { return None };
 
-        let extensions: Vec<Extension> = match optional.last() {
-            Some(tagged) if tagged.tag().is_constructed() => Vec::from_der(tagged.value()).ok()?,
-            Some(_) | None => Vec::new(),
+        let (is_authority, max_below) = match parts.list(rfc5280::ID_CE_BASIC_CONSTRAINTS)?[..] {
+            [] => (false, None),
+            [length] if length.tag() == Tag::Integer => (false, Some(count(&length, Tag::Integer)?)),
+            [flag] => (flag.decode_as::<bool>().ok()?, None),
+            [flag, length] => (flag.decode_as::<bool>().ok()?, Some(count(&length, Tag::Integer)?)),
+            _ => return None,
         };
-        // No extension may occur twice (RFC 5280, 4.2).
-        if BTreeSet::from_iter(extensions.iter().map(|one| one.extn_id)).len() < extensions.len() {
-            return None;
-        }
+        let key_usage = match parts.extension(rfc5280::ID_CE_KEY_USAGE)? {
+            Some(usage) => usage.decode_as::<BitStringRef<'_>>().ok()?.bits().take(KEY_USAGES).collect(),
+            None => Vec::new(),
+        };
+        let purposes = parts.list(rfc5280::ID_CE_EXT_KEY_USAGE)?;
 
-        let [not_before, not_after] = items(validity)?[..] else { return None };
-        let is_host =
-            |name: &GeneralName| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_));
-        let mut critical = extensions.iter().filter(|one| one.critical).map(|one| one.extn_id);
         Some(Fields {
-            is_version_1,
             not_before: seconds(&not_before),
             not_after: seconds(&not_after),
-            common_name: common_name(subject),
-            names_hosts: extension(&extensions)
-                .is_none_or(|names| names.is_some_and(|SubjectAltName(names)| names.iter().any(is_host))),
-            has_negative_serial: *serial.value().first()? >= 0x80,
-            constraints: extension(&extensions)?,
-            key_usage: extension(&extensions)?,
-            purposes: extension(&extensions)?,
-            unknown_critical: critical.find(|id| !UNDERSTOOD.contains(id)),
+            common_name: common_name(&parts.subject),
+            names: Names::of(&parts)?,
+            policies: Policies::of(&parts)?,
+            is_authority,
+            max_below,
+            key_usage,
+            purposes: purposes
+                .iter()
+                .map(|one| content(one, Tag::ObjectIdentifier))
+                .collect::<Option<_>>()?,
+            parts,
         })
+    }
+
+    fn understands(&self, extension: &[u8]) -> bool {
+        if extension == rfc5280::ID_CE_SUBJECT_ALT_NAME.as_bytes() {
+            return !self.names.is_empty();
+        }
+        UNDERSTOOD.iter().any(|id| id.as_bytes() == extension)
     }
 
     /// Why no chain for this side may have this certificate, at whatever time. It is a predicate.
@@ -130,24 +127,27 @@ impl Fields {
             Side::Client => (rfc5280::ID_KP_CLIENT_AUTH, "clientAuth"),
             Side::Server => (rfc5280::ID_KP_SERVER_AUTH, "serverAuth"),
         };
-        let allows = |one: &ObjectIdentifier| [purpose, rfc5280::ANY_EXTENDED_KEY_USAGE].contains(one);
-        if self.purposes.as_ref().is_some_and(|purposes| !purposes.0.iter().any(allows)) {
+        let has = |id: ObjectIdentifier| self.purposes.contains(&id.as_bytes());
+        if !self.purposes.is_empty() && !has(purpose) && !has(rfc5280::ANY_EXTENDED_KEY_USAGE) {
             return Some(format!("lacks {name} in its extended key usage"));
         }
-        if self.has_negative_serial {
+        if self.parts.serial[0] >= 0x80 {
             return Some("has a negative serial number".into());
         }
-        self.unknown_critical.map(|id| format!("has the unknown critical extension {id}"))
+
+        let (id, _) =
+            self.parts.extensions.iter().find(|(id, it)| it.is_critical && !self.understands(id))?;
+        let id = ObjectIdentifier::from_bytes(id).map_or_else(|_| "of a vendor".into(), |id| id.to_string());
+        Some(format!("has the unknown critical extension {id}"))
     }
 
     /// Why it may not sign, with this many intermediates below it. It is a predicate.
     pub(super) fn defect_as_signer(&self, below: usize) -> Option<&'static str> {
-        let max_below = self.constraints.as_ref().and_then(|it| it.path_len_constraint);
-        if !self.is_version_1 && !self.constraints.as_ref().is_some_and(|it| it.ca) {
+        if !self.parts.is_version_1 && !self.is_authority {
             Some("lacks CA:TRUE in its basic constraints")
-        } else if self.key_usage.is_some_and(|usage| !usage.0.is_empty() && !usage.key_cert_sign()) {
+        } else if self.key_usage.contains(&true) && self.key_usage.get(KEY_CERT_SIGN) != Some(&true) {
             Some("lacks keyCertSign in its key usage")
-        } else if max_below.is_some_and(|max| below > max.into()) {
+        } else if self.max_below.is_some_and(|max| below as u64 > max) {
             Some("allows fewer intermediates (pathlen)")
         } else {
             None

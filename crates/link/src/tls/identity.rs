@@ -4,8 +4,8 @@
 use rustls::pki_types::{CertificateDer, UnixTime};
 use synod_protocol::rights::Actor;
 use synod_protocol::{ClientId, Cluster};
-use webpki::EndEntityCert;
 
+use super::der::Parts;
 use super::{GATEWAY, certificates, certified_name, common_name, credentials, has_name, holder, user};
 
 /// The way in which a client has got through a gateway's TLS handshake.
@@ -66,8 +66,7 @@ fn is_of_own_authority(chain: &[CertificateDer<'_>], cluster: &Cluster) -> bool 
         return true;
     }
 
-    let issuer =
-        |one: &CertificateDer<'_>| EndEntityCert::try_from(one).ok().map(|one| one.issuer().to_vec());
+    let issuer = |one: &CertificateDer<'_>| Parts::of(one).map(|one| one.issuer.value().to_vec());
     certificates(&directory.join(GATEWAY).with_extension("pem")).is_ok_and(|own| {
         has_name(&own[0], &certified_name(GATEWAY, &cluster.name)) && issuer(&own[0]) == issuer(&chain[0])
     })

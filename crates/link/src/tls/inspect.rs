@@ -5,13 +5,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use webpki::EndEntityCert;
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 
-use super::fields::Side;
+use super::expiry::Expiry;
+use super::fields::{Fields, Side};
 use super::trust::Trust;
-use super::{certificates, crypto, describe};
+use super::{CA_FILE, certificates, crypto, describe};
 
 /// Whether `name` is valid as a certificate's name.
 pub fn is_valid_name(name: &str) -> bool {
@@ -21,10 +19,20 @@ pub fn is_valid_name(name: &str) -> bool {
 /// The DNS names of the first certificate in a file, and its expiry in seconds since 1970.
 pub fn names_and_expiry(file: &Path) -> Option<(Vec<String>, u64)> {
     let first = certificates(file).ok()?.swap_remove(0);
-    let expiry =
-        Certificate::from_der(&first).ok()?.tbs_certificate().validity().not_after.to_unix_duration();
-    let names = EndEntityCert::try_from(&first).map(|own| own.valid_dns_names().map(Into::into).collect());
-    Some((names.unwrap_or_default(), expiry.as_secs()))
+    let fields = Fields::of(&first)?;
+    Some((fields.names.valid_dns().map(Into::into).collect(), fields.not_after))
+}
+
+/// The first expiry that matters in a file with a chain or with authorities, in seconds since 1970.
+#[doc(hidden)]
+pub fn first_expiry(file: &Path) -> Option<u64> {
+    let all = certificates(file).ok()?;
+    let first = if file.ends_with(CA_FILE) {
+        Expiry::of_authorities(file, &all)
+    } else {
+        Expiry::of_chain(file, &all, &[])
+    };
+    first.map(|expiry| expiry.at)
 }
 
 /// Whether both files can be read, and have no CA in common.

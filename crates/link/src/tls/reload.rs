@@ -33,10 +33,16 @@ struct Loaded {
     logged_error: String,
 }
 
+static LOADED: Mutex<BTreeMap<Source, Loaded>> = Mutex::new(BTreeMap::new());
+
 impl Source {
+    /// Whether this process has ever used it.
+    pub(super) fn is_loaded(&self) -> bool {
+        LOADED.lock().unwrap_or_else(PoisonError::into_inner).contains_key(self)
+    }
+
     /// The latest usable credentials.
     pub(super) fn latest(&self) -> Result<Credentials, CredentialsError> {
-        static LOADED: Mutex<BTreeMap<Source, Loaded>> = Mutex::new(BTreeMap::new());
         let mut all = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
         match self.reload(all.get(self)) {
             Ok(newer) => all.extend(newer.map(|loaded| (self.clone(), loaded))),

@@ -14,11 +14,10 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use synod_protocol::{Cluster, NodeId};
-use webpki::EndEntityCert;
 use x509_cert::der::{AnyRef, Decode, Tag, Tagged};
 
+use super::der::{Parts, items};
 use super::errors::refusal;
-use super::fields::items;
 use super::{CredentialsError, common_name, has_name};
 
 /// `node`, if the certificate names its host. For a client, all members whose hosts it names.
@@ -27,13 +26,6 @@ pub(crate) fn nodes_named(certificate: &CertificateDer<'_>, cluster: &Cluster, n
         (*member == node || matches!(node, NodeId::Client(_))) && has_name(certificate, host_of(address))
     });
     named.map(|(member, _)| member).collect()
-}
-
-/// As in Go, an allowed name that is no host's, such as a wildcard, must be there as it is written.
-fn has_allowed_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
-    has_name(certificate, name.trim_matches(['[', ']']))
-        || EndEntityCert::try_from(certificate)
-            .is_ok_and(|it| it.valid_dns_names().any(|own| own.eq_ignore_ascii_case(name)))
 }
 
 pub(super) fn host_of(address: &str) -> &str {
@@ -56,7 +48,7 @@ pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, Credenti
 }
 
 /// Reads a list of version 1 or 2 (RFC 5280, 5.1). The parsers of our libraries lack the first.
-fn serials_in(list: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(super) fn serials_in(list: &[u8]) -> Option<Vec<Vec<u8>>> {
     let fields = items(items(&AnyRef::from_der(list).ok()?)?.first()?)?;
     // Some fields are optional. The entries are the first sequence after the time of issue.
     let issued =
@@ -77,8 +69,9 @@ pub(super) struct Restrictions {
 
 impl Restrictions {
     fn check(&self, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
-        let is_revoked =
-            |one| EndEntityCert::try_from(one).is_ok_and(|one| self.revoked_serials.contains(one.serial()));
+        let is_revoked = |one: &CertificateDer<'_>| {
+            Parts::of(one).is_some_and(|one| self.revoked_serials.contains(one.serial))
+        };
         if is_revoked(own) || intermediates.iter().any(is_revoked) {
             return Err(CertificateError::Revoked.into());
         }
@@ -87,7 +80,7 @@ impl Restrictions {
         {
             return Err(refusal("the certificate has none of the allowed common names".into()));
         }
-        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| has_allowed_name(own, host)) {
+        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| has_name(own, host)) {
             return Err(refusal("the certificate has none of the allowed host names".into()));
         }
         Ok(())

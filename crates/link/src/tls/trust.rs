@@ -2,28 +2,28 @@
 //!
 //! webpki finds the paths and checks their signatures, but takes any trusted certificate for a bare
 //! key that may sign everything for ever. So each signer's own limits are checked here. As in Go, a
-//! certificate that is itself in the file needs no signer.
+//! certificate that is itself in the file needs no signer. webpki sees only [stand-ins](StandIn).
 
 use std::cell::Cell;
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
 use rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
-use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 use super::errors::refusal;
 use super::fields::{Fields, Side};
-use super::{CredentialsError, certificates};
+use super::stand_in::{OnOriginals, StandIn};
+use super::{CredentialsError, certificates, has_name};
 
-/// The authorities of one file.
+/// The authorities of one file, or of the system.
 #[derive(Debug)]
 pub(super) struct Trust {
     /// These three have one item for each certificate.
@@ -46,7 +46,7 @@ impl Signatures {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
+        verify_tls12_signature(message, &StandIn::first(certificate)?.der, signature, &self.0)
     }
 
     fn verify_tls13_signature(
@@ -55,7 +55,7 @@ impl Signatures {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
+        verify_tls13_signature(message, &StandIn::first(certificate)?.der, signature, &self.0)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -65,21 +65,43 @@ impl Signatures {
 
 impl Trust {
     pub(super) fn read(path: &Path, provider: &CryptoProvider) -> Result<Trust, CredentialsError> {
+        Trust::new(certificates(path)?, provider)
+            .ok_or_else(|| CredentialsError::new(path, "none of its certificates can be decoded".into()))
+    }
+
+    /// The authorities in these files and directories. As in Go, unreadable files are skipped.
+    pub(super) fn of_system(places: &[PathBuf], provider: &CryptoProvider) -> Option<Trust> {
+        let inside = places.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
+        let files = places.iter().cloned().chain(inside).filter(|path| path.is_file());
+        let mut all = Vec::from_iter(files.flat_map(|file| certificates(&file)).flatten());
+        all.sort_by(|one, other| one[..].cmp(&other[..]));
+        all.dedup();
+        Trust::new(all, provider)
+    }
+
+    /// `None` if none of them can be decoded.
+    pub(super) fn new(
+        all: impl IntoIterator<Item = CertificateDer<'static>>,
+        provider: &CryptoProvider,
+    ) -> Option<Trust> {
         let parse =
             |one: CertificateDer<'static>| Some((anchor_from_trusted_cert(&one).ok()?.to_owned(), one));
-        let (anchors, certificates): (Vec<_>, Vec<_>) =
-            certificates(path)?.into_iter().filter_map(parse).unzip();
+        let (anchors, certificates): (Vec<_>, Vec<_>) = all.into_iter().filter_map(parse).unzip();
         if anchors.is_empty() {
-            return Err(CredentialsError::new(path, "none of its certificates can be decoded".into()));
+            return None;
         }
 
-        Ok(Trust {
+        Some(Trust {
             subjects: anchors.iter().map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect(),
             certificates,
             anchors,
             accepts_any: false,
             authority: Signatures(provider.signature_verification_algorithms),
         })
+    }
+
+    pub(super) fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.certificates
     }
 
     pub(super) fn accepting_any(self, accepts_any: bool) -> Arc<Trust> {
@@ -93,12 +115,8 @@ impl Trust {
         side: Side,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let fields = Fields::of(own).ok_or(CertificateError::BadEncoding)?;
-        if fields.is_version_1 {
-            return Err(refusal(
-                "the certificate is of X.509 version 1: issue it again, with any extension".into(),
-            ));
-        }
+        let first = StandIn::first(own)?;
+        let fields = &first.original;
         if let Some(defect) = fields.defect(side) {
             return Err(refusal(format!("the certificate {defect}")));
         }
@@ -114,47 +132,67 @@ impl Trust {
             return Ok(());
         }
 
+        let mut chain = vec![first];
+        chain.extend(intermediates.iter().zip(1..).filter_map(|(one, position)| StandIn::new(one, position)));
+        self.find_path(&chain, side, now)
+    }
+
+    fn find_path(&self, chain: &[StandIn<'_>], side: Side, now: UnixTime) -> Result<(), Error> {
+        let intermediates = Vec::from_iter(chain[1..].iter().map(|one| CertificateDer::from(&one.der[..])));
+        let algorithms =
+            Vec::from_iter(self.authority.0.all.iter().map(|&algorithm| OnOriginals { algorithm, chain }));
+        let algorithms =
+            Vec::from_iter(algorithms.iter().map(|one| one as &dyn SignatureVerificationAlgorithm));
+
         // After a path that fails, webpki tries the next one.
         let objection = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
-            self.check_signers(path, side, now).map_err(|why| {
+            self.check_signers(chain, path, side, now).map_err(|why| {
                 objection.set(Some(why));
                 webpki::Error::UnknownIssuer
             })
         };
 
         let usage = if side == Side::Client { KeyUsage::client_auth() } else { KeyUsage::server_auth() };
-        let own = EndEntityCert::try_from(own).map_err(translate)?;
-        own.verify_for_usage(
-            self.authority.0.all,
-            &self.anchors,
-            intermediates,
-            now,
-            usage,
-            None,
-            Some(&check),
-        )
-        .map(drop)
-        .map_err(|error| objection.take().map_or_else(|| translate(error), refusal))
+        let own = EndEntityCert::try_from(&chain[0].der).map_err(translate)?;
+        own.verify_for_usage(&algorithms, &self.anchors, &intermediates, now, usage, None, Some(&check))
+            .map(drop)
+            .map_err(|error| objection.take().map_or_else(|| translate(error), refusal))
     }
 
-    fn check_signers(&self, path: &VerifiedPath<'_>, side: Side, now: UnixTime) -> Result<(), String> {
+    fn check_signers(
+        &self,
+        chain: &[StandIn<'_>],
+        path: &VerifiedPath<'_>,
+        side: Side,
+        now: UnixTime,
+    ) -> Result<(), String> {
         // A renewed authority has an equal anchor, but other dates.
         let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
-        let root = self.certificates[index.ok_or("the certificate's authority is unknown")?].clone();
+        let root = &self.certificates[index.ok_or("the certificate's authority is unknown")?];
+        let root = Fields::of(root).ok_or("the certificate's authority is malformed")?;
+        let intermediates = Vec::from_iter(path.intermediate_certificates().map(|used| {
+            &chain
+                .iter()
+                .find(|one| one.der == used.der())
+                .expect("a path has only what webpki was given")
+                .original
+        }));
 
-        for (below, signer) in path.intermediate_certificates().map(|one| one.der()).chain([root]).enumerate()
-        {
-            let fields = Fields::of(&signer).ok_or("the certificate's authority is malformed")?;
+        for (below, fields) in intermediates.iter().copied().chain([&root]).enumerate() {
             let is_current = (fields.not_before..=fields.not_after).contains(&now.as_secs());
             let defect =
                 fields.defect_as_signer(below).or((!is_current).then_some("has expired, or isn't valid yet"));
             if let Some(defect) = defect.map(String::from).or_else(|| fields.defect(side)) {
                 return Err(format!(
                     "the certificate's authority {:?} {defect}",
-                    fields.common_name.unwrap_or_default()
+                    fields.common_name.as_deref().unwrap_or_default()
                 ));
             }
+        }
+
+        if !chain[0].original.policies.satisfy(intermediates.iter().rev().map(|one| &one.policies)) {
+            return Err("the certificate lacks a policy that its chain requires: issue it again with its authority's certificatePolicies".into());
         }
         Ok(())
     }
@@ -168,10 +206,6 @@ fn translate(error: webpki::Error) -> Error {
         webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature.into(),
         webpki::Error::CaUsedAsEndEntity => refusal(
             "the certificate is an authority's (CA:TRUE): issue it again with CA:FALSE, or add it to the trusted ones".into(),
-        ),
-        webpki::Error::UnsupportedCriticalExtension => refusal(
-            "the certificate or an intermediate has a critical extension that isn't checked here, such as certificatePolicies: issue it \
-             again without `critical`".into(),
         ),
         other => refusal(format!("the certificate doesn't work: {:.200}", other.to_string())),
     }
@@ -204,8 +238,10 @@ impl ServerCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.verify(certificate, intermediates, Side::Server, now)?;
-        verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
-            .map(|()| ServerCertVerified::assertion())
+        if !has_name(certificate, &name.to_str()) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     signatures_by_authority!();

@@ -1,0 +1,130 @@
+//! Splits a certificate into its parts (RFC 5280, 4.1), without judging them.
+//!
+//! The types of x509-cert refuse much that Go takes, such as a long serial number, a path length
+//! above 255, or an object identifier with a large arc. So only its reader of tags and lengths is
+//! used. Each function returns `None` for malformed input.
+
+use std::collections::BTreeMap;
+
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::{AnyRef, Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
+
+pub(super) const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+pub(super) const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
+/// The content of the version field: the integer 2.
+pub(super) const VERSION_3: &[u8] = &[2, 1, 2];
+
+/// The tag of an implicitly tagged primitive.
+pub(super) const fn implicit(number: u32) -> Tag {
+    Tag::ContextSpecific { constructed: false, number: TagNumber(number) }
+}
+
+/// The items of a sequence, a set or an explicit tag.
+pub(super) fn items<'a>(outer: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
+    let mut reader = SliceReader::new(outer.value()).ok()?;
+    std::iter::from_fn(|| (!reader.is_finished()).then(|| AnyRef::decode(&mut reader).ok())).collect()
+}
+
+/// The content of an item that must have this tag.
+pub(super) fn content<'a>(item: &AnyRef<'a>, tag: Tag) -> Option<&'a [u8]> {
+    (item.tag() == tag).then(|| item.value())
+}
+
+/// The items of what must be a sequence.
+pub(super) fn sequence<'a>(item: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
+    content(item, Tag::Sequence)?;
+    items(item)
+}
+
+/// An integer with this tag that isn't negative, and fits Go's `int`.
+pub(super) fn count(item: &AnyRef<'_>, tag: Tag) -> Option<u64> {
+    let number: i64 = AnyRef::new(Tag::Integer, content(item, tag)?).ok()?.decode_as().ok()?;
+    number.try_into().ok()
+}
+
+#[derive(Debug)]
+pub(super) struct Extension<'a> {
+    pub(super) is_critical: bool,
+    pub(super) value: &'a [u8],
+}
+
+#[derive(Debug)]
+pub(super) struct Parts<'a> {
+    /// What the issuer has signed.
+    pub(super) signed: AnyRef<'a>,
+    /// The signature's algorithm, and its bits.
+    pub(super) signature: [AnyRef<'a>; 2],
+    /// Otherwise it is of version 3.
+    pub(super) is_version_1: bool,
+    pub(super) serial: &'a [u8],
+    pub(super) algorithm: AnyRef<'a>,
+    pub(super) issuer: AnyRef<'a>,
+    pub(super) validity: AnyRef<'a>,
+    pub(super) subject: AnyRef<'a>,
+    pub(super) key: AnyRef<'a>,
+    /// By their object identifiers.
+    pub(super) extensions: BTreeMap<&'a [u8], Extension<'a>>,
+}
+
+impl<'a> Parts<'a> {
+    pub(super) fn of(certificate: &'a [u8]) -> Option<Parts<'a>> {
+        let [signed, outer_algorithm, bits] = sequence(&AnyRef::from_der(certificate).ok()?)?[..] else {
+            return None;
+        };
+
+        // Version 1 has no version field, and begins with the serial number.
+        let all = sequence(&signed)?;
+        let is_version_1 = content(all.first()?, VERSION_TAG) != Some(VERSION_3);
+        let [serial, algorithm, issuer, validity, subject, key, ref optional @ ..] =
+            all[usize::from(!is_version_1)..]
+        else {
+            return None;
+        };
+
+        let extensions = match optional {
+            [] => BTreeMap::new(),
+            [tagged] if !is_version_1 => extensions(content(tagged, EXTENSIONS_TAG)?)?,
+            _ => return None,
+        };
+        Some(Parts {
+            signed,
+            signature: [outer_algorithm, bits],
+            is_version_1,
+            serial: content(&serial, Tag::Integer).filter(|digits| !digits.is_empty())?,
+            algorithm,
+            issuer,
+            validity,
+            subject,
+            key,
+            extensions,
+        })
+    }
+
+    /// The value of an extension: `Some(None)` if it is absent.
+    pub(super) fn extension(&self, id: ObjectIdentifier) -> Option<Option<AnyRef<'a>>> {
+        self.extensions.get(id.as_bytes()).map(|found| AnyRef::from_der(found.value)).transpose().ok()
+    }
+
+    /// The items of an extension that is a sequence. An absent one has none.
+    pub(super) fn list(&self, id: ObjectIdentifier) -> Option<Vec<AnyRef<'a>>> {
+        self.extension(id)?.as_ref().map_or(Some(Vec::new()), sequence)
+    }
+}
+
+fn extensions(list: &[u8]) -> Option<BTreeMap<&[u8], Extension<'_>>> {
+    let mut all = BTreeMap::new();
+    for one in sequence(&AnyRef::from_der(list).ok()?)? {
+        let (id, is_critical, value) = match sequence(&one)?[..] {
+            [id, value] => (id, false, value),
+            [id, critical, value] => (id, critical.decode_as::<bool>().ok()?, value),
+            _ => return None,
+        };
+
+        // No extension may occur twice (RFC 5280, 4.2).
+        let extension = Extension { is_critical, value: content(&value, Tag::OctetString)? };
+        if all.insert(content(&id, Tag::ObjectIdentifier)?, extension).is_some() {
+            return None;
+        }
+    }
+    Some(all)
+}

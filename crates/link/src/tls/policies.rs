@@ -1,0 +1,103 @@
+//! Certificate policies along a path (RFC 5280, 6.1), as Go checks them since its release 1.24.
+//!
+//! etcd asks for no particular policy. So all that matters is whether any is valid down to the last
+//! certificate, and the deepest level of the RFC's tree tells that. The policies and constraints of
+//! the trusted authority itself don't count.
+
+use std::collections::BTreeSet;
+
+use x509_cert::der::oid::db::rfc5280;
+use x509_cert::der::{AnyRef, Tag, Tagged};
+
+use super::der::{Parts, content, count, implicit, sequence};
+
+/// The object identifier of `anyPolicy`: 2.5.29.32.0.
+const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
+const UNLIMITED: u64 = u64::MAX;
+
+/// What one certificate says about policies.
+#[derive(Debug)]
+pub(super) struct Policies<'a> {
+    asserted: BTreeSet<&'a [u8]>,
+    /// Each has a policy of the issuer, and what the subject calls it.
+    mappings: Vec<[&'a [u8]; 2]>,
+    /// After so many more certificates, a policy is required.
+    until_required: u64,
+    /// After so many, mappings are inhibited.
+    until_no_mapping: u64,
+    /// After so many, `anyPolicy` is inhibited.
+    until_no_any: u64,
+    is_self_issued: bool,
+}
+
+impl<'a> Policies<'a> {
+    /// `None` if one of its extensions is malformed.
+    pub(super) fn of(parts: &Parts<'a>) -> Option<Policies<'a>> {
+        let id_at =
+            |item: &AnyRef<'a>, index: usize| content(sequence(item)?.get(index)?, Tag::ObjectIdentifier);
+        let mut asserted = BTreeSet::new();
+        for policy in parts.list(rfc5280::ID_CE_CERTIFICATE_POLICIES)? {
+            if !asserted.insert(id_at(&policy, 0)?) {
+                return None;
+            }
+        }
+
+        let mappings = parts.list(rfc5280::ID_CE_POLICY_MAPPINGS)?;
+        let constraints = parts.list(rfc5280::ID_CE_POLICY_CONSTRAINTS)?;
+        let limit = |item: Option<AnyRef<'_>>, tag| item.map_or(Some(UNLIMITED), |item| count(&item, tag));
+        let constraint = |tag| limit(constraints.iter().copied().find(|item| item.tag() == tag), tag);
+        Some(Policies {
+            asserted,
+            mappings: mappings
+                .iter()
+                .map(|it| Some([id_at(it, 0)?, id_at(it, 1)?]))
+                .collect::<Option<_>>()?,
+            until_required: constraint(implicit(0))?,
+            until_no_mapping: constraint(implicit(1))?,
+            until_no_any: limit(parts.extension(rfc5280::ID_CE_INHIBIT_ANY_POLICY)?, Tag::Integer)?,
+            is_self_issued: parts.issuer == parts.subject,
+        })
+    }
+
+    /// Whether this certificate has the policy that its `intermediates` require, if they require
+    /// one. They come in order from the authority down.
+    pub(super) fn satisfy(&self, intermediates: impl Iterator<Item = &'a Policies<'a>>) -> bool {
+        let mut expected = BTreeSet::from([ANY]);
+        let [mut until_required, mut until_no_mapping, mut until_no_any] = [UNLIMITED; 3];
+
+        for signer in intermediates {
+            if signer.mappings.as_flattened().contains(&ANY) {
+                return false;
+            }
+            let valid = signer.valid_among(&expected, until_no_any > 0 || signer.is_self_issued);
+
+            // A mapped policy goes on under its new names, or ends if mappings are inhibited.
+            expected = &valid - &signer.mappings.iter().map(|[from, _]| *from).collect();
+            if until_no_mapping > 0 {
+                let mapped = signer.mappings.iter().filter(|[from, _]| covers(&valid, from));
+                expected.extend(mapped.map(|[_, to]| *to));
+            }
+
+            let step = u64::from(!signer.is_self_issued);
+            until_required = until_required.saturating_sub(step).min(signer.until_required);
+            until_no_mapping = until_no_mapping.saturating_sub(step).min(signer.until_no_mapping);
+            until_no_any = until_no_any.saturating_sub(step).min(signer.until_no_any);
+        }
+
+        let is_required = until_required <= 1 || self.until_required == 0;
+        !is_required || !self.valid_among(&expected, until_no_any > 0).is_empty()
+    }
+
+    fn valid_among(&self, expected: &BTreeSet<&'a [u8]>, allows_any: bool) -> BTreeSet<&'a [u8]> {
+        let named = self.asserted.iter().copied().filter(|policy| *policy != ANY && covers(expected, policy));
+        let mut valid = BTreeSet::from_iter(named);
+        if allows_any && self.asserted.contains(ANY) {
+            valid.extend(expected);
+        }
+        valid
+    }
+}
+
+fn covers(policies: &BTreeSet<&[u8]>, policy: &[u8]) -> bool {
+    policies.contains(policy) || policies.contains(ANY)
+}

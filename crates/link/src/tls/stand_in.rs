@@ -1,0 +1,117 @@
+//! Stand-ins, through which webpki and rustls work on certificates that they can't parse.
+//!
+//! They refuse version 1, a path length above 255 and critical policies, all of which Go takes. A
+//! stand-in is of version 3, has the original's names, dates, key and signature, and leaves out
+//! what only [`Fields`] judges. It is never sent. When webpki checks its signature, the provider is
+//! given the bytes of the original, so a stand-in passes only if its issuer has signed those.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
+};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, Error};
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::oid::db::rfc5280;
+use x509_cert::der::{AnyRef, Encode, Tag};
+
+use super::der::{EXTENSIONS_TAG, VERSION_3, VERSION_TAG};
+use super::fields::Fields;
+
+/// The extensions that webpki gets unchanged.
+const KEPT: [ObjectIdentifier; 4] = [
+    rfc5280::ID_CE_EXT_KEY_USAGE,
+    rfc5280::ID_CE_SUBJECT_ALT_NAME,
+    rfc5280::ID_CE_NAME_CONSTRAINTS,
+    rfc5280::ID_CE_CRL_DISTRIBUTION_POINTS,
+];
+/// Basic constraints with `CA:TRUE`, and without a path length.
+const IS_AUTHORITY: &[u8] = &[0x30, 3, 1, 1, 0xff];
+
+#[derive(Debug)]
+pub(super) struct StandIn<'a> {
+    pub(super) original: Fields<'a>,
+    pub(super) der: CertificateDer<'static>,
+    /// The part of `der` that webpki takes for signed.
+    body: Vec<u8>,
+}
+
+fn encode(tag: Tag, content: &[u8]) -> Option<Vec<u8>> {
+    AnyRef::new(tag, content).and_then(|item| item.to_der()).ok()
+}
+
+fn extension(id: ObjectIdentifier, value: &[u8]) -> Option<Vec<u8>> {
+    encode(Tag::Sequence, &[id.to_der().ok()?, encode(Tag::OctetString, value)?].concat())
+}
+
+impl<'a> StandIn<'a> {
+    /// `None` if the certificate is malformed. Its `position` in its chain becomes the serial
+    /// number, so that no two stand-ins are equal, and none borrows the signature of another.
+    pub(super) fn new(certificate: &'a [u8], position: u64) -> Option<StandIn<'a>> {
+        let original = Fields::of(certificate)?;
+        let parts = &original.parts;
+
+        let mut extensions = Vec::new();
+        for id in KEPT {
+            if let Some(kept) = parts.extensions.get(id.as_bytes()) {
+                extensions.extend(extension(id, kept.value)?);
+            }
+        }
+        if original.is_authority {
+            extensions.extend(extension(rfc5280::ID_CE_BASIC_CONSTRAINTS, IS_AUTHORITY)?);
+        }
+
+        let mut body = [encode(VERSION_TAG, VERSION_3)?, position.to_der().ok()?].concat();
+        for part in [parts.algorithm, parts.issuer, parts.validity, parts.subject, parts.key] {
+            body.extend(part.to_der().ok()?);
+        }
+        if !extensions.is_empty() {
+            body.extend(encode(EXTENSIONS_TAG, &encode(Tag::Sequence, &extensions)?)?);
+        }
+
+        let body = encode(Tag::Sequence, &body)?;
+        let [algorithm, bits] = parts.signature.map(|part| part.to_der().ok());
+        let der = encode(Tag::Sequence, &[body.clone(), algorithm?, bits?].concat())?.into();
+        Some(StandIn { original, der, body })
+    }
+
+    /// The stand-in for the first certificate of a chain.
+    pub(super) fn first(certificate: &'a [u8]) -> Result<StandIn<'a>, Error> {
+        StandIn::new(certificate, 0).ok_or(CertificateError::BadEncoding.into())
+    }
+}
+
+/// An algorithm of the provider, which checks the originals of a chain's stand-ins.
+#[derive(Debug)]
+pub(super) struct OnOriginals<'a> {
+    pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
+    pub(super) chain: &'a [StandIn<'a>],
+}
+
+impl SignatureVerificationAlgorithm for OnOriginals<'_> {
+    fn verify_signature(&self, key: &[u8], body: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let stand_in = self.chain.iter().find(|one| one.body == body).ok_or(InvalidSignature)?;
+        let signed = stand_in.original.parts.signed.to_der().map_err(|_| InvalidSignature)?;
+        self.algorithm.verify_signature(key, &signed, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}
+
+/// What a process presents. Fails unless `key` belongs to the first certificate of `chain`.
+pub(super) fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<Arc<SingleCertAndKey>, Error> {
+    let checked = CertifiedKey::from_der(vec![StandIn::first(&chain[0])?.der], key, provider)?;
+    Ok(Arc::new(CertifiedKey::new(chain, checked.key).into()))
+}
