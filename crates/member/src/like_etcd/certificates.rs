@@ -3,6 +3,7 @@
 //! The operator's certificates stay where they are: a directory only refers to them, so they are
 //! reloaded when they change. A flag that can't be obeyed is refused.
 
+use std::env;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use synod_link::{ANY_AUTHORITY_FILE, CA_FILE, ExternalCertificates, GATEWAY};
 use synod_operator::certificates;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, is_loopback};
+use tracing::warn;
 
 use super::files::write_private;
 use super::flag_types::TlsVersion;
@@ -28,17 +30,26 @@ pub(super) const PEER_TLS_DIR: &str = "peer-tls";
 /// The PKCS #8 prefix before the 32 bytes of an Ed25519 private key (RFC 8410, 7).
 const ED25519_KEY: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 /// The flags that say which peers are let in.
-const PEER_FLAGS: [&str; 9] = [
-    "peer-cert-file",
-    "peer-key-file",
+const RESTRICTING_FLAGS: [&str; 5] = [
     "peer-trusted-ca-file",
     "peer-client-cert-auth",
-    "peer-client-cert-file",
-    "peer-client-key-file",
     "peer-crl-file",
     "peer-cert-allowed-cn",
     "peer-cert-allowed-hostname",
 ];
+/// The flags that say what a member shows its peers.
+const IDENTITY_FLAGS: [&str; 4] =
+    ["peer-cert-file", "peer-key-file", "peer-client-cert-file", "peer-client-key-file"];
+/// Where Linux distributions keep the system's authorities. Only the first file that exists counts.
+const SYSTEM_FILES: [&str; 6] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/pki/tls/cacert.pem",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+const SYSTEM_DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
 /// How the members protect their connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +62,7 @@ pub(super) enum PeerSecurity {
     /// TLS that accepts any authority, as etcd's `--peer-auto-tls` does. Its own follows from this
     /// token, since members of release 0.1.2 accept no other.
     FromToken(String),
+    /// TLS with the operator's certificates. Without a trust file, only dialed hosts are verified.
     External(Box<ExternalCertificates>),
 }
 
@@ -62,11 +74,17 @@ impl PeerSecurity {
         // The addresses that release 0.1.1 has given its roles are in no certificate.
         let is_separate = own.is_some_and(|own| own.separate.is_some());
 
-        if let (Some(identity), Some(authority), false) = (
-            identity("peer-", flags.peer_cert_file.as_deref(), flags.peer_key_file.as_deref())?,
-            path("peer-trusted-ca-file", flags.peer_trusted_ca_file.as_deref())?,
-            is_separate,
-        ) {
+        let own_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
+        let has_https = flags.listen_peer_urls.or(&own_urls).iter().any(|url| is_https(url));
+        let restriction = flags.first_in_use(&RESTRICTING_FLAGS);
+        let trusts_system = restriction.is_none() && has_https && !is_alone;
+
+        let identity = identity("peer-", flags.peer_cert_file.as_deref(), flags.peer_key_file.as_deref())?;
+        let authority = path("peer-trusted-ca-file", flags.peer_trusted_ca_file.as_deref())?;
+        if let Some(identity) = identity
+            && (authority.is_some() || trusts_system)
+            && !is_separate
+        {
             return Ok(PeerSecurity::External(Box::new(ExternalCertificates {
                 identity,
                 client_identity: self::identity(
@@ -74,7 +92,8 @@ impl PeerSecurity {
                     flags.peer_client_cert_file.as_deref(),
                     flags.peer_client_key_file.as_deref(),
                 )?,
-                authority: Some(authority),
+                authority,
+                system_authorities: if trusts_system { system_authorities() } else { Vec::new() },
                 revoked: path("peer-crl-file", flags.peer_crl_file.as_deref())?,
                 allowed_common_names: flags.peer_cert_allowed_cn.clone(),
                 allowed_hosts: flags.peer_cert_allowed_hostname.clone(),
@@ -84,7 +103,7 @@ impl PeerSecurity {
         }
 
         // A flag that restricts peers is never ignored: a sole voter then lets nobody in.
-        if let Some(flag) = flags.first_in_use(&PEER_FLAGS) {
+        if let Some(flag) = restriction.or(flags.first_in_use(&IDENTITY_FLAGS)) {
             ensure!(
                 is_alone || !is_separate,
                 "a member that release 0.1.1 has made can't use etcd's peer certificates: leave --{flag} out"
@@ -96,9 +115,7 @@ impl PeerSecurity {
             return Ok(PeerSecurity::Private);
         }
 
-        let own_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
-        if flags.peer_auto_tls.is_on() || flags.listen_peer_urls.or(&own_urls).iter().any(|url| is_https(url))
-        {
+        if flags.peer_auto_tls.is_on() || has_https {
             let obstacle = if algorithms(flags)?.refuses_tls13 {
                 "peers without certificates of yours use TLS 1.3: leave --tls-max-version out"
             } else if !flags.peer_auto_tls.is_on() && remote_url(list, number).is_some() {
@@ -121,6 +138,21 @@ impl PeerSecurity {
                  trust everybody on that network, set SYNOD_INSECURE=true"
             ),
             Some(_) | None => Ok(PeerSecurity::OwnHost),
+        }
+    }
+
+    /// Whether the operator's authority vouches for each caller.
+    pub(super) fn has_authority(&self) -> bool {
+        matches!(self, PeerSecurity::External(external) if external.authority.is_some())
+    }
+
+    /// Warns if the operator's certificates protect less than they seem to.
+    pub(super) fn warn_of_forgery(&self) {
+        if matches!(self, PeerSecurity::External(_)) && !self.has_authority() {
+            warn!(
+                "peers can be forged, as in etcd: the system's authorities vouch for the hosts that this member dials, but whoever \
+                 reaches its peer URL can pose as a member, and read and change everything. Give all members --peer-trusted-ca-file"
+            );
         }
     }
 
@@ -170,6 +202,16 @@ impl PeerSecurity {
         certificates::make(cluster, directory, SystemTime::now())?;
         Ok(())
     }
+}
+
+/// Where Go looks for authorities. The member records that, since the `synod` command may run with
+/// other variables.
+fn system_authorities() -> Vec<PathBuf> {
+    let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+    let usual_file = || SYSTEM_FILES.into_iter().map(PathBuf::from).find(|file| file.exists());
+    let file = variable("SSL_CERT_FILE").map(PathBuf::from).or_else(usual_file);
+    let directories = variable("SSL_CERT_DIR").unwrap_or_else(|| SYSTEM_DIRECTORIES.into());
+    file.into_iter().chain(env::split_paths(&directories)).flat_map(std::path::absolute).collect()
 }
 
 /// The URL of a voter, or of the member with this number, that may be on another host.
@@ -281,7 +323,7 @@ mod tests {
             PeerSecurity::of(&flags, &list, number).map_err(|error| error.to_string())
         };
         let two = |scheme| format!("--name a --initial-cluster a={scheme}://one:1,b={scheme}://two:1");
-        for flag in PEER_FLAGS {
+        for flag in RESTRICTING_FLAGS.into_iter().chain(IDENTITY_FLAGS) {
             let value = if flag == "peer-client-cert-auth" { "true" } else { "/dev/null" };
             assert_eq!(security(&format!("--{flag} {value}")), Ok(PeerSecurity::Private));
             assert!(

@@ -92,7 +92,7 @@ impl PeerGate {
         urls.retain(|url| socket_path(url).is_none() && !(is_https(url) && flags.trusted_ca_file.is_some()));
         PeerGate {
             client: Client::connect(cluster.to_cluster(), Options { deadline: QUORUM_TIMEOUT }),
-            has_authority: matches!(security, PeerSecurity::External(_)),
+            has_authority: security.has_authority(),
             open_ports: urls.iter().map(|url| plan::listen_address(url)).collect(),
             digests: Mutex::new(home.record.key_digests.clone()),
             admitted: Mutex::default(),

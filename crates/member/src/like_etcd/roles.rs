@@ -18,7 +18,7 @@ use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, Profile, ProposerId
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
-use super::certificates::PeerSecurity;
+use super::certificates::{CLIENT_TLS_DIR, PeerSecurity};
 use super::config::MemberConfig;
 use super::gate::{PeerGate, lock};
 use super::home::{Home, Record};
@@ -77,6 +77,8 @@ impl MemberRoles {
             home.local_address = (!matches!(security, PeerSecurity::External(_))).then_some(local);
         }
 
+        security.warn_of_forgery();
+
         // A certificate that has served so far must not prevent a restart.
         match security.check_for_peers(home.record.own()) {
             Err(defect) if is_alone || home.is_formed() => warn!("{defect}"),
@@ -85,6 +87,8 @@ impl MemberRoles {
 
         let (mut cluster, settings) = home.cluster(config, &security)?;
         cluster.set_member_key(KeySource::Own(home.key()));
+        // The roles report when the client ports' certificates end, if the gateway loads any.
+        cluster.gateway_tls = Some(home.path.join(CLIENT_TLS_DIR));
         let everybody = with_announced(&cluster, &home.record.known.list);
         security.install(&everybody)?;
         synod_link::certificate_expiry(&cluster, AcceptorId(number).into())
