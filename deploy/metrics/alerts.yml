@@ -98,7 +98,7 @@ groups:
         expr: synod_certificate_end_seconds - time() < 30 * 24 * 3600
         labels: { severity: ticket }
         annotations:
-          summary: "The certificate of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} ends within 30 days: `synod admin certificates` makes new ones"
+          summary: "A certificate or authority of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} ends within 30 days, and its log says which: renew it with `synod admin certificates`, or with whatever else issued it"
       - alert: SynodRestarts
         expr: changes(process_start_time_seconds[15m]) > 3 and on (job) job:synod:known
         labels: { severity: ticket }

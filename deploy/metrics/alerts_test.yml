@@ -77,7 +77,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: synod, instance: a1 }
             exp_annotations:
-              summary: "The certificate of a1 ends within 30 days: `synod admin certificates` makes new ones"
+              summary: "A certificate or authority of a1 ends within 30 days, and its log says which: renew it with `synod admin certificates`, or with whatever else issued it"
 
   - name: a cluster of any name restarts and then stays down, and so does another program
     interval: 1m

@@ -636,13 +636,7 @@ where
             free_bytes: self.data.as_ref().map(DataDir::free_bytes),
             is_read_only: self.data.as_ref().is_some_and(DataDir::is_read_only),
             is_in_memory: self.data.as_ref().is_some_and(DataDir::is_in_memory),
-            // It had a certificate that works when it started.
-            certified_until: synod_link::certificate_expiry(
-                self.transport.cluster(),
-                self.process.network.node,
-            )
-            .ok()
-            .flatten(),
+            certified_until: synod_link::report_expiry(self.transport.cluster(), self.process.network.node),
         }
     }
 

@@ -332,7 +332,7 @@ impl Page {
         if let Some(until) = snapshot.health.certified_until {
             self.gauge(
                 "certificate_end_seconds",
-                "When others will refuse its certificate, in seconds since 1970",
+                "When the first certificate that it relies on ends, in seconds since 1970",
                 until,
             );
         }

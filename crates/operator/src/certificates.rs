@@ -173,9 +173,10 @@ pub fn make_for_user(
 /// The expiry time of each certificate in the cluster's directories, in seconds since 1970, by
 /// file.
 pub(crate) fn expiry_times(cluster: &Cluster) -> BTreeMap<String, u64> {
-    let Protection::Tls(directory) = &cluster.protection else { return BTreeMap::new() };
-    let mut ends: BTreeMap<_, _> =
-        list_certificates(directory).map(|(relative_path, _, end)| (relative_path, end)).collect();
+    let mut ends = BTreeMap::new();
+    if let Protection::Tls(directory) = &cluster.protection {
+        ends.extend(list_certificates(directory).map(|(relative_path, _, end)| (relative_path, end)));
+    }
     if let Some(other) = &cluster.gateway_tls {
         ends.extend(
             list_certificates(other)
@@ -191,10 +192,9 @@ fn list_certificates(directory: &Path) -> impl Iterator<Item = (String, Vec<Stri
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(move |entry| {
         let name = entry.file_name().into_string().ok().filter(|name| !name.starts_with('.'))?;
         let relative_path = if entry.path().is_dir() { format!("{name}/{CLIENT}") } else { name };
-        let (names, end) = relative_path
-            .ends_with(".pem")
-            .then(|| inspect::names_and_expiry(&directory.join(&relative_path)))??;
-        Some((relative_path, names, end))
+        let file = directory.join(&relative_path);
+        let (names, _) = relative_path.ends_with(".pem").then(|| inspect::names_and_expiry(&file))??;
+        Some((relative_path, names, inspect::first_expiry(&file)?))
     })
 }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
+use synod_protocol::cluster::Protection;
 use synod_protocol::{AcceptorId, Cluster, HealthReport, MemoryReport, NodeId, Site, Symptom};
 
 use super::hosts::server_of;
@@ -52,6 +53,9 @@ pub struct Diagnosis {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub memory: BTreeMap<String, MemoryReport>,
+    /// Whether the members speak without TLS, whatever certificates their gateways have.
+    #[serde(skip)]
+    pub(super) has_plain_links: bool,
 }
 
 /// The acceptors that the sender of `report` doesn't reach in time.
@@ -138,6 +142,7 @@ impl Diagnosis {
             .filter_map(|(node, it)| Some((node.to_string(), it.troubles.first()?.reason.clone())));
         let memory = reports.iter().filter_map(|(node, it)| Some((node.to_string(), it.memory.clone()?)));
         Diagnosis {
+            has_plain_links: !matches!(cluster.protection, Protection::Tls(_)),
             sites,
             slow,
             recent_sync_us: syncs.collect(),

@@ -5,14 +5,13 @@ use std::fmt::{Display, Formatter, Result};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
+use synod_link::EXPIRY_WARNING_DAYS;
 use synod_protocol::trace::events::TraceReply;
 
 use super::ClusterStatus;
 use super::diagnosis::Diagnosis;
 
 const DAY_S: u64 = 24 * 60 * 60;
-/// Warnings begin this many days before a certificate expires.
-const WARNING_DAYS: u64 = 30;
 
 /// The health of a process, independent of its role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -23,7 +22,8 @@ pub struct Health {
     pub free_bytes: Option<u64>,
     /// The duration of its slowest sync since it started, in microseconds.
     pub slowest_sync_us: Option<u64>,
-    /// The expiry time of its certificate, in seconds since 1970. Absent without TLS.
+    /// The first expiry among the certificates that it relies on, in seconds since 1970. Absent
+    /// without TLS.
     pub certified_until: Option<u64>,
     /// Whether its disk takes no writes.
     pub is_read_only: bool,
@@ -77,17 +77,20 @@ impl Display for Summary<'_> {
         match ends.first() {
             Some((end, id)) => {
                 let days = end.saturating_sub(now) / DAY_S;
-                writeln!(f, "connections encrypted; the first certificate ends in {days} days ({id})")?;
+                let links =
+                    if self.1.has_plain_links { "not encrypted between members" } else { "encrypted" };
+                writeln!(f, "connections {links}; the first certificate ends in {days} days ({id})")?;
             }
             None => writeln!(f, "connections not encrypted")?,
         }
         let mut ending = BTreeMap::<_, Vec<&str>>::new();
-        for (end, owner) in ends.iter().filter(|(end, _)| *end < now + WARNING_DAYS * DAY_S) {
+        for (end, owner) in ends.iter().filter(|(end, _)| *end < now + EXPIRY_WARNING_DAYS * DAY_S) {
             ending.entry(end.checked_sub(now).map(|left| left / DAY_S)).or_default().push(owner);
         }
         for (days, owner) in ending {
             let when = days.map_or("have expired".into(), |days| format!("end in {days} days"));
-            let advice = "renew them with `synod admin certificates`, or with whatever else issued them, and copy them";
+            let advice = "renew them with `synod admin certificates`, or with whatever else issued them, and copy them. \
+                          A process's log names the certificate or authority";
             writeln!(f, "warning    these certificates {when}: {}; {advice}", owner.join(", "))?;
         }
         let fullest = all().filter_map(|(id, health)| Some((health.free_bytes?, id))).min();
