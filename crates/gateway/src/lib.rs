@@ -51,6 +51,8 @@ mod watch;
 
 pub use compat::*;
 #[doc(hidden)]
+pub use server::authority::filter_authorities;
+#[doc(hidden)]
 pub use server::bare::serve_bare;
 pub use server::{ListenConfig, Server, ready_message};
 pub use version::VERSION;

@@ -16,9 +16,11 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 mod batches;
+mod certificates;
 mod cluster_files;
 mod etcd_files;
 mod frames;
+mod headers;
 mod journals;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -55,6 +57,8 @@ fn every_target_has_a_corpus() {
         "journals__of_any_bytes",
         "journals__damaged",
         "cluster_files__of_any_text",
+        "certificates__of_any_bytes",
+        "headers__of_any_bytes",
     ] {
         let corpus = folder.join(target).join("corpus");
         let files =

@@ -149,6 +149,11 @@ impl<R: AsyncRead + Unpin> AsyncRead for AuthorityFilter<R> {
     }
 }
 
+/// What h2 reads of a client's bytes. It is the way in for the fuzz target.
+pub fn filter_authorities(reader: impl AsyncRead + Unpin) -> impl AsyncRead + Unpin {
+    AuthorityFilter::new(reader, Arc::default())
+}
+
 /// Overwrites the authority in the header block that starts at `at`, unless it is valid.
 fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
     loop {
