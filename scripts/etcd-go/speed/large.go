@@ -44,8 +44,20 @@ func namespaceOf(pod int) string { return fmt.Sprintf("%sspace-%03d/", podPrefix
 // Neighbours in number are far apart in their order.
 func podKey(pod int) string { return fmt.Sprintf("%spod-%08d", namespaceOf(pod), pod) }
 
+func jsonText(length int) string {
+	var text []byte
+	for len(text) < length {
+		text = fmt.Appendf(text, `{"uid":"%016x","ready":true},`, rand.Uint64())
+	}
+	return string(text[:length])
+}
+
 func podValues() func() string {
-	pool := bench.RandomBytes(poolBytes + *dayBytes)
+	fill := bench.RandomBytes
+	if *putsJSON {
+		fill = jsonText
+	}
+	pool := fill(poolBytes + *dayBytes)
 	return func() string { return pool[rand.Intn(poolBytes):][:*dayBytes] }
 }
 

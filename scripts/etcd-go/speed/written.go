@@ -23,24 +23,12 @@ const (
 
 var (
 	trickleLength = flag.Duration("trickle", 20*time.Minute, "written: how long 50 KB/s are put; a short time misses the large merges")
-	putsJSON      = flag.Bool("json", false, "written: values that can be compressed to half, instead of random ones")
+	putsJSON      = flag.Bool("json", false, "written, day: values that can be compressed to half, instead of random ones")
 )
-
-func jsonValue() string {
-	var text []byte
-	for len(text) < *dayBytes {
-		text = fmt.Appendf(text, `{"uid":"%016x","ready":true},`, rand.Uint64())
-	}
-	return string(text[:*dayBytes])
-}
 
 // Loads the day's keys, overwrites them in bulk, and then in a trickle.
 func compareWritten(sides []*side) {
 	value := podValues()
-	if *putsJSON {
-		value = jsonValue
-	}
-
 	for _, s := range sides {
 		s.start(len(sides) == 1)
 		writeAll := func() { writeValues([]*clientv3.Client{s.host(0)}, 0, *dayKeys, value) }
