@@ -5,7 +5,7 @@
 //! | hidden item | why |
 //! |---|---|
 //! | `current_version`, with its levels and runs | Readers pin a version, and the policy needs its shape. |
-//! | `Table`, with `get`, `range`, `metadata`, `path`, `tombstone_count`; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
+//! | `Table`, with `get`, `range`, `metadata`, `path`, `tombstone_count`, its sequence numbers; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
 //! | `Table::is_deleted` | Large files are removed on another thread. |
 //! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | Nothing else tells which key lies at an offset, or a table's size before compression. |
 //! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |
@@ -16,7 +16,19 @@
 //!
 //! The engine also relies on two habits: a merge holds no lock in its [filter](super::merge_hook)
 //! that an ingestion needs, and its result becomes the newest run of its level.
+//!
+//! All of this holds from 3.1.0 on, which a user's lock file may name. These things differ there:
+//!
+//! | before | difference | what the engine does |
+//! |---|---|---|
+//! | 3.1.1 | An ingested table's highest sequence number is zero. | It uses [`highest_seqno`]. |
+//! | 3.1.3 | So is the number that its `get` returns. | It doesn't read that. |
+//! | 3.1.8 | A failed write's manifest makes the next write fail. | It removes that file. |
+//! | 3.1.8 | A manifest isn't synced. | It syncs it before a write counts. If the power fails just before, the checksum shows the damage, and the state comes from a peer. |
+//! | 3.1.9 | A table of level 0 may lie behind an older one. | It uses [`runs_by_age`]. |
+//! | 3.1.10 | `clear` races with merges. | Its write lock keeps them apart. |
 
+use std::cmp::Reverse;
 use std::fs::File;
 use std::sync::Arc;
 
@@ -25,7 +37,7 @@ use lsm_tree::config::CompressionPolicy;
 use lsm_tree::table::block::decoder::ParsedItem;
 pub(super) use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
-use lsm_tree::{AnyTree, CompressionType, SeqNo};
+use lsm_tree::{AnyTree, CompressionType, SeqNo, UserKey};
 pub(super) use lsm_tree::{InternalValue, KeyRange, Table};
 
 /// Has the data blocks of all further tables compressed.
@@ -34,6 +46,31 @@ pub(super) fn compress_new_tables(tree: &mut AnyTree) {
     let config = Arc::get_mut(&mut tree.0).and_then(|inner| Arc::get_mut(&mut inner.config));
     config.expect("only a running merge shares the configuration").data_block_compression_policy =
         CompressionPolicy::all(CompressionType::Lz4);
+}
+
+/// The sequence number of a table's newest record.
+pub(super) fn highest_seqno(table: &Table) -> SeqNo {
+    table.get_highest_seqno().max(table.global_seqno())
+}
+
+/// Arranges the tables of level 0 in runs, each behind all newer tables that it overlaps.
+pub(super) fn runs_by_age<'a>(tables: impl Iterator<Item = &'a Table>) -> Vec<Vec<Table>> {
+    let mut tables = Vec::from_iter(tables);
+    tables.sort_by_key(|table| Reverse(highest_seqno(table)));
+
+    let mut runs: Vec<Vec<Table>> = Vec::new();
+    for table in tables {
+        let keys = &table.metadata.key_range;
+        let overlaps = |newer: &Table| newer.metadata.key_range.overlaps_with_key_range(keys);
+        let number = runs.iter().rposition(|run| run.iter().any(overlaps)).map_or(0, |last| last + 1);
+        if number == runs.len() {
+            runs.push(Vec::new());
+        }
+
+        let place = runs[number].partition_point(|other| other.metadata.key_range.min() < keys.min());
+        runs[number].insert(place, table.clone());
+    }
+    runs
 }
 
 pub(super) fn is_compressed(table: &Table) -> bool {
@@ -54,7 +91,10 @@ pub(super) fn uncompressed_bytes(table: &Table) -> Option<u64> {
 
 /// Shows the last key of each data block, and the offset at which the block ends. It reads only
 /// the table's index, past the cache.
-pub(super) fn for_each_block(table: &Table, mut see: impl FnMut(&[u8], u64)) -> lsm_tree::Result<()> {
+pub(super) fn for_each_block(
+    table: &Table,
+    mut see: impl FnMut(&UserKey, u64) -> lsm_tree::Result<()>,
+) -> lsm_tree::Result<()> {
     let file = File::open(&*table.path)?;
     let entries = |handle: BlockHandle| -> lsm_tree::Result<Vec<KeyedBlockHandle>> {
         let index = IndexBlock::new(Block::from_file(&file, handle, table.metadata.index_block_compression)?);
@@ -64,7 +104,7 @@ pub(super) fn for_each_block(table: &Table, mut see: impl FnMut(&[u8], u64)) -> 
     let is_partitioned = table.regions.index.is_some();
     for top in entries(table.regions.tli)? {
         for block in if is_partitioned { entries(top.into_inner())? } else { vec![top] } {
-            see(block.end_key(), block.offset().0 + u64::from(block.size()));
+            see(block.end_key(), block.offset().0 + u64::from(block.size()))?;
         }
     }
     Ok(())

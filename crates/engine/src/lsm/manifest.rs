@@ -136,6 +136,10 @@ fn tables(section: &[u8]) -> Option<Vec<TableRef>> {
     is_known.then(|| found.into_iter().map(|(_, table)| table).collect())
 }
 
+pub(super) fn path(folder: &Path, number: u64) -> PathBuf {
+    folder.join(format!("v{number}"))
+}
+
 pub(super) fn table_path(folder: &Path, id: u64) -> PathBuf {
     folder.join(TABLES).join(id.to_string())
 }

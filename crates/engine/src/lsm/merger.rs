@@ -65,10 +65,14 @@ impl Merger {
     /// Begins a round, or waits a moment for the running one. Returns true if there may be more
     /// to do.
     pub(super) fn advance(&mut self, tree: &Tree, free_bytes: u64) -> Result<bool, EngineError> {
-        let Some(result) = self.running.as_mut().and_then(|it| it.result.get_mut().ok()) else {
-            return self.begin(tree, free_bytes);
+        if self.running.is_some() { self.wait_a_step() } else { self.begin(tree, free_bytes) }
+    }
+
+    fn wait_a_step(&mut self) -> Result<bool, EngineError> {
+        let Some(Running { result, .. }) = &mut self.running else {
+            return Ok(false);
         };
-        match result.recv_timeout(STEP) {
+        match result.get_mut().expect("it is never locked").recv_timeout(STEP) {
             Err(RecvTimeoutError::Timeout) => Ok(true),
             ended => {
                 self.running = None;
@@ -127,6 +131,15 @@ impl Merger {
         self.running.iter().for_each(|running| running.tree.allow_pauses(false));
     }
 
+    /// Waits until the running round has ended, or is rewriting the whole tree.
+    pub(super) fn finish_unless_rewriting(&mut self) -> Result<(), EngineError> {
+        self.hurry();
+        while self.running.as_ref().is_some_and(|running| !running.tree.is_rewriting()) {
+            self.wait_a_step()?;
+        }
+        Ok(())
+    }
+
     /// Waits for the running round.
     pub(super) fn finish(&mut self) -> Result<bool, EngineError> {
         self.hurry();
@@ -141,5 +154,44 @@ impl Drop for Merger {
     fn drop(&mut self) {
         // The next start meets a lasting failure again.
         let _ = self.finish();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lsm::options::Options;
+
+    /// How often a rewrite of 5 MB pauses.
+    fn pauses(name: &str, prepare: impl Fn(&mut Merger)) -> u64 {
+        let folder =
+            std::env::current_exe().unwrap().with_file_name(format!("paced-{name}-{}", std::process::id()));
+        let tree = Tree::open(&folder, Options::default(), 8).unwrap();
+        for _ in 0..2 {
+            tree.write((0..=u8::MAX).map(|key| (vec![key], Some(vec![7; 20_000])))).unwrap();
+        }
+        tree.take_added_bytes();
+
+        let mut merger = Merger::default();
+        merger.request_review(&tree);
+        prepare(&mut merger);
+        while merger.advance(&tree, u64::MAX).unwrap() {}
+        assert!(tree.bytes() < 6_000_000, "the space hasn't come back");
+
+        tree.remove_obsolete_tables();
+        std::fs::remove_dir_all(folder).unwrap();
+        tree.pauses()
+    }
+
+    #[test]
+    fn a_rewrite_pauses_at_each_sync_unless_somebody_waits_for_it() {
+        assert_eq!(pauses("review", Merger::use_thread), 2, "it isn't paced");
+        assert_eq!(pauses("no-thread", |_| {}), 0, "checkpoints wait for its pauses");
+
+        let defragment = |merger: &mut Merger| {
+            merger.use_thread();
+            merger.request_defragmentation(channel().0);
+        };
+        assert_eq!(pauses("defragment", defragment), 0, "an operator waits for its pauses");
     }
 }

@@ -32,6 +32,8 @@ pub(super) struct Levels {
     pub(super) table_bytes: u64,
     pub(super) l0_tables: usize,
     pub(super) l0_bytes: u64,
+    /// Level 0 before compression. The time that its merge takes depends on this.
+    pub(super) l0_uncompressed_bytes: u64,
     /// Level 0 without the oldest of several runs, which earlier merges may have made.
     pub(super) fresh_bytes: u64,
     /// The next level that has tables.
@@ -64,14 +66,15 @@ impl Levels {
         let steps = self.l0_bytes / self.fresh_bytes.max(1);
         let rent_bytes = self.l0_bytes.saturating_mul(steps + 1) / 2;
         let price_bytes = self.next_bytes.min(MIN_L0_TABLES as u64 * self.table_bytes);
-        if rent_bytes < price_bytes && self.l0_bytes < self.table_bytes && !self.are_scans_too_large {
+        let is_short = self.l0_uncompressed_bytes < self.table_bytes;
+        if rent_bytes < price_bytes && is_short && !self.are_scans_too_large {
             return Merge::WithinL0;
         }
         Merge::Leveled { width: width.min(self.l0_tables) }
     }
 
     fn is_l0_due(&self, width: usize) -> bool {
-        let is_cheap = self.l0_bytes < self.table_bytes / 256;
+        let is_cheap = self.l0_uncompressed_bytes < self.table_bytes / 256;
         let is_urgent = self.are_scans_too_large || self.l0_bytes >= self.max_l0_bytes();
         if is_cheap || is_urgent {
             return self.l0_tables >= MIN_L0_TABLES;
@@ -143,11 +146,14 @@ impl Space {
         }
     }
 
-    /// The free space that a rewrite needs: for the live data and its indexes, for an error of the
-    /// estimate, and for the checkpoints and votes that are written meanwhile.
+    /// The most that a rewrite writes: the live data, its indexes, and an error of the estimate.
+    pub(super) fn copy_bytes(&self) -> u64 {
+        self.live_bytes() + self.live_bytes() / 4 + self.total_bytes / 64
+    }
+
+    /// The free space for that, and for the checkpoints and votes that are written meanwhile.
     pub(super) fn needed_bytes(&self) -> u64 {
-        let live_bytes = self.live_bytes();
-        live_bytes + live_bytes / 4 + self.total_bytes / 64 + live_bytes.min(2 * self.table_bytes)
+        self.copy_bytes() + self.live_bytes().min(2 * self.table_bytes)
     }
 }
 
@@ -185,6 +191,7 @@ mod tests {
             }
             levels.l0_tables += 1;
             levels.l0_bytes += batch_bytes;
+            levels.l0_uncompressed_bytes += batch_bytes;
             levels.fresh_bytes += batch_bytes;
             assert!(levels.l0_tables <= MAX_L0_TABLES);
         }
@@ -201,7 +208,13 @@ mod tests {
 
     #[test]
     fn large_batches_wait_while_the_load_the_space_and_the_memory_last() {
-        let levels = Levels { l0_tables: 6, l0_bytes: 360 * MB, fresh_bytes: 300 * MB, ..above(1_000 * MB) };
+        let levels = Levels {
+            l0_tables: 6,
+            l0_bytes: 360 * MB,
+            l0_uncompressed_bytes: 360 * MB,
+            fresh_bytes: 300 * MB,
+            ..above(1_000 * MB)
+        };
         assert!(!goes_down(levels, Occasion::Batch) && !goes_down(levels, BUSY));
         assert!(goes_down(levels, QUIET));
         assert!(goes_down(Levels { spare_bytes: 1_000 * MB, ..levels }, BUSY));

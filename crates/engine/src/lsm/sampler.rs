@@ -1,16 +1,17 @@
 //! Estimates how much of a tree is dead, and what compression would save, from a stratified sample
 //! of its bytes. Nothing is counted on the path of a write, and a restart forgets nothing.
 //!
-//! A sampled block stands for its last key. That is the record that has filled the block, so
-//! records are drawn in proportion to their size.
+//! A sampled byte stands for the record that holds it, so records are drawn in proportion to their
+//! size. A fixed place in each block would keep step with deletes of every other key.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use lsm_tree::UserKey;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoding;
-use super::internals::{self, Table};
+use super::internals::{self, InternalValue, Table};
 use super::tables::Tables;
 
 /// A tree has between half this many samples and all of them, so the standard error is about 3 %.
@@ -90,14 +91,41 @@ fn draw(table: &Table, stratum_bytes: u64) -> lsm_tree::Result<Vec<Sample>> {
     }
 
     let mut offsets = (0..).map(offset_in).peekable();
-    internals::for_each_block(table, |key, end| {
-        let hits = std::iter::from_fn(|| offsets.next_if(|offset| *offset < end)).count() as u64;
-        if hits > 0 {
-            let bytes = hits * stratum_bytes;
-            samples.push(Sample { key: key.into(), bytes, is_dead: false, compressible_bytes: None });
+    let mut start = 0;
+    let mut after = Bound::Unbounded;
+    internals::for_each_block(table, |last, end| {
+        while let Some(offset) = offsets.next_if(|offset| *offset < end) {
+            let block = table.range((after.clone(), Bound::Included(last.clone())));
+            let records = block.collect::<lsm_tree::Result<Vec<_>>>()?;
+            let key = key_at(&records, offset - start, end - start).unwrap_or(&last[..]);
+            // The key is copied, or it would keep its block in memory.
+            samples.push(Sample {
+                key: key.into(),
+                bytes: stratum_bytes,
+                is_dead: false,
+                compressible_bytes: None,
+            });
         }
+        start = end;
+        after = Bound::Excluded(last.clone());
+        Ok(())
     })?;
     Ok(samples)
+}
+
+/// The key of the record at `offset` in a block that takes `block_bytes` on disk.
+fn key_at(records: &[InternalValue], offset: u64, block_bytes: u64) -> Option<&[u8]> {
+    let bytes = |record: &InternalValue| (record.key.user_key.len() + record.value.len()) as u64;
+    let wanted = records.iter().map(bytes).sum::<u64>() * offset / block_bytes;
+
+    let mut end = 0;
+    for record in records {
+        end += bytes(record);
+        if wanted < end {
+            return Some(&record.key.user_key[..]);
+        }
+    }
+    None
 }
 
 /// How many of a sample's bytes compression would save. Only the users' values count: revisions

@@ -215,12 +215,15 @@ impl LsmCheckpointWriter {
     }
 
     /// Waits for a merge that a checkpoint of `tree` may not pass: its store is about to be
-    /// removed, or the disk might lack room to merge a backlog.
+    /// removed, or the disk might lack room to merge a backlog. A rewrite of the whole tree takes
+    /// too long for the latter, and rather ends if its room is taken.
     fn make_way_for(&mut self, tree: &Tree) -> Result<(), String> {
         let Some(merged) = &self.written else { return Ok(()) };
         self.merger.on_checkpoint();
-        if merged.folder() != tree.folder() || self.directory.capacity().free_bytes < tree.bytes() / 2 * 3 {
+        if merged.folder() != tree.folder() {
             unless_full(self.merger.finish())?;
+        } else if self.directory.capacity().free_bytes < tree.bytes() / 2 * 3 {
+            self.merger.finish_unless_rewriting().map_err(|error| error.to_string())?;
         }
         Ok(())
     }

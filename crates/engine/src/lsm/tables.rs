@@ -50,7 +50,8 @@ fn newest(runs: &[Vec<Table>], key: &[u8]) -> lsm_tree::Result<Option<InternalVa
 impl Tables {
     pub(super) fn of(tree: &AnyTree, older: Option<&Tables>, is_indexed: bool, max_key_bytes: u64) -> Tables {
         let version = tree.current_version();
-        let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
+        let mut runs = internals::runs_by_age(version.l0().iter().flat_map(|run| run.iter()));
+        runs.extend(version.iter_levels().skip(1).flat_map(|level| level.iter()).map(|run| run.to_vec()));
         let has_buckets = max_key_bytes > encoding::MAX_KEY_BYTES;
 
         let sized = |table: &Table| {
@@ -98,12 +99,15 @@ impl Tables {
         Ok(newest(&self.runs[..run], key)?.is_some())
     }
 
+    /// The size of one of them before compression.
+    pub(super) fn uncompressed_bytes(&self, table: &Table) -> u64 {
+        *self.uncompressed_bytes.get(&table.id()).unwrap_or(&table.metadata.file_size)
+    }
+
     /// About how many bytes a scan holds at once: a block of each run.
     pub(super) fn scan_bytes(&self) -> u64 {
-        let block_bytes = |table: &Table| {
-            let bytes = self.uncompressed_bytes.get(&table.id()).unwrap_or(&table.metadata.file_size);
-            bytes / table.metadata.data_block_count.max(1)
-        };
+        let block_bytes =
+            |table: &Table| self.uncompressed_bytes(table) / table.metadata.data_block_count.max(1);
         self.runs.iter().filter_map(|run| run.iter().map(block_bytes).max()).sum()
     }
 

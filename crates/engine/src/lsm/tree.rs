@@ -15,6 +15,7 @@ use std::time::Duration;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{BlockSizePolicy, CompressionPolicy, PinningPolicy};
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
+use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
 
@@ -94,7 +95,18 @@ struct Shared {
     is_optional: AtomicBool,
     /// Whether nobody waits for it.
     may_pause: AtomicBool,
+    #[cfg(test)]
+    pauses: AtomicU64,
     rewrites: Mutex<Rewrites>,
+    rewriting: Mutex<Option<RunningRewrite>>,
+}
+
+#[derive(Clone, Copy)]
+struct RunningRewrite {
+    /// Its tables have this id or higher ones.
+    first_table: u64,
+    /// See [`Space::copy_bytes`].
+    copy_bytes: u64,
 }
 
 /// What decides on rewrites of the whole tree.
@@ -110,6 +122,10 @@ struct Rewrites {
 /// Ignores poison: a panic can't leave this data half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn sync(path: &Path) -> Result<(), EngineError> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(EngineError::io("sync", path))
 }
 
 impl Tree {
@@ -173,13 +189,13 @@ impl Tree {
             internals::compress_new_tables(&mut tree);
         }
         // New writes need higher sequence numbers than all writes in the tree.
-        next.set(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
+        let version = tree.current_version();
+        next.set(version.iter_tables().map(internals::highest_seqno).max().map_or(1, |highest| highest + 1));
         visible.set(next.get());
         // If the last process was killed, file names may not be durable yet. Sync them before
         // anybody relies on them.
-        for path in [folder.join(manifest::TABLES), folder.to_path_buf()] {
-            let synced = File::open(&path).and_then(|file| file.sync_all());
-            synced.map_err(EngineError::io("sync", path))?;
+        for path in [&manifest::path(folder, version.id()), &folder.join(manifest::TABLES), folder] {
+            sync(path)?;
         }
         let tables = Mutex::new(Arc::new(Tables::of(&tree, None, false, max_key_bytes)));
         let table_bytes = (options.most_overlay_bytes / 4).clamp(16 << 10, 64 << 20);
@@ -199,12 +215,17 @@ impl Tree {
             may_compress: false.into(),
             is_optional: false.into(),
             may_pause: false.into(),
+            #[cfg(test)]
+            pauses: 0.into(),
             rewrites: Mutex::default(),
+            rewriting: Mutex::default(),
         });
         let merged = Arc::downgrade(&shared);
         hook.set(Box::new(move |bytes| {
             let tree = Tree(merged.upgrade().expect("a merge holds its tree"));
-            tree.0.write_lock.on_merged(bytes)?;
+            if tree.0.write_lock.on_merged(bytes)? {
+                tree.check_room()?;
+            }
             tree.pace();
             tree.on_written(bytes)
         }));
@@ -220,8 +241,39 @@ impl Tree {
         let Shared { unsynced_bytes, is_optional, may_pause, .. } = &*self.0;
         if unsynced_bytes.load(Relaxed) >= SYNC_BYTES && is_optional.load(Relaxed) && may_pause.load(Relaxed)
         {
+            #[cfg(test)]
+            self.0.pauses.fetch_add(1, Relaxed);
             std::thread::sleep(PAUSE);
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn pauses(&self) -> u64 {
+        self.0.pauses.load(Relaxed)
+    }
+
+    /// Whether the running merge is a rewrite of the whole tree.
+    pub(super) fn is_rewriting(&self) -> bool {
+        lock(&self.0.rewriting).is_some()
+    }
+
+    /// Ends a rewrite whose room other writes have taken, before it fills the disk.
+    fn check_room(&self) -> io::Result<()> {
+        let Some(RunningRewrite { first_table, copy_bytes }) = *lock(&self.0.rewriting) else {
+            return Ok(());
+        };
+        let written = self.unpublished(first_table).filter_map(|table| Some(table.metadata().ok()?.len()));
+        if room::free_bytes(self.folder()) < copy_bytes.saturating_sub(written.sum()) {
+            return Err(Errno::NOSPC.into());
+        }
+        Ok(())
+    }
+
+    /// The files of the tables from id `first` on that readers don't have. Some may not exist.
+    fn unpublished(&self, first: u64) -> impl DoubleEndedIterator<Item = PathBuf> {
+        let published = self.tables();
+        let ids = (first..self.inner().next_table_id()).filter(move |id| !published.contains(*id));
+        ids.map(|id| manifest::table_path(self.folder(), id))
     }
 
     pub(super) fn allow_pauses(&self, may_pause: bool) {
@@ -244,10 +296,8 @@ impl Tree {
             return Ok(());
         }
         self.0.unsynced_bytes.store(0, Relaxed);
-        let published = self.tables();
-        let id = (0..self.inner().next_table_id()).rfind(|id| !published.contains(*id));
         // Durability needs only the sync at the table's end.
-        let file = id.and_then(|id| File::open(manifest::table_path(self.folder(), id)).ok());
+        let file = self.unpublished(0).next_back().and_then(|table| File::open(table).ok());
         file.map_or(Ok(()), |file| file.sync_data())
     }
 
@@ -279,10 +329,9 @@ impl Tree {
     /// Removes the files of cleared and merged tables at once, so that no other thread does while
     /// the tree is opened again. Nobody else may have the tree.
     pub(super) fn remove_obsolete_tables(&self) {
-        let tables = self.tables();
-        for id in (0..self.inner().next_table_id()).filter(|id| !tables.contains(*id)) {
+        for table in self.unpublished(0) {
             // Most are gone already, and the next start removes the rest.
-            let _ = std::fs::remove_file(manifest::table_path(self.folder(), id));
+            let _ = std::fs::remove_file(table);
         }
     }
 
@@ -411,6 +460,7 @@ impl Tree {
 
     fn levels(&self, spare_bytes: u64) -> Levels {
         let version = self.inner().current_version();
+        let tables = self.tables();
         let l0 = version.l0();
         let fresh = l0.iter().take(l0.run_count().saturating_sub(1).max(1)).flat_map(|run| run.iter());
         let below = || version.iter_levels().skip(1).map(|level| level.size());
@@ -418,6 +468,11 @@ impl Tree {
             table_bytes: self.0.table_bytes,
             l0_tables: l0.table_count(),
             l0_bytes: l0.size(),
+            l0_uncompressed_bytes: l0
+                .iter()
+                .flat_map(|run| run.iter())
+                .map(|it| tables.uncompressed_bytes(it))
+                .sum(),
             fresh_bytes: fresh.map(|table| table.metadata.file_size).sum(),
             next_bytes: below().find(|bytes| *bytes > 0).unwrap_or(0),
             below_bytes: below().sum(),
@@ -457,7 +512,12 @@ impl Tree {
 
         self.0.is_optional.store(true, Relaxed);
         write_lock.let_batches_pass();
-        match self.modify(|tree| tree.major_compact(self.0.table_bytes, SeqNo::MAX)) {
+        let first_table = self.inner().next_table_id();
+        *lock(&self.0.rewriting) = Some(RunningRewrite { first_table, copy_bytes: space.copy_bytes() });
+        let rewritten = self.modify(|tree| tree.major_compact(self.0.table_bytes, SeqNo::MAX));
+        *lock(&self.0.rewriting) = None;
+
+        match rewritten {
             Err(error) if error.is_no_space() => {
                 rewrites.skips = REWRITE_BACKOFF;
                 Ok(false)
@@ -497,6 +557,11 @@ impl Tree {
         let tree = self.inner();
         let older = self.tables();
         let newer = Tables::of(&tree, Some(&older), older.is_indexed(), self.0.max_key_bytes);
+        if newer.manifest() != older.manifest() {
+            // Not every release of the tree has done so: see `internals`.
+            let synced = sync(&manifest::path(self.folder(), newer.manifest()));
+            synced.map_err(|error| EngineError::Halfway(Box::new(error)))?;
+        }
         *lock(&self.0.tables) = Arc::new(newer);
         Ok(tree.get_version_history_lock().maintenance(self.folder(), SeqNo::MAX)?)
     }
@@ -522,8 +587,7 @@ impl Tree {
             return Err(error);
         }
         // Batches may have passed, and readers have the last of them.
-        let published = self.tables();
-        let number = published.manifest();
+        let number = self.tables().manifest();
         // If `current` was replaced, these tables are the state already.
         if retry_read(|| manifest::read_current(folder))
             .ok()
@@ -532,8 +596,8 @@ impl Tree {
         {
             return Err(EngineError::Halfway(Box::new(error)));
         }
-        for id in (first..tree.next_table_id()).filter(|id| !published.contains(*id)) {
-            let _tried = std::fs::remove_file(manifest::table_path(folder, id));
+        for file in self.unpublished(first).chain([manifest::path(folder, number + 1)]) {
+            let _tried = std::fs::remove_file(file);
         }
         Err(error)
     }

@@ -92,17 +92,18 @@ impl WriteLock {
         if self.state().has_failed { Err(io::Error::other("an earlier write has failed")) } else { Ok(()) }
     }
 
-    /// A merge is about to write a record. It first pauses for a batch that is due.
-    pub(super) fn on_merged(&self, bytes: u64) -> io::Result<()> {
+    /// A merge is about to write a record. It first pauses for a batch that is due, and returns
+    /// whether one has passed.
+    pub(super) fn on_merged(&self, bytes: u64) -> io::Result<bool> {
         let mut state = self.state();
         state.merged_bytes += bytes;
         if state.holder != Holder::Merge || state.waiting.is_none_or(|due| state.merged_bytes < due) {
-            return Ok(());
+            return Ok(false);
         }
         drop(state);
         self.give_to(Holder::Offered);
         drop(self.state_once(|state| state.holder == Holder::Merge));
-        self.check()
+        self.check().map(|()| true)
     }
 }
 

@@ -21,6 +21,10 @@ pub(crate) struct Mounted(pub(crate) PathBuf);
 
 impl Mounted {
     pub(crate) fn new() -> Result<Mounted, String> {
+        Mounted::of_size(2 << 20)
+    }
+
+    pub(crate) fn of_size(bytes: u64) -> Result<Mounted, String> {
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!(
             "full-disk-{}-{:?}",
             std::process::id(),
@@ -28,7 +32,8 @@ impl Mounted {
         ));
         std::fs::create_dir_all(&folder).unwrap();
         let mut mount = Command::new("mount");
-        let output = mount.args(["-t", "tmpfs", "-o", "size=2m", "tmpfs"]).arg(&folder).output();
+        let output =
+            mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(&folder).output();
         let output = output.map_err(|error| error.to_string())?;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.success() { Ok(Mounted(folder)) } else { Err(said) }

@@ -5,6 +5,8 @@ mod store;
 mod written;
 
 use std::fs;
+use std::sync::mpsc::TryRecvError;
+use std::time::Duration;
 
 use synod_protocol::ClusterVersion;
 
@@ -60,6 +62,22 @@ fn a_little_waste_stays_until_a_defragmentation_and_a_second_one_writes_nothing(
 }
 
 #[test]
+fn waste_is_found_at_any_place_in_the_blocks() {
+    for place in 0..2 {
+        // Two records fill a block.
+        let mut store = Store::open(&folder("places"), SMALL, ClusterVersion::V6);
+        (0..200).for_each(|key| store.put(key, Content::Random, 4_000));
+        store.save();
+        (place..200).step_by(2).for_each(|key| store.put(key, Content::Random, 1));
+        store.save();
+
+        assert!(store.defragment());
+        assert!(store.file_bytes() < 500_000, "the space hasn't come back");
+        store.remove();
+    }
+}
+
+#[test]
 fn a_rewrite_waits_until_it_leaves_room_for_others() {
     let mounted = match Mounted::new() {
         Ok(mounted) => mounted,
@@ -82,6 +100,58 @@ fn a_rewrite_waits_until_it_leaves_room_for_others() {
     fs::remove_file(ballast).unwrap();
     store.review();
     assert!(store.file_bytes() < 400_000, "the space hasn't come back");
+}
+
+/// What became of a rewrite.
+#[derive(PartialEq)]
+enum Rewrite {
+    EndedFirst,
+    WasPassed,
+    GaveWay,
+}
+
+const DISK_BYTES: u64 = 14_500_000;
+
+/// Writes a checkpoint of `values` during a rewrite of 4 MB, with 6 MB free.
+fn checkpoint_during_rewrite(disk: &Mounted, values: u64) -> Rewrite {
+    let mut store = Store::open(&disk.0.join("learner"), SMALL, ClusterVersion::V6);
+    (0..2_000).for_each(|key| store.put(key, Content::Random, 4_000));
+    store.save();
+    (0..2_000).step_by(2).for_each(|key| store.delete(key));
+    store.save();
+    (0..values).for_each(|key| store.put(key, Content::Random, 4_000));
+    let state = store.state();
+
+    let tables = store.tables();
+    store.merge_in_background();
+    let had_room = store.begin_defragmentation();
+    while store.tables() == tables {
+        assert_ne!(had_room.try_recv(), Ok(false), "it hasn't begun");
+        std::thread::sleep(Duration::from_micros(100));
+    }
+    store.save();
+
+    let rewrite = match had_room.try_recv() {
+        Err(TryRecvError::Empty) if had_room.recv() != Ok(false) => Rewrite::WasPassed,
+        Err(TryRecvError::Empty) | Ok(false) => Rewrite::GaveWay,
+        Err(TryRecvError::Disconnected) | Ok(true) => Rewrite::EndedFirst,
+    };
+    assert!(store.reopen().state() == state, "I10: the state is lost");
+    rewrite
+}
+
+#[test]
+fn on_a_tight_disk_checkpoints_pass_a_rewrite_which_ends_if_they_take_its_room() {
+    if let Err(why) = Mounted::new() {
+        return crate::skip::skip(format!("a full disk needs root and tmpfs: {why}"));
+    }
+    // The copy would just fit beside the larger checkpoint.
+    for (values, expected) in [(100, Rewrite::WasPassed), (350, Rewrite::GaveWay)] {
+        // The two threads race, so the rewrite may end first by chance.
+        let mut attempts =
+            (0..30).map(|_| checkpoint_during_rewrite(&Mounted::of_size(DISK_BYTES).unwrap(), values));
+        assert!(attempts.any(|rewrite| rewrite == expected), "the rewrite doesn't yield to {values} values");
+    }
 }
 
 #[test]

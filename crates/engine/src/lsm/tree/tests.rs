@@ -127,3 +127,39 @@ fn i14_level_0_collects_fewer_runs_of_large_values() {
         let _ = fs::remove_dir_all(tree.folder());
     }
 }
+
+#[test]
+fn a_merge_that_no_batch_can_pass_is_short_however_well_it_compresses() {
+    // A full table has 256 KiB.
+    let options = Options { most_overlay_bytes: 1 << 20, ..OPTIONS };
+    for (value_bytes, is_short) in [(10_000, true), (100_000, false)] {
+        let tree = Tree::open(&folder("compressible"), options, 8).unwrap();
+        let write = |bytes| tree.write([(b"key".to_vec(), Some(vec![7; bytes]))].into_iter()).unwrap();
+        write(1 << 20);
+        tree.compact(0).unwrap();
+
+        internals::compress_new_tables(&mut tree.0.tree.write().unwrap());
+        (0..16).for_each(|_| write(value_bytes));
+        let merge = tree.levels(u64::MAX).next_merge(Occasion::Batch);
+        assert_eq!(merge == Merge::WithinL0, is_short, "{merge:?} for values of {value_bytes} bytes");
+        fs::remove_dir_all(tree.folder()).unwrap();
+    }
+}
+
+#[test]
+fn i10_a_table_lies_behind_each_newer_one_that_it_overlaps() {
+    let tree = open(&folder("order"));
+    for range in ["ac", "az", "mp", "de"] {
+        tree.write(range.bytes().map(|key| (vec![key], Some(Vec::new())))).unwrap();
+    }
+
+    let mut tables = Vec::from_iter(tree.inner().current_version().iter_tables().cloned());
+    let first_id = tables.iter().map(|table| table.id()).min().unwrap();
+    for _ in 0..tables.len() {
+        tables.rotate_left(1);
+        let runs = internals::runs_by_age(tables.iter());
+        let batches = runs.iter().map(|run| Vec::from_iter(run.iter().map(|table| table.id() - first_id)));
+        assert_eq!(Vec::from_iter(batches), [vec![3, 2], vec![1], vec![0]], "I10: a get finds an old value");
+    }
+    fs::remove_dir_all(tree.folder()).unwrap();
+}

@@ -89,6 +89,8 @@ fn at_each_operation(by: &str) {
 
             let case = format!("{kind:?}, operation {operation}: {output:?}");
             let left = tables(&folder);
+            let names = folder.join("store-1").read_dir().unwrap().map(|file| file.unwrap().file_name());
+            let manifests = names.filter(|name| name.to_string_lossy().starts_with('v')).count();
             assert_eq!(verify(&folder.join("store-1")).flaws, [], "{case}");
             assert!(open(&folder).state() == state, "I10: the state is lost: {case}");
 
@@ -102,6 +104,7 @@ fn at_each_operation(by: &str) {
             } else {
                 assert_eq!(output.status.code(), Some(NO_ROOM), "{case}");
                 assert_eq!(left, tables(&folder), "its space isn't free again: {case}");
+                assert_eq!(manifests, 1, "a manifest is in the next one's way: {case}");
             }
             fs::remove_dir_all(&folder).unwrap();
         }

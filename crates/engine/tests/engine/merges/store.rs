@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 
 use bytes::{Bytes, BytesMut};
 use lsm_tree::coding::Decode;
@@ -129,10 +129,17 @@ impl Store {
         self.tidy();
     }
 
-    /// Returns whether there was room.
-    pub(super) fn defragment(&mut self) -> bool {
+    /// The reply says whether there was room.
+    pub(super) fn begin_defragmentation(&mut self) -> Receiver<bool> {
         let (reply, had_room) = channel();
         self.opened.stores.request_defragmentation(reply);
+        self.opened.stores.tidy().unwrap();
+        had_room
+    }
+
+    /// Returns whether there was room.
+    pub(super) fn defragment(&mut self) -> bool {
+        let had_room = self.begin_defragmentation();
         self.tidy();
         had_room.try_recv().unwrap()
     }
