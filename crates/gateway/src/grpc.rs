@@ -88,10 +88,6 @@ impl RequestReader {
         }
     }
 
-    pub(crate) fn headers(&self) -> &HeaderMap {
-        self.request.headers()
-    }
-
     pub(crate) fn path(&self) -> &str {
         self.request.uri().path()
     }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use hyper::Request;
 use serde_json::json;
 use synod_protocol::LearnerId;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::server::Gateway;
-use crate::{Daemons, for_seeds};
+use crate::{Daemons, for_seeds, http};
 
 const LEARNERS: [LearnerId; 3] = [LearnerId(1), LearnerId(2), LearnerId(3)];
 const VALUE_BYTES: u64 = 20_000;
@@ -55,6 +56,37 @@ fn the_size_has_fallen_when_defragment_returns_though_a_learner_is_down() {
             defragment(&gateway).await;
             assert_eq!(size(&gateway).await, expected, "the space hasn't come back");
         }
+    });
+}
+
+#[test]
+fn a_near_deadline_brings_no_early_success() {
+    for_seeds(async || {
+        let (_daemons, gateway) = half_deleted("deadline", 5).await;
+        // The first is too short for a second question to the learners.
+        for (deadline, succeeds) in [("48m", false), ("5S", true)] {
+            let request = Request::post("/v3/maintenance/defragment").header("grpc-timeout", deadline);
+            let response = http::send(gateway.address(), request, "{}").await;
+            assert_eq!(response.status().is_success(), succeeds, "{}", http::text(response).await);
+        }
+        assert_eq!(size(&gateway).await, 30, "the space hasn't come back");
+    });
+}
+
+#[test]
+fn a_defragmentation_outlasts_its_caller_and_logs_its_end() {
+    for_seeds(async || {
+        let (daemons, gateway) = half_deleted("caller-left", 5).await;
+        let count = |words| LEARNERS.map(|learner| daemons.log(learner).matches(words).count());
+        let mut call = Box::pin(defragment(&gateway));
+        while count("defragmentation has begun") != [2; 3] {
+            timeout(Duration::from_millis(1), &mut call).await.expect_err("no log tells of it");
+        }
+        drop(call);
+
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(count("defragmentation has finished"), [2; 3]);
+        assert_eq!(size(&gateway).await, 30, "the space hasn't come back");
     });
 }
 
