@@ -39,7 +39,7 @@ fn etcd_trusts_the_system_and_asks_callers_for_nothing() {
     trust_system_wide(&scene, "ca.crt");
     let members = pair(&scene, || Command::new("etcd"));
     members.iter().for_each(Process::ready);
-    assert!(scene.curl("https://@5/version").0);
+    assert!(scene.curl("--http1.1 https://@5/version").0);
 }
 
 #[test]
