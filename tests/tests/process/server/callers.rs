@@ -73,9 +73,9 @@ fn a7_a_certificate_without_a_user_may_probe_and_no_more() {
 
 #[test]
 fn a7_a_token_of_jwt_ends_in_use_and_needs_a_private_key() {
-    for (private_key, code) in [("host.key", 0), ("", 2)] {
+    for (method, private_key, code) in [("HS256", "host.key", 0), ("ES256", "", 2)] {
         let Some(scene) = Scene::new("jwt", &["etcd"]) else { return };
-        let jwt = format!("jwt,sign-method=ES256,ttl=2s,pub-key=host.crt,priv-key={private_key}");
+        let jwt = format!("jwt,sign-method={method},ttl=2s,pub-key=host.crt,priv-key={private_key}");
         let flags = format!("{HTTPS} --bcrypt-cost 4 --auth-token {jwt}");
         let (member, _etcd) = (scene.start(&flags), scene.start_etcd(&flags));
         assert_eq!(member.log().contains("refuses all passwords"), code != 0);
