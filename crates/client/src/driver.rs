@@ -10,6 +10,7 @@
 
 mod backpressure;
 mod connection;
+mod crowd;
 mod handle;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,8 @@ use crate::clock::FOREVER;
 use crate::session::{DownReason, Effect, Randomness, Session};
 use backpressure::WriteCredit;
 use connection::{Event, EventSender};
+pub use crowd::Crowd;
+use crowd::DISCOVERY_INTERVAL;
 pub(crate) use handle::{DEFAULT_DEADLINE, DriverHandle, ReplyReceiver, WeakDriverHandle, lease_key};
 use handle::{ReplySender, Request, Shared};
 
@@ -41,8 +44,6 @@ use handle::{ReplySender, Request, Shared};
 const MAX_QUEUED_EVENTS: Cap<usize> = Cap::size(1_024, 1..=4);
 /// How long the driver tries to end the session in the cluster after all handles were dropped.
 pub(crate) const IMPLICIT_CLOSE_DEADLINE: Duration = Duration::from_secs(1);
-/// The rate limit of member discovery: the shortest time between two attempts.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection, or a dial in progress.
 #[derive(Debug)]
@@ -82,8 +83,8 @@ pub(crate) struct Driver {
     session: Session<ReplySender>,
     /// Whether the client acts for the callers of a gateway.
     is_gateway: bool,
-    /// Whether its connections within this process are pipes.
-    is_frugal: bool,
+    /// Only a frugal client has one.
+    crowd: Option<Arc<Crowd>>,
     start: Instant,
     connections: BTreeMap<NodeId, Connection>,
     /// The id of the latest connection.
@@ -126,7 +127,7 @@ impl Driver {
         let driver = Driver {
             session,
             is_gateway,
-            is_frugal: false,
+            crowd: None,
             configured,
             cluster,
             cluster_id: None,
@@ -231,8 +232,8 @@ impl Driver {
             Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
             Request::WaitForDisks => self.session.wait_for_disks(),
             Request::LeaveIdleSessions => self.session.leave_idle_sessions(),
-            Request::MakeFrugal => {
-                self.is_frugal = true;
+            Request::MakeFrugal(crowd) => {
+                self.crowd = Some(crowd);
                 self.session.make_frugal(synod_link::local_learner(&self.cluster));
             }
             Request::AttachTo(cluster, learner) => self.attach_to(*cluster, learner, now),
@@ -319,10 +320,14 @@ impl Driver {
         self.last_discovery_at = Some(Instant::now());
         let cluster = Arc::clone(&self.cluster);
         let scope = Scope::Own(Arc::clone(&self.affiliation));
-        self.discovery = Some(host::spawn(async move {
+        let discovery = async move {
             let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
             scope.discover_members(&cluster, ClientId(host::random()).into(), timeout).await;
-        }));
+        };
+        self.discovery = Some(match self.crowd.clone() {
+            Some(crowd) => host::spawn(async move { crowd.discover(discovery).await }),
+            None => host::spawn(discovery),
+        });
     }
 
     /// Without a deadline, a watch or a waiter for a lock would never tell of a refused cluster.
@@ -416,14 +421,19 @@ impl Driver {
     fn dial(&mut self, node: NodeId) {
         self.last_connection_id += 1;
         let clusters = [&self.configured, &self.cluster].map(Arc::clone);
+        // A client without a learner in its process has nothing to fall back on, so it never waits.
+        let leaves_home =
+            || synod_link::local_learner(&self.cluster).is_some_and(|home| node != NodeId::from(home));
+        let crowd = if self.crowd.is_some() && leaves_home() { self.crowd.clone() } else { None };
         let connect = connection::connect(
             Arc::clone(&self.affiliation),
             clusters,
             node,
             self.last_connection_id,
             self.event_sender.clone(),
+            crowd,
         );
-        let task = if self.is_frugal {
+        let task = if self.crowd.is_some() {
             host::spawn(synod_link::without_descriptors(connect))
         } else {
             host::spawn(connect)

@@ -152,6 +152,8 @@ pub use codec::{Codec, Encode, Json, Raw};
 pub use compat::*;
 pub use connect::Endpoints;
 pub use connect_error::ConnectError;
+#[doc(hidden)]
+pub use driver::Crowd;
 pub use error::{BoxError, Error};
 /// The traits of streams, such as `StreamExt`, for programs that have no such dependency.
 pub use futures;

@@ -14,6 +14,7 @@ use synod_protocol::{
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::crowd::Crowd;
 use crate::session::DownReason;
 
 /// After so many bytes of replies, the reader lets their callers take them. The queue's bound alone
@@ -57,19 +58,32 @@ pub(super) enum Event {
 pub(super) type EventSender = mpsc::Sender<(NodeId, u64, Event)>;
 
 /// Dials `node`, then reads until the connection ends. Sends `Up` at most once, then `Down` once.
+/// With a `crowd`, the dial waits for its turn there.
 pub(super) async fn connect(
     affiliation: Arc<Affiliation>,
     [configured, cluster]: [Arc<Cluster>; 2],
     node: NodeId,
     connection_id: u64,
     events: EventSender,
+    crowd: Option<Arc<Crowd>>,
 ) {
+    let mut turn = None;
+    if let Some(crowd) = crowd {
+        turn = crowd.turn_to_dial(node).await;
+        if turn.is_none() {
+            let why = DownReason::Other("too many clients of this process are dialing it".into());
+            return drop(events.send((node, connection_id, Event::Down(why))).await);
+        }
+    }
+
     // Each connection has its own client id, because the peer may not have noticed yet that the
     // previous connection has ended.
     let own_id = ClientId(host::random());
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let scope = Scope::Own(Arc::clone(&affiliation));
-    let why = match scope.dial_member(&configured, &cluster, (own_id, node), timeout).await {
+    let dialed = scope.dial_member(&configured, &cluster, (own_id, node), timeout).await;
+    drop(turn);
+    let why = match dialed {
         // It may enter any cluster later on.
         Ok((link, _)) if link.reader.introduction().is_some_and(|it| it.cluster.is_none()) => {
             let _gone = events.send((node, connection_id, Event::StaleRoster)).await;

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::backpressure::WriteCredit;
+use super::crowd::Crowd;
 use crate::clock::{FOREVER, timeout_at};
 use crate::outcome::{At, CallError, CallResult, Failure, Response};
 use crate::session::QueryRequest;
@@ -51,7 +52,7 @@ pub(super) enum Request {
     WatchProgress(KeyRange),
     WaitForCounts(Duration),
     LeaveIdleSessions,
-    MakeFrugal,
+    MakeFrugal(Arc<Crowd>),
     WaitForDisks,
     AttachTo(Box<Cluster>, LearnerId),
     Attachment(oneshot::Sender<Option<(Arc<Cluster>, LearnerId)>>),
@@ -249,9 +250,9 @@ impl DriverHandle {
         let _ = self.requests.send(Request::WaitForDisks);
     }
 
-    pub(crate) fn make_frugal(&self) {
+    pub(crate) fn make_frugal(&self, crowd: Arc<Crowd>) {
         // A closed client has no connections.
-        let _ = self.requests.send(Request::MakeFrugal);
+        let _ = self.requests.send(Request::MakeFrugal(crowd));
     }
 
     pub(crate) fn leave_idle_sessions(&self) {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use hyper::Request;
 use synod_client::rights::Actor;
-use synod_client::{Client, Options};
+use synod_client::{Client, Crowd, Options};
 use synod_link::ClientIdentity;
 use synod_operator::ScopedCluster;
 use synod_protocol::metamorphic::Cap;
@@ -44,6 +44,7 @@ pub(crate) struct ClientPool {
     base_context: Arc<CallContext>,
     authenticator: Arc<Authenticator>,
     users: Mutex<HashMap<Actor, Arc<CallContext>>>,
+    crowd: Arc<Crowd>,
 }
 
 impl ClientPool {
@@ -73,7 +74,14 @@ impl ClientPool {
             logins,
             limiter,
         });
-        ClientPool { cluster, options, base_context, authenticator, users: Mutex::default() }
+        ClientPool {
+            cluster,
+            options,
+            base_context,
+            authenticator,
+            users: Mutex::default(),
+            crowd: Arc::default(),
+        }
     }
 
     /// The context for anonymous callers at this address.
@@ -126,7 +134,7 @@ impl ClientPool {
         let ctx = users.entry(actor).or_insert_with_key(|actor| {
             let client = Client::acting_for(Some(actor.clone()), self.cluster.to_cluster(), self.options)
                 .leaving_idle_sessions();
-            let client = if is_crowded { client.frugal() } else { client };
+            let client = if is_crowded { client.frugal(Arc::clone(&self.crowd)) } else { client };
             client.wait_for_counts(DELETE_COUNT_TIMEOUT);
             client.wait_for_disks();
             let limiter =

@@ -1,0 +1,69 @@
+//! Limits the handshakes of many frugal clients together.
+//!
+//! When their learner stalls, all of them dial elsewhere, and each failed dial starts a member
+//! discovery. Thousands of TLS handshakes would then sustain the overload that has caused them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use synod_protocol::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+
+/// The most dials to one node at once. A node that is cut off holds up no dial to another.
+const MAX_DIALS: usize = 2;
+/// How long a dial waits for its turn. After that, its client may not need it any more.
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The rate limit of member discovery: the shortest time between two attempts.
+pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What [frugal](crate::Client::frugal) clients share. They must share their affiliation too,
+/// through which all learn what one has discovered.
+#[derive(Debug, Default)]
+pub struct Crowd {
+    dials: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
+    discovering: tokio::sync::Mutex<()>,
+}
+
+impl Crowd {
+    /// The permit for one dial, unless too many wait.
+    pub(super) async fn turn_to_dial(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
+        let permits = {
+            let mut dials = self.dials.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(dials.entry(node).or_insert_with(|| Arc::new(Semaphore::new(MAX_DIALS))))
+        };
+        timeout(TURN_TIMEOUT, permits.acquire_owned()).await.ok()?.ok()
+    }
+
+    /// Runs a discovery, unless another client does or just did.
+    pub(super) async fn discover(&self, discovery: impl Future<Output = ()>) {
+        if let Ok(_alone) = self.discovering.try_lock() {
+            discovery.await;
+            sleep(DISCOVERY_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use synod_protocol::LearnerId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn i14_a_crowd_makes_few_handshakes_at_once() {
+        let crowd = Crowd::default();
+        let turn = |id| crowd.turn_to_dial(LearnerId(id).into()).now_or_never().flatten();
+        let held = Vec::from_iter((0..9).map_while(|_| turn(1)));
+        assert_eq!(held.len(), MAX_DIALS);
+        assert!(turn(2).is_some());
+        drop(held);
+        assert!(turn(1).is_some());
+
+        let mut first = Box::pin(crowd.discover(std::future::pending()));
+        assert!(first.as_mut().now_or_never().is_none());
+        crowd.discover(async { panic!("I14: two discoveries run at once") }).await;
+    }
+}
