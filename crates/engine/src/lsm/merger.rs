@@ -53,7 +53,7 @@ impl Round {
             // The caller may have left.
             let _ = reply.send(matches!(had_room, Ok(true)));
         }
-        had_room.map(|_| true)
+        had_room
     }
 }
 

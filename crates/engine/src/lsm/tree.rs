@@ -89,6 +89,8 @@ struct Shared {
     block_bytes: usize,
     /// The bytes of tables that batches have added since the last review.
     added_bytes: AtomicU64,
+    /// Whether a merge has filled the disk since the last batch.
+    has_filled_disk: AtomicBool,
     /// Whether releases that can't read compressed tables are kept out.
     may_compress: AtomicBool,
     /// Whether the running merge could have been put off.
@@ -212,6 +214,7 @@ impl Tree {
             max_key_bytes,
             block_bytes,
             added_bytes: 0.into(),
+            has_filled_disk: false.into(),
             may_compress: false.into(),
             is_optional: false.into(),
             may_pause: false.into(),
@@ -403,6 +406,7 @@ impl Tree {
             ingestion.finish()
         })?;
         self.0.added_bytes.fetch_add(self.bytes() - before_bytes, Relaxed);
+        self.0.has_filled_disk.store(false, Relaxed);
         Ok(())
     }
 
@@ -421,8 +425,14 @@ impl Tree {
             self.reclaim(occasion)?;
         }
 
+        // Each review would fill the disk again, which an acceptor may share.
+        if occasion != Occasion::Batch && self.0.has_filled_disk.load(Relaxed) {
+            return Ok(has_dropped);
+        }
+
+        let note = |error: &EngineError| self.0.has_filled_disk.store(error.is_no_space(), Relaxed);
         for _ in 0..MAX_COMPACTIONS {
-            if !self.merge(occasion, spare_bytes)? {
+            if !self.merge(occasion, spare_bytes).inspect_err(note)? {
                 return Ok(has_dropped);
             }
         }

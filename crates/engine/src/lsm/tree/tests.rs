@@ -163,3 +163,23 @@ fn i10_a_table_lies_behind_each_newer_one_that_it_overlaps() {
     }
     fs::remove_dir_all(tree.folder()).unwrap();
 }
+
+#[test]
+fn reviews_repeat_a_merge_that_filled_the_disk_only_after_a_batch() {
+    let tree = open(&folder("filled"));
+    let write = |key: u8| tree.write([(vec![key], Some(vec![7]))].into_iter()).unwrap();
+    let merges = || {
+        let before = tree.tables().manifest();
+        tree.compact_on(Occasion::Review { added_bytes: 0 }, 0).unwrap();
+        tree.tables().manifest() != before
+    };
+    (0..16).for_each(write);
+
+    tree.0.has_filled_disk.store(true, Relaxed);
+    assert!(!merges(), "an idle learner fills its disk again");
+    write(16);
+    assert!(merges(), "merges never begin again");
+
+    tree.remove_obsolete_tables();
+    fs::remove_dir_all(tree.folder()).unwrap();
+}
