@@ -7,6 +7,7 @@ use synod_client::rights::Access;
 use synod_client::{KeyRange, KeyValue as StoredKeyValue, LeaseId};
 use synod_protocol::Revision;
 use synod_protocol::command::{KeyMetadata, Record};
+use synod_protocol::message::LearnerStatus;
 
 use crate::api::authpb::Permission;
 use crate::api::authpb::permission::Type;
@@ -91,4 +92,11 @@ pub(crate) fn to_i64(count: u64) -> i64 {
 /// Refuses a request without a key. It would otherwise name the empty key, which Synod has.
 pub(crate) fn require_key(key: &[u8]) -> Result<(), EtcdError> {
     if key.is_empty() { Err(EtcdError::invalid("key is not provided")) } else { Ok(()) }
+}
+
+/// The size of etcd's database. Its alerts compare that with the quota, which counts bytes before
+/// compression.
+pub(crate) fn database_bytes(learner: &LearnerStatus) -> u64 {
+    let charged_bytes = learner.total.as_ref().map_or(0, |quota| quota.bytes);
+    learner.bytes.max(charged_bytes)
 }

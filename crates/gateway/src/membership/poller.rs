@@ -32,6 +32,7 @@ use synod_protocol::{
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::convert::database_bytes;
 use crate::error::EtcdError;
 use crate::membership::high_water::HighWaterMark;
 use crate::membership::signing_keys::{KeyRing, SigningKey, is_keyless, lasting_keys};
@@ -616,9 +617,7 @@ impl Polls<'_> {
         lock(&self.connected).insert(node, leads);
         match status {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
-                // etcd's alerts compare this with the quota, which counts bytes before compression.
-                let charged_bytes = learner.total.as_ref().map_or(0, |quota| quota.bytes);
-                reports.bytes = learner.bytes.max(charged_bytes);
+                reports.bytes = database_bytes(&learner);
                 freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
                 poller.epoch.fetch_add(reports.merge_cards(node, cards).into(), Ordering::Relaxed);

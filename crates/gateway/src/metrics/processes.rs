@@ -16,7 +16,7 @@ use synod_protocol::trace::histogram::DurationHistogram;
 use synod_protocol::{NodeId, Revision};
 use tokio::time::Instant;
 
-use crate::convert::etcd_revision;
+use crate::convert::{database_bytes, etcd_revision};
 use crate::membership::poller::ClusterPoller;
 
 /// How long a process may take to accept a connection, and then for each reply.
@@ -143,7 +143,7 @@ impl Processes {
         if let Some(learner) = learners.iter().max_by_key(|learner| learner.applied) {
             (self.chosen, self.applied) = (learner.known.max(learner.applied).0, learner.applied.0);
             self.keys = learner.keys;
-            let disk_bytes = free_bytes.map(|free_bytes| free_bytes.saturating_add(learner.bytes));
+            let disk_bytes = free_bytes.map(|free_bytes| free_bytes.saturating_add(database_bytes(learner)));
             self.quota_bytes =
                 learner.total.map(|quota| quota.most_bytes).into_iter().chain(disk_bytes).min();
         }
