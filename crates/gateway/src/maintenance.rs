@@ -136,7 +136,7 @@ impl CallContext {
         self.membership.poller().refresh().await;
         if let Some(learner) = full.first() {
             return Err(EtcdError::Other(Status::failed_precondition(format!(
-                "no space to defragment: learner {learner} needs room for a copy of its live data; nothing is lost; free space in its data directory"
+                "no space to defragment: learner {learner} needs room for a copy of its live data and a reserve, up to 2.5 times that data; nothing is lost; free space in its data directory; its host has logged how much"
             ))));
         }
 
