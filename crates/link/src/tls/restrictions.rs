@@ -18,6 +18,7 @@ use x509_cert::der::{AnyRef, Decode, Tag, Tagged};
 
 use super::der::{Parts, items};
 use super::errors::refusal;
+use super::fields::Fields;
 use super::{CredentialsError, common_name, has_name};
 
 /// `node`, if the certificate names its host. For a client, all members whose hosts it names.
@@ -152,7 +153,14 @@ impl ServerCertVerifier for ServerAt {
     ) -> Result<ServerCertVerified, Error> {
         let host = ServerName::try_from(self.host.as_str()).map_err(|_| CertificateError::NotValidForName)?;
         if !has_name(certificate, &self.host) {
-            return Err(refusal(format!("its certificate doesn't name the host {}", self.host)));
+            let is_generated = Fields::of(certificate)
+                .is_some_and(|it| it.names.valid_dns().any(|name| name.ends_with(".synod.internal")));
+            let remedy = if is_generated {
+                ", since Synod has made it: restart that member with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+            } else {
+                ""
+            };
+            return Err(refusal(format!("its certificate doesn't name the host {}{remedy}", self.host)));
         }
         let verified = self.authority.verify_server_cert(certificate, intermediates, &host, ocsp, now)?;
         self.restrictions.check(certificate, intermediates).map(|()| verified)

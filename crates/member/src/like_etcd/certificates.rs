@@ -156,6 +156,18 @@ impl PeerSecurity {
         }
     }
 
+    /// Warns if the list has members that this one will never let in. Returns whether it has.
+    pub(super) fn warn_if_closed_to(&self, list: &MemberList) -> bool {
+        let is_closed = *self == PeerSecurity::Private && list.members.len() > 1;
+        if is_closed {
+            warn!(
+                "an added member can't join, since this one started alone without a way to verify peers, and lets none in: \
+                 restart it with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+            );
+        }
+        is_closed
+    }
+
     /// Fails if the others would refuse the certificates of the member `own`.
     pub(super) fn check_for_peers(&self, own: &Entry) -> Result<()> {
         if let PeerSecurity::External(external) = self

@@ -186,6 +186,7 @@ impl MemberRoles {
         let mut changes = self.registry.subscribe();
         let mut installed_at = Instant::now();
         let mut is_saved = true;
+        let mut has_warned = false;
 
         loop {
             let known = changes.borrow_and_update().clone();
@@ -196,6 +197,7 @@ impl MemberRoles {
             };
 
             self.admit_hosts();
+            has_warned = has_warned || self.security.warn_if_closed_to(&known.list);
             if installed_at.elapsed() > CERT_RENEW_AGE {
                 installed_at = Instant::now();
                 if let Err(error) = self.security.install(&with_announced(&self.cluster, &known.list)) {

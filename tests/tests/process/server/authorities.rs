@@ -83,8 +83,19 @@ fn without_a_trust_file_restrictions_are_refused_and_a_sole_member_is_closed() {
         member.wait_for(&format!("{} needs all of", more.split_once('=').unwrap().0));
     }
 
-    let _member = scene.start(&flags);
+    let member = scene.start(&format!("{flags} --initial-advertise-peer-urls https://@5"));
     assert!(!scene.answers("https://@5 -k") && !scene.answers(&showing("https://@5 -k", "host")));
+
+    assert!(!member.log().contains("can't join"));
+    let (is_added, reply) =
+        scene.curl(r#"-d {"peerURLs":["https://@6"],"isLearner":true} http://@0/v3/cluster/member/add"#);
+    assert!(is_added, "{reply}");
+    member.wait_for("an added member can't join");
+    let joiner = scene.launch("b", &format!(
+        "{PEER_IDENTITY} --peer-trusted-ca-file ca.crt --listen-client-urls http://@1 --listen-peer-urls https://@6 \
+         --initial-advertise-peer-urls https://@6 --initial-cluster m=https://@5,b=https://@6 --initial-cluster-state existing"
+    ));
+    joiner.wait_for("restart that member with");
 }
 
 /// In how many days the metrics at this URL say that the first certificate ends.
