@@ -2,16 +2,21 @@
 //!
 //! It relies on its own, on their signers, and on each authority in its trust file, since any of
 //! those may have signed a caller's. Trust files collect leftovers, so an authority doesn't count
-//! if it was renewed, or if it has ended already while the process's own chains do without it.
+//! if it was renewed, or if it ended before the process began, whose own chains do without it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tracing::warn;
+use webpki::EndEntityCert;
+use x509_cert::der::Encode;
 
+use super::crypto;
+use super::der::Parts;
 use super::fields::Fields;
+use super::stand_in::StandIn;
 
 const DAY_S: u64 = 24 * 60 * 60;
 /// Warnings begin this many days before a certificate expires.
@@ -25,6 +30,18 @@ pub(super) struct Expiry {
     common_name: String,
     /// The file that has it, or a certificate that it has signed.
     file: PathBuf,
+}
+
+/// Whether the key of `signer` has signed these parts. `None` if the provider can't tell.
+fn has_signers_key(signer: &StandIn<'_>, parts: &Parts<'_>) -> Option<bool> {
+    let key = EndEntityCert::try_from(&signer.der).ok()?;
+    let signed = parts.signed.to_der().ok()?;
+    // A bit string begins with the number of its unused bits.
+    let signature = parts.signature[1].value().get(1..)?;
+
+    let all = crypto::provider().ok()?.signature_verification_algorithms.all;
+    let fitting = all.iter().filter(|one| one.signature_alg_id()[..] == *parts.algorithm.value());
+    fitting.map(|one| key.verify_signature(*one, &signed, signature).is_ok()).max()
 }
 
 impl Expiry {
@@ -43,28 +60,28 @@ impl Expiry {
         trusted: &[CertificateDer<'_>],
     ) -> Option<Expiry> {
         let (own, intermediates) = chain.split_first()?;
-        let mut unused = Vec::from_iter(
-            intermediates
-                .iter()
-                .map(|one| &one[..])
-                .chain(trusted.iter().map(|one| &one[..]))
-                .filter_map(Fields::of),
-        );
-        unused.sort_by_key(|one| one.not_after);
+        let others = intermediates.iter().map(|one| &one[..]).chain(trusted.iter().map(|one| &one[..]));
+        let mut unused = Vec::from_iter(others.filter_map(|one| StandIn::new(one, 0)));
+        unused.sort_by_key(|one| one.original.not_after);
 
-        // Of several signers with one name, verifiers will use the one that lasts.
-        let path = std::iter::successors(Fields::of(own), |below| {
-            if below.parts.issuer == below.parts.subject {
+        // Of several signers with one name and key, verifiers will use the one that lasts.
+        let path = std::iter::successors(StandIn::new(own, 0), |below| {
+            let parts = &below.original.parts;
+            let has_signed = |one: &StandIn<'_>| {
+                one.original.parts.subject == parts.issuer && has_signers_key(one, parts).unwrap_or(true)
+            };
+            if has_signed(below) {
                 return None;
             }
-            let index = unused.iter().rposition(|one| one.parts.subject == below.parts.issuer)?;
+            let index = unused.iter().rposition(has_signed)?;
             Some(unused.remove(index))
         });
-        path.map(|one| Expiry::new(file, &one)).min()
+        path.map(|one| Expiry::new(file, &one.original)).min()
     }
 
-    /// The next end among the authorities in `file`, or the last if all have ended.
+    /// The first end among the authorities in `file` since the process began, or else the last.
     pub(super) fn of_authorities(file: &Path, trusted: &[CertificateDer<'_>]) -> Option<Expiry> {
+        static BEGAN: LazyLock<UnixTime> = LazyLock::new(UnixTime::now);
         let all = Vec::from_iter(trusted.iter().filter_map(|one| Fields::of(one)));
         let is_renewed = |old: &Fields<'_>| {
             let mut later = all.iter().filter(|new| new.not_after > old.not_after);
@@ -72,8 +89,8 @@ impl Expiry {
         };
 
         let ends = all.iter().filter(|one| !is_renewed(one)).map(|one| Expiry::new(file, one));
-        let now = UnixTime::now().as_secs();
-        ends.clone().filter(|end| end.at >= now).min().or_else(|| ends.max())
+        let began = BEGAN.as_secs();
+        ends.clone().filter(|end| end.at >= began).min().or_else(|| ends.max())
     }
 
     /// Names the certificate in the log if its end is near, at most once a day.
@@ -88,7 +105,7 @@ impl Expiry {
         if is_news {
             let when = days.map_or("has expired".into(), |days| format!("ends in {days} days"));
             warn!(
-                "the certificate {:?} {when}, and {} has it or depends on it: renew it",
+                "the certificate {:?} {when}, and {} has it or depends on it: renew it, or remove it if nobody needs it",
                 self.common_name,
                 self.file.display()
             );
