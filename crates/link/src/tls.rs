@@ -449,3 +449,6 @@ impl Credentials {
             .map_err(|error| io::Error::other(describe(&error)))
     }
 }
+
+#[cfg(test)]
+mod tests;

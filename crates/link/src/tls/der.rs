@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::der::{AnyRef, Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
+use x509_cert::der::{AnyRef, Decode, Encode, Reader, SliceReader, Tag, TagNumber, Tagged};
 
 pub(super) const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
 pub(super) const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
@@ -36,10 +36,13 @@ pub(super) fn sequence<'a>(item: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
     items(item)
 }
 
-/// An integer with this tag that isn't negative, and fits Go's `int`.
-pub(super) fn count(item: &AnyRef<'_>, tag: Tag) -> Option<u64> {
-    let number: i64 = AnyRef::new(Tag::Integer, content(item, tag)?).ok()?.decode_as().ok()?;
-    number.try_into().ok()
+/// An integer with this tag that fits Go's `int`.
+pub(super) fn integer(item: &AnyRef<'_>, tag: Tag) -> Option<i64> {
+    AnyRef::new(Tag::Integer, content(item, tag)?).ok()?.decode_as().ok()
+}
+
+pub(super) fn encode(tag: Tag, content: &[u8]) -> Option<Vec<u8>> {
+    AnyRef::new(tag, content).and_then(|item| item.to_der()).ok()
 }
 
 #[derive(Debug)]
@@ -54,8 +57,8 @@ pub(super) struct Parts<'a> {
     pub(super) signed: AnyRef<'a>,
     /// The signature's algorithm, and its bits.
     pub(super) signature: [AnyRef<'a>; 2],
-    /// Otherwise it is of version 3.
-    pub(super) is_version_1: bool,
+    /// From 1 to 3. Only the last has extensions.
+    pub(super) version: u8,
     pub(super) serial: &'a [u8],
     pub(super) algorithm: AnyRef<'a>,
     pub(super) issuer: AnyRef<'a>,
@@ -72,24 +75,31 @@ impl<'a> Parts<'a> {
             return None;
         };
 
-        // Version 1 has no version field, and begins with the serial number.
+        // Version 1 needs no version field, and then begins with the serial number.
         let all = sequence(&signed)?;
-        let is_version_1 = content(all.first()?, VERSION_TAG) != Some(VERSION_3);
-        let [serial, algorithm, issuer, validity, subject, key, ref optional @ ..] =
-            all[usize::from(!is_version_1)..]
-        else {
+        let (version, rest) = match content(all.first()?, VERSION_TAG) {
+            None => (1, &all[..]),
+            Some(&[2, 1, number @ 0..=2]) => (number + 1, &all[1..]),
+            Some(_) => return None,
+        };
+        let [serial, algorithm, issuer, validity, subject, key, ref optional @ ..] = *rest else {
             return None;
         };
 
+        // The unique IDs of the issuer and of the subject mean nothing.
+        let optional = [implicit(1), implicit(2)].into_iter().fold(optional, |rest, id| match rest {
+            [first, others @ ..] if first.tag() == id => others,
+            _ => rest,
+        });
         let extensions = match optional {
             [] => BTreeMap::new(),
-            [tagged] if !is_version_1 => extensions(content(tagged, EXTENSIONS_TAG)?)?,
+            [tagged] if version == 3 => extensions(content(tagged, EXTENSIONS_TAG)?)?,
             _ => return None,
         };
         Some(Parts {
             signed,
             signature: [outer_algorithm, bits],
-            is_version_1,
+            version,
             serial: content(&serial, Tag::Integer).filter(|digits| !digits.is_empty())?,
             algorithm,
             issuer,
@@ -103,6 +113,10 @@ impl<'a> Parts<'a> {
     /// The value of an extension: `Some(None)` if it is absent.
     pub(super) fn extension(&self, id: ObjectIdentifier) -> Option<Option<AnyRef<'a>>> {
         self.extensions.get(id.as_bytes()).map(|found| AnyRef::from_der(found.value)).transpose().ok()
+    }
+
+    pub(super) fn is_critical(&self, id: ObjectIdentifier) -> bool {
+        self.extensions.get(id.as_bytes()).is_some_and(|found| found.is_critical)
     }
 
     /// The items of an extension that is a sequence. An absent one has none.

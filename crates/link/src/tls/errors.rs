@@ -51,6 +51,9 @@ pub(crate) fn describe(error: &rustls::Error) -> String {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "another process answers: its certificate has another name"
             }
+            CertificateError::BadEncoding => {
+                "the certificate, or one of its dates or extensions, is malformed: issue it again"
+            }
             CertificateError::Revoked => "the certificate is on the revocation list",
             CertificateError::Other(why) if why.0.is::<Mismatch>() => return why.to_string(),
             other => return format!("the certificate doesn't work: {other}"),

@@ -3,27 +3,22 @@
 use x509_cert::der::asn1::BitStringRef;
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::{rfc4519, rfc5280};
-use x509_cert::der::{AnyRef, Decode, Encode, Tag, Tagged};
-use x509_cert::time::Time;
+use x509_cert::der::{AnyRef, DateTime, Tag, Tagged};
 
-use super::der::{Parts, content, count, items};
-use super::names::Names;
-use super::policies::Policies;
+use super::der::{Parts, content, integer, items};
+use super::names::{Constraints, Names};
+use super::policies::{self, Policies};
 
 /// The number of bits that a key usage has, and the index of `keyCertSign` among them.
 const KEY_USAGES: usize = 9;
 const KEY_CERT_SIGN: usize = 5;
 
-/// The extensions that may be critical, besides the alternative names.
-const UNDERSTOOD: [ObjectIdentifier; 9] = [
+/// The extensions that may be critical, besides policies and name constraints.
+const UNDERSTOOD: [ObjectIdentifier; 5] = [
     rfc5280::ID_CE_BASIC_CONSTRAINTS,
     rfc5280::ID_CE_KEY_USAGE,
     rfc5280::ID_CE_EXT_KEY_USAGE,
-    rfc5280::ID_CE_NAME_CONSTRAINTS,
-    rfc5280::ID_CE_CERTIFICATE_POLICIES,
-    rfc5280::ID_CE_POLICY_MAPPINGS,
-    rfc5280::ID_CE_POLICY_CONSTRAINTS,
-    rfc5280::ID_CE_INHIBIT_ANY_POLICY,
+    rfc5280::ID_CE_SUBJECT_ALT_NAME,
     rfc5280::ID_CE_CRL_DISTRIBUTION_POINTS,
 ];
 
@@ -51,11 +46,51 @@ pub(super) struct Fields<'a> {
     /// If no bit is set, the key may do everything.
     key_usage: Vec<bool>,
     /// The object identifiers in the extended key usage. If there is none, all are allowed.
-    purposes: Vec<&'a [u8]>,
+    pub(super) purposes: Vec<&'a [u8]>,
 }
 
-fn seconds(time: &AnyRef<'_>) -> u64 {
-    time.to_der().and_then(|bytes| Time::from_der(&bytes)).map_or(0, |time| time.to_unix_duration().as_secs())
+/// The number that each pair of digits stands for.
+fn pairs(digits: &[u8]) -> Option<Vec<u8>> {
+    let number = |pair: &[u8]| match *pair {
+        [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
+        _ => None,
+    };
+    digits.chunks(2).map(number).collect()
+}
+
+/// Unlike our libraries, Go reads years before 1970, zone offsets, and times without seconds.
+fn seconds(time: &AnyRef<'_>) -> Option<u64> {
+    let (local, zone) = time.value().split_at(time.value().iter().position(|byte| !byte.is_ascii_digit())?);
+    let to_utc = match (zone[0], pairs(&zone[1..])?.as_slice()) {
+        (b'Z', []) => 0,
+        (sign @ (b'+' | b'-'), &[hours @ 0..24, minutes @ 0..60]) if hours + minutes > 0 => {
+            (i64::from(hours) * 60 + i64::from(minutes)) * if sign == b'+' { -60 } else { 60 }
+        }
+        _ => return None,
+    };
+
+    let mut numbers = pairs(local)?;
+    match (time.tag(), numbers.len()) {
+        (Tag::UtcTime, 5 | 6) => {
+            let century = if numbers[0] < 50 { 20 } else { 19 };
+            numbers.insert(0, century);
+            numbers.resize(7, 0);
+        }
+        (Tag::GeneralizedTime, _) => {}
+        _ => return None,
+    }
+    let [century, year, month, day, hour, minute, second] = numbers[..] else { return None };
+    let in_year = |year: u16| DateTime::new(year, month, day, hour, minute, second).ok();
+    match u16::from(century) * 100 + u16::from(year) {
+        // A leap year has every day.
+        0..1970 => in_year(1972).and(Some(0)),
+        year => Some(in_year(year)?.unix_duration().as_secs().saturating_add_signed(to_utc)),
+    }
+}
+
+/// Whether a number in this object identifier exceeds Go's 31 bits. Each byte has seven.
+fn has_large_arc(id: &[u8]) -> bool {
+    id.split_inclusive(|byte| *byte < 0x80).any(|arc| (arc.len(), arc[0]) > (5, 0x87))
 }
 
 fn common_name(subject: &AnyRef<'_>) -> Option<String> {
@@ -78,17 +113,31 @@ fn common_name(subject: &AnyRef<'_>) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
+/// Why this extension may not be critical. It is a predicate.
+fn defect_of_critical(id: &[u8], value: &[u8]) -> Option<String> {
+    if id == rfc5280::ID_CE_NAME_CONSTRAINTS.as_bytes() {
+        let defect = "has critical name constraints that are empty, or not only for DNS, IP, email and URI: make them non-critical";
+        return Constraints::of(value).is_none_or(|it| !it.are_understood).then(|| defect.into());
+    }
+    if UNDERSTOOD.iter().chain(&policies::EXTENSIONS).any(|known| known.as_bytes() == id) {
+        return None;
+    }
+    let id = ObjectIdentifier::from_bytes(id).map_or_else(|_| "of a vendor".into(), |id| id.to_string());
+    Some(format!("has the unknown critical extension {id}"))
+}
+
 impl<'a> Fields<'a> {
     /// `None` if the certificate is malformed.
     pub(super) fn of(certificate: &'a [u8]) -> Option<Fields<'a>> {
         let parts = Parts::of(certificate)?;
         let [not_before, not_after] = items(&parts.validity)?[..] else { return None };
 
+        let count = |length: &AnyRef<'_>| u64::try_from(integer(length, Tag::Integer)?).ok();
         let (is_authority, max_below) = match parts.list(rfc5280::ID_CE_BASIC_CONSTRAINTS)?[..] {
             [] => (false, None),
-            [length] if length.tag() == Tag::Integer => (false, Some(count(&length, Tag::Integer)?)),
+            [length] if length.tag() == Tag::Integer => (false, Some(count(&length)?)),
             [flag] => (flag.decode_as::<bool>().ok()?, None),
-            [flag, length] => (flag.decode_as::<bool>().ok()?, Some(count(&length, Tag::Integer)?)),
+            [flag, length] => (flag.decode_as::<bool>().ok()?, Some(count(&length)?)),
             _ => return None,
         };
         let key_usage = match parts.extension(rfc5280::ID_CE_KEY_USAGE)? {
@@ -98,8 +147,8 @@ impl<'a> Fields<'a> {
         let purposes = parts.list(rfc5280::ID_CE_EXT_KEY_USAGE)?;
 
         Some(Fields {
-            not_before: seconds(&not_before),
-            not_after: seconds(&not_after),
+            not_before: seconds(&not_before)?,
+            not_after: seconds(&not_after)?,
             common_name: common_name(&parts.subject),
             names: Names::of(&parts)?,
             policies: Policies::of(&parts)?,
@@ -112,13 +161,6 @@ impl<'a> Fields<'a> {
                 .collect::<Option<_>>()?,
             parts,
         })
-    }
-
-    fn understands(&self, extension: &[u8]) -> bool {
-        if extension == rfc5280::ID_CE_SUBJECT_ALT_NAME.as_bytes() {
-            return !self.names.is_empty();
-        }
-        UNDERSTOOD.iter().any(|id| id.as_bytes() == extension)
     }
 
     /// Why no chain for this side may have this certificate, at whatever time. It is a predicate.
@@ -135,15 +177,19 @@ impl<'a> Fields<'a> {
             return Some("has a negative serial number".into());
         }
 
-        let (id, _) =
-            self.parts.extensions.iter().find(|(id, it)| it.is_critical && !self.understands(id))?;
-        let id = ObjectIdentifier::from_bytes(id).map_or_else(|_| "of a vendor".into(), |id| id.to_string());
-        Some(format!("has the unknown critical extension {id}"))
+        if self.parts.extensions.keys().chain(&self.purposes).copied().any(has_large_arc) {
+            return Some(
+                "has an extension or usage whose identifier has too large a number, such as a UUID".into(),
+            );
+        }
+
+        let mut critical = self.parts.extensions.iter().filter(|(_, extension)| extension.is_critical);
+        critical.find_map(|(id, extension)| defect_of_critical(id, extension.value))
     }
 
     /// Why it may not sign, with this many intermediates below it. It is a predicate.
     pub(super) fn defect_as_signer(&self, below: usize) -> Option<&'static str> {
-        if !self.parts.is_version_1 && !self.is_authority {
+        if self.parts.version == 3 && !self.is_authority {
             Some("lacks CA:TRUE in its basic constraints")
         } else if self.key_usage.contains(&true) && self.key_usage.get(KEY_CERT_SIGN) != Some(&true) {
             Some("lacks keyCertSign in its key usage")

@@ -5,9 +5,9 @@
 use std::net::IpAddr;
 
 use x509_cert::der::oid::db::rfc5280;
-use x509_cert::der::{Tag, Tagged};
+use x509_cert::der::{AnyRef, Decode, Encode, Tag, Tagged};
 
-use super::der::{Parts, implicit};
+use super::der::{Parts, encode, implicit, items, sequence};
 
 /// The kinds of names that Go knows (RFC 5280, 4.2.1.6).
 const EMAIL: Tag = implicit(1);
@@ -20,34 +20,28 @@ const ADDRESS: Tag = implicit(7);
 pub(super) struct Names<'a> {
     dns: Vec<&'a str>,
     addresses: Vec<IpAddr>,
-    has_email_or_uri: bool,
+    has_hosts: bool,
 }
 
 impl<'a> Names<'a> {
-    /// `None` if one is malformed.
+    /// `None` if they are no list. A malformed name, which Go refuses, just matches nothing.
     pub(super) fn of(parts: &Parts<'a>) -> Option<Names<'a>> {
         let mut names = Names::default();
         for name in parts.list(rfc5280::ID_CE_SUBJECT_ALT_NAME)? {
+            names.has_hosts |= matches!(name.tag(), DNS | ADDRESS);
             match (name.tag(), name.value()) {
-                (EMAIL | DNS | URI, text) if !text.is_ascii() => return None,
-                (EMAIL | URI, _) => names.has_email_or_uri = true,
-                (DNS, text) => names.dns.push(str::from_utf8(text).ok()?),
+                (DNS, text) if text.is_ascii() => names.dns.push(str::from_utf8(text).ok()?),
                 (ADDRESS, &[a, b, c, d]) => names.addresses.push([a, b, c, d].into()),
-                (ADDRESS, bytes) => names.addresses.push(<[u8; 16]>::try_from(bytes).ok()?.into()),
+                (ADDRESS, bytes) => names.addresses.extend(<[u8; 16]>::try_from(bytes).map(IpAddr::from)),
                 _ => {}
             }
         }
         Some(names)
     }
 
-    /// Whether there is a DNS name or an IP address.
+    /// Whether there is a DNS name or an IP address, even a malformed one.
     pub(super) fn has_hosts(&self) -> bool {
-        !self.dns.is_empty() || !self.addresses.is_empty()
-    }
-
-    /// Whether there is none of a kind that Go knows.
-    pub(super) fn is_empty(&self) -> bool {
-        !self.has_hosts() && !self.has_email_or_uri
+        self.has_hosts
     }
 
     /// The well-formed DNS names, with or without a wildcard.
@@ -63,6 +57,38 @@ impl<'a> Names<'a> {
             }
             Err(_) => self.dns.iter().any(|name| stands_for(name, host)),
         }
+    }
+}
+
+/// An authority's name constraints (RFC 5280, 4.2.1.10), as far as Go obeys them.
+#[derive(Debug)]
+pub(super) struct Constraints {
+    /// The extension's value without other kinds of names, such as those of a directory.
+    pub(super) obeyed: Vec<u8>,
+    /// Whether there are some, and all are obeyed. Only then may they be critical.
+    pub(super) are_understood: bool,
+}
+
+impl Constraints {
+    /// `None` if the extension's `value` is malformed.
+    pub(super) fn of(value: &[u8]) -> Option<Constraints> {
+        let (mut lists, mut has_known, mut has_unknown) = (Vec::new(), false, false);
+        for list in sequence(&AnyRef::from_der(value).ok()?)? {
+            let mut known = Vec::new();
+            for subtree in items(&list)? {
+                if matches!(sequence(&subtree)?.first()?.tag(), EMAIL | DNS | URI | ADDRESS) {
+                    known.extend(subtree.to_der().ok()?);
+                    has_known = true;
+                } else {
+                    has_unknown = true;
+                }
+            }
+            lists.extend(encode(list.tag(), &known)?);
+        }
+        Some(Constraints {
+            obeyed: encode(Tag::Sequence, &lists)?,
+            are_understood: has_known && !has_unknown,
+        })
     }
 }
 

@@ -6,11 +6,18 @@
 
 use std::collections::BTreeSet;
 
+use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::rfc5280;
 use x509_cert::der::{AnyRef, Tag, Tagged};
 
-use super::der::{Parts, content, count, implicit, sequence};
+use super::der::{Parts, content, implicit, integer, sequence};
 
+pub(super) const EXTENSIONS: [ObjectIdentifier; 4] = [
+    rfc5280::ID_CE_CERTIFICATE_POLICIES,
+    rfc5280::ID_CE_POLICY_MAPPINGS,
+    rfc5280::ID_CE_POLICY_CONSTRAINTS,
+    rfc5280::ID_CE_INHIBIT_ANY_POLICY,
+];
 /// The object identifier of `anyPolicy`: 2.5.29.32.0.
 const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
 const UNLIMITED: u64 = u64::MAX;
@@ -31,8 +38,26 @@ pub(super) struct Policies<'a> {
 }
 
 impl<'a> Policies<'a> {
-    /// `None` if one of its extensions is malformed.
+    /// Malformed policies, which Go refuses, are read in the strictest way: the certificate has
+    /// none, and any constraint requires one. Critical ones give `None`.
     pub(super) fn of(parts: &Parts<'a>) -> Option<Policies<'a>> {
+        Policies::well_formed(parts).or_else(|| {
+            if EXTENSIONS.into_iter().any(|id| parts.is_critical(id)) {
+                return None;
+            }
+            let has_constraints = parts.extensions.contains_key(rfc5280::ID_CE_POLICY_CONSTRAINTS.as_bytes());
+            Some(Policies {
+                asserted: BTreeSet::new(),
+                mappings: Vec::new(),
+                until_required: if has_constraints { 0 } else { UNLIMITED },
+                until_no_mapping: 0,
+                until_no_any: 0,
+                is_self_issued: false,
+            })
+        })
+    }
+
+    fn well_formed(parts: &Parts<'a>) -> Option<Policies<'a>> {
         let id_at =
             |item: &AnyRef<'a>, index: usize| content(sequence(item)?.get(index)?, Tag::ObjectIdentifier);
         let mut asserted = BTreeSet::new();
@@ -44,7 +69,6 @@ impl<'a> Policies<'a> {
 
         let mappings = parts.list(rfc5280::ID_CE_POLICY_MAPPINGS)?;
         let constraints = parts.list(rfc5280::ID_CE_POLICY_CONSTRAINTS)?;
-        let limit = |item: Option<AnyRef<'_>>, tag| item.map_or(Some(UNLIMITED), |item| count(&item, tag));
         let constraint = |tag| limit(constraints.iter().copied().find(|item| item.tag() == tag), tag);
         Some(Policies {
             asserted,
@@ -96,6 +120,12 @@ impl<'a> Policies<'a> {
         }
         valid
     }
+}
+
+/// As in Go, a negative number limits nothing.
+fn limit(item: Option<AnyRef<'_>>, tag: Tag) -> Option<u64> {
+    let Some(item) = item else { return Some(UNLIMITED) };
+    Some(u64::try_from(integer(&item, tag)?).unwrap_or(UNLIMITED))
 }
 
 fn covers(policies: &BTreeSet<&[u8]>, policy: &[u8]) -> bool {

@@ -6,6 +6,7 @@
 //! given the bytes of the original, so a stand-in passes only if its issuer has signed those.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{
@@ -13,14 +14,16 @@ use rustls::pki_types::{
 };
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, Error};
+use x509_cert::der::asn1::GeneralizedTime;
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::rfc5280;
 use x509_cert::der::{AnyRef, Encode, Tag};
 
-use super::der::{EXTENSIONS_TAG, VERSION_3, VERSION_TAG};
+use super::der::{EXTENSIONS_TAG, VERSION_3, VERSION_TAG, encode};
 use super::fields::Fields;
+use super::names::Constraints;
 
-/// The extensions that webpki gets unchanged.
+/// The extensions that webpki gets, without what Go ignores in them.
 const KEPT: [ObjectIdentifier; 4] = [
     rfc5280::ID_CE_EXT_KEY_USAGE,
     rfc5280::ID_CE_SUBJECT_ALT_NAME,
@@ -38,8 +41,8 @@ pub(super) struct StandIn<'a> {
     body: Vec<u8>,
 }
 
-fn encode(tag: Tag, content: &[u8]) -> Option<Vec<u8>> {
-    AnyRef::new(tag, content).and_then(|item| item.to_der()).ok()
+fn time(seconds: u64) -> Option<Vec<u8>> {
+    GeneralizedTime::from_unix_duration(Duration::from_secs(seconds)).ok()?.to_der().ok()
 }
 
 fn extension(id: ObjectIdentifier, value: &[u8]) -> Option<Vec<u8>> {
@@ -55,7 +58,12 @@ impl<'a> StandIn<'a> {
 
         let mut extensions = Vec::new();
         for id in KEPT {
-            if let Some(kept) = parts.extensions.get(id.as_bytes()) {
+            let Some(kept) = parts.extensions.get(id.as_bytes()) else { continue };
+            if id == rfc5280::ID_CE_NAME_CONSTRAINTS
+                && let Some(constraints) = Constraints::of(kept.value)
+            {
+                extensions.extend(extension(id, &constraints.obeyed)?);
+            } else if id != rfc5280::ID_CE_EXT_KEY_USAGE || !original.purposes.is_empty() {
                 extensions.extend(extension(id, kept.value)?);
             }
         }
@@ -63,8 +71,10 @@ impl<'a> StandIn<'a> {
             extensions.extend(extension(rfc5280::ID_CE_BASIC_CONSTRAINTS, IS_AUTHORITY)?);
         }
 
+        let dates = [time(original.not_before)?, time(original.not_after)?].concat();
+        let validity = AnyRef::new(Tag::Sequence, &dates).ok()?;
         let mut body = [encode(VERSION_TAG, VERSION_3)?, position.to_der().ok()?].concat();
-        for part in [parts.algorithm, parts.issuer, parts.validity, parts.subject, parts.key] {
+        for part in [parts.algorithm, parts.issuer, validity, parts.subject, parts.key] {
             body.extend(part.to_der().ok()?);
         }
         if !extensions.is_empty() {

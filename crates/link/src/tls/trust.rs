@@ -84,8 +84,12 @@ impl Trust {
         all: impl IntoIterator<Item = CertificateDer<'static>>,
         provider: &CryptoProvider,
     ) -> Option<Trust> {
-        let parse =
-            |one: CertificateDer<'static>| Some((anchor_from_trusted_cert(&one).ok()?.to_owned(), one));
+        let parse = |one: CertificateDer<'static>| {
+            // A malformed one stays, so that a refusal can give the true reason.
+            let readable = StandIn::new(&one, 0).map_or_else(|| one.clone(), |stand_in| stand_in.der);
+            let anchor = anchor_from_trusted_cert(&readable).ok()?.to_owned();
+            Some((anchor, one))
+        };
         let (anchors, certificates): (Vec<_>, Vec<_>) = all.into_iter().filter_map(parse).unzip();
         if anchors.is_empty() {
             return None;
@@ -170,7 +174,7 @@ impl Trust {
         // A renewed authority has an equal anchor, but other dates.
         let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let root = &self.certificates[index.ok_or("the certificate's authority is unknown")?];
-        let root = Fields::of(root).ok_or("the certificate's authority is malformed")?;
+        let root = Fields::of(root).ok_or("the certificate's authority is malformed: issue it again")?;
         let intermediates = Vec::from_iter(path.intermediate_certificates().map(|used| {
             &chain
                 .iter()
