@@ -2,7 +2,8 @@
 # Everything that must hold before a change goes in; CI runs scripts/test.sh and then this. Needs a Rust toolchain and a C linker, and installs
 # what is missing of them where it can. Works on a clean clone and from any directory; CARGO_TARGET_DIR is respected.
 #   scripts/check.sh                all steps
-#   scripts/check.sh fmt clippy     only these (fmt lint deny clippy doc api test count)
+#   scripts/check.sh fmt clippy     only these (fmt lint deny clippy doc api test)
+#   scripts/check.sh count          on request: prints what a put and a get cost; needs a release build, and judges nothing
 #   scripts/check.sh page           on request: synod-view for browsers, macOS and Windows, and the test of its site
 #   scripts/check.sh msrv           on request: the oldest supported Rust compiles the workspace, with and without Cargo.lock
 #   scripts/check.sh package        on request: the crates can be packaged, and the packaged client works
@@ -194,7 +195,7 @@ run() {
     test)
         # The copy's tests, with the long proofs and no bug. Beside them, each bug is switched on for its catchers.
         finish "${installing:-}"
-        SYNOD_SIMULATION_SEEDS=1000 SYNOD_VIRTUAL_TIMES=2 step test in_copy --bugs --part others
+        SYNOD_SIMULATION_SEEDS=1000 step test in_copy --bugs --part others
         # Load changes the outcome of the product's own timeouts, so nothing runs beside real processes.
         finish "${building:-}"
         SYNOD_TORTURE_MINUTES=2 step processes in_copy --part processes
@@ -204,7 +205,7 @@ run() {
 }
 
 prepare
-[ $# -gt 0 ] || set -- fmt lint deny clippy doc api test count
+[ $# -gt 0 ] || set -- fmt lint deny clippy doc api test
 steps=("$@")
 if [[ " ${steps[*]} " == *" page "* || ($(id -u) != 0 && " ${steps[*]} " == *" test "*) ]]; then
     # In the foreground, sudo can ask for a password.

@@ -54,3 +54,5 @@ jobs:
       - run: scripts/test.sh
       # In CI no test may skip, and those of full disks need root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/check.sh test count
+        env:
+          SYNOD_VIRTUAL_TIMES: 2
