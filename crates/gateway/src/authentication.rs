@@ -16,6 +16,7 @@ use synod_protocol::metamorphic::Cap;
 use tokio::time::Instant;
 
 use crate::authentication::bcrypt_cache::BcryptCache;
+use crate::authentication::token::Lifetime;
 use crate::limits::login_rate_limit::LoginRateLimiter;
 use crate::membership::signing_keys::SigningKey;
 use crate::origin::DenialLog;
@@ -77,14 +78,17 @@ impl Logins {
     }
 
     /// Whether a token has reached an end that no use postpones.
-    fn is_past_fixed_end(&self, issued: u64, ttl_s: u64) -> bool {
-        self.policy != TokenPolicy::Sliding && unix_seconds().abs_diff(issued) >= ttl_s
+    fn is_past_fixed_end(&self, lifetime: Lifetime, ttl_s: u64) -> bool {
+        match lifetime.end {
+            Some(end) => unix_seconds() >= end,
+            None => self.policy != TokenPolicy::Sliding && unix_seconds().abs_diff(lifetime.issued) >= ttl_s,
+        }
     }
 
     /// Whether a token is within its time to live at this gateway. If so, records this use.
-    fn is_fresh(&self, token: &str, issued: u64, ttl_s: u64) -> bool {
-        if self.policy != TokenPolicy::Sliding {
-            return !self.is_past_fixed_end(issued, ttl_s);
+    fn is_fresh(&self, token: &str, lifetime: Lifetime, ttl_s: u64) -> bool {
+        if lifetime.end.is_some() || self.policy != TokenPolicy::Sliding {
+            return !self.is_past_fixed_end(lifetime, ttl_s);
         }
 
         let (mut last_used, is_recent) =
@@ -94,7 +98,7 @@ impl Logins {
             return true;
         }
         // The clocks of two gateways may differ a little.
-        let is_fresh = unix_seconds().abs_diff(issued) <= ttl_s;
+        let is_fresh = unix_seconds().abs_diff(lifetime.issued) <= ttl_s;
         if is_fresh {
             if last_used.len() >= PRUNE_THRESHOLD.get() {
                 last_used.retain(|_, last| is_recent(last));
@@ -109,27 +113,36 @@ impl Logins {
 mod tests {
     use super::*;
 
+    fn aged(seconds: u64) -> Lifetime {
+        Lifetime { issued: unix_seconds() - seconds, end: None }
+    }
+
+    #[test]
+    fn a7_the_end_in_a_token_overrides_the_gateways_ttl() {
+        let ending = |end| Lifetime { end: Some(end), ..aged(1_000) };
+        for policy in [TokenPolicy::Sliding, TokenPolicy::Fixed, TokenPolicy::VerifyOnly] {
+            let logins = Logins::new(policy);
+            assert!(logins.is_fresh("a", ending(u64::MAX), 300));
+            assert!(!logins.is_fresh("a", ending(unix_seconds()), 9_000), "A7: it outlives its end");
+            assert!(!logins.is_fresh("b", aged(1_000), 300) && logins.is_fresh("b", aged(1_000), 9_000));
+        }
+    }
+
     #[test]
     fn i14_expired_tokens_are_pruned() {
         let logins = Logins::default();
         let long_ago = Instant::now() - std::time::Duration::from_secs(400);
         lock(&logins.last_used).extend((0..PRUNE_THRESHOLD.get()).map(|token| (token.to_string(), long_ago)));
         lock(&logins.last_used).insert("in use".into(), Instant::now());
-        assert!(logins.is_fresh("new", unix_seconds(), 300));
+        assert!(logins.is_fresh("new", aged(0), 300));
         assert_eq!(lock(&logins.last_used).len(), 2);
     }
 
     #[test]
     fn an_old_token_is_valid_only_where_it_was_used_recently() {
         let logins = Logins::default();
-        assert!(
-            !logins.is_fresh("old", unix_seconds() - 1_000, 300)
-                && logins.is_fresh("new", unix_seconds(), 300)
-        );
-        assert!(logins.is_fresh("new", unix_seconds() - 1_000, 300), "it was used a moment ago");
-        assert!(
-            !logins.is_fresh("new", unix_seconds() - 1, 0)
-                && logins.is_fresh("old", unix_seconds() - 1_000, 2_000)
-        );
+        assert!(!logins.is_fresh("old", aged(1_000), 300) && logins.is_fresh("new", aged(0), 300));
+        assert!(logins.is_fresh("new", aged(1_000), 300), "it was used a moment ago");
+        assert!(!logins.is_fresh("new", aged(1), 0) && logins.is_fresh("old", aged(1_000), 2_000));
     }
 }

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 use tokio::time::timeout;
 
 use super::Logins;
-use super::token::Token;
+use super::token::{Lifetime, Token};
 use crate::error::EtcdError;
 use crate::membership::Membership;
 use crate::membership::signing_keys::SigningKey;
@@ -55,8 +55,8 @@ struct AuthView {
     epoch: u64,
     /// When the read began.
     read_at: Instant,
-    /// The actor and time of issue of tokens that have a valid signature in this view.
-    verified: Mutex<HashMap<Box<str>, (Actor, u64)>>,
+    /// The actor and lifetime of tokens that have a valid signature in this view.
+    verified: Mutex<HashMap<Box<str>, (Actor, Lifetime)>>,
 }
 
 /// Identifies the callers of one thread.
@@ -75,8 +75,7 @@ pub(crate) struct Authenticator {
 pub(crate) struct Login {
     authenticator: Arc<Authenticator>,
     header: HeaderValue,
-    /// The time of the login, in seconds since 1970.
-    issued: u64,
+    lifetime: Lifetime,
     /// Whether the connection's certificate restricts it even while logins are off.
     is_certified: bool,
     /// The epoch of the view in which the token was last valid.
@@ -109,6 +108,11 @@ pub(crate) fn claimed_user(identity: &ClientIdentity, headers: &HeaderMap) -> St
     let in_token = token_header(headers).and_then(|header| Token::claimed_user(token(header)));
     let in_certificate = || Some(without_token(identity).ok()?.borrowed().name().into());
     in_token.or_else(in_certificate).unwrap_or_default()
+}
+
+/// Whether a header begins as our tokens do, valid or not.
+pub(crate) fn looks_like_token(header: &HeaderValue) -> bool {
+    Token::claimed_user(token(header)).is_some()
 }
 
 fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
@@ -147,9 +151,9 @@ impl Authenticator {
 
         let ttl_s = self.membership.settings().auth_token_ttl;
         match valid {
-            Some((actor, issued)) if self.logins.is_fresh(text, issued, ttl_s) => {
+            Some((actor, lifetime)) if self.logins.is_fresh(text, lifetime, ttl_s) => {
                 let (authenticator, header) = (Arc::clone(self), header.clone());
-                Ok((actor, Some(Login { authenticator, header, issued, is_certified, epoch: view.epoch })))
+                Ok((actor, Some(Login { authenticator, header, lifetime, is_certified, epoch: view.epoch })))
             }
             // The view may be the cached one if the token has only expired.
             Some(_) if self.admin_client.rights_of("", Consistency::Linearizable).await?.login => {
@@ -161,26 +165,26 @@ impl Authenticator {
     }
 
     /// What the cached view has found for this token before, if that view still counts.
-    fn verified(&self, text: &str) -> Option<(Arc<AuthView>, (Actor, u64))> {
+    fn verified(&self, text: &str) -> Option<(Arc<AuthView>, (Actor, Lifetime))> {
         let view = lock(&self.view).clone().filter(|view| view.epoch == self.membership.poller().epoch())?;
         let valid = lock(&view.verified).get(text).cloned()?;
         Some((view, valid))
     }
 
-    /// A token's actor and time of issue, if it is valid. Only a fresh view finds a token invalid.
+    /// A token's actor and lifetime, if it is valid. Only a fresh view finds a token invalid.
     async fn verify(
         &self,
         text: &str,
         is_certified: bool,
-    ) -> Result<(Arc<AuthView>, Option<(Actor, u64)>), EtcdError> {
+    ) -> Result<(Arc<AuthView>, Option<(Actor, Lifetime)>), EtcdError> {
         let poller = self.membership.poller();
         let check = |view: &AuthView, keys: &[SigningKey]| {
             let token = Token::parse(text, &view.rights).filter(|_| view.rights.login || !is_certified)?;
             // A running gateway without signing keys accepts unsigned tokens anyway, and its
             // clients may call any gateway.
             let is_signed = token.is_signed(view.cluster, keys);
-            let is_valid = is_signed.unwrap_or_else(|| poller.accepts_unsigned(token.issued));
-            let Token { user, since, issued, .. } = token;
+            let is_valid = is_signed.unwrap_or_else(|| poller.accepts_unsigned(token.lifetime.issued));
+            let Token { user, since, lifetime, .. } = token;
             let actor =
                 if is_certified { Actor::User(user) } else { Actor::Login { user, since: Some(since) } };
 
@@ -189,9 +193,9 @@ impl Authenticator {
                 if verified.len() == MAX_VERIFIED {
                     verified.clear();
                 }
-                verified.insert(text.into(), (actor.clone(), issued));
+                verified.insert(text.into(), (actor.clone(), lifetime));
             }
-            is_valid.then_some((actor, issued))
+            is_valid.then_some((actor, lifetime))
         };
 
         let cached = if is_certified { None } else { lock(&self.view).clone() };
@@ -274,7 +278,7 @@ impl Login {
     /// Whether the token may begin nothing more, not even on its open stream.
     pub(crate) async fn has_expired(&self) -> bool {
         let Authenticator { admin_client, membership, logins, .. } = &*self.authenticator;
-        logins.is_past_fixed_end(self.issued, membership.settings().auth_token_ttl)
+        logins.is_past_fixed_end(self.lifetime, membership.settings().auth_token_ttl)
             && !admin_client.rights_of("", Consistency::Stale).await.is_ok_and(|rights| !rights.login)
     }
 

@@ -7,6 +7,9 @@
 //!
 //! The MAC covers the text before it, and is made with the seal alone. Gateways of the previous
 //! release check only the MAC, and their own tokens have no signature.
+//!
+//! A token with a fixed end has `ISSUED-END` in place of `ISSUED`. Release 0.1.3 can't read that,
+//! so it is issued from cluster version 6 on.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -16,14 +19,31 @@ use synod_protocol::ClusterId;
 use crate::membership::signing_keys::SigningKey;
 use crate::util::unix_seconds;
 
+/// The times in a token, in seconds since 1970.
+#[derive(Clone, Copy)]
+pub(super) struct Lifetime {
+    pub(super) issued: u64,
+    /// Without it, each gateway applies its own time to live.
+    pub(super) end: Option<u64>,
+}
+
+impl Lifetime {
+    fn parse(text: &str) -> Option<Lifetime> {
+        let (issued, end) = match text.split_once('-') {
+            Some((issued, end)) => (issued, Some(end.parse().ok()?)),
+            None => (text, None),
+        };
+        Some(Lifetime { issued: issued.parse().ok()?, end })
+    }
+}
+
 /// A token whose MAC is right, and whose user has not changed since it was issued.
 pub(super) struct Token<'a> {
     pub(super) user: String,
     /// The change of rights that created the user or set the password. The cluster checks it at
     /// each call.
     pub(super) since: u64,
-    /// The time of issue, in seconds since 1970.
-    pub(super) issued: u64,
+    pub(super) lifetime: Lifetime,
     /// The text of the three fields above.
     claims: &'a str,
     signature: Option<Vec<u8>>,
@@ -32,9 +52,17 @@ pub(super) struct Token<'a> {
 }
 
 /// Issues a token for an authenticated user. Returns `None` for a user without a password.
-pub(crate) fn issue(user: &str, rights: &Rights, cluster: ClusterId, key: &SigningKey) -> Option<String> {
+pub(crate) fn issue(
+    user: &str,
+    rights: &Rights,
+    cluster: ClusterId,
+    key: &SigningKey,
+    fixed_ttl_s: Option<u64>,
+) -> Option<String> {
     let (account, seal) = (rights.users.get(user)?, rights.seal.as_ref()?);
-    let claims = format!("{}.{}.{}", hex(user.as_bytes()), account.since, unix_seconds());
+    let issued = unix_seconds();
+    let end = fixed_ttl_s.map(|ttl_s| format!("-{}", issued.saturating_add(ttl_s))).unwrap_or_default();
+    let claims = format!("{}.{}.{issued}{end}", hex(user.as_bytes()), account.since);
     let signature = signature(&claims, [seal, account.password.as_ref()?], cluster, key);
     let text = format!("{claims}.{}", hex(&signature.finalize().into_bytes()));
     let mac = hmac(seal.0.as_bytes()).chain_update(&text).finalize().into_bytes();
@@ -59,9 +87,9 @@ impl<'a> Token<'a> {
 
         let user = Token::claimed_user(claims)?;
         let mut parts = claims.split('.').skip(1);
-        let (since, issued) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let (since, lifetime) = (parts.next()?.parse().ok()?, Lifetime::parse(parts.next()?)?);
         let password = rights.users.get(&user).filter(|account| account.since == since)?.password.as_ref()?;
-        Some(Token { user, since, issued, claims, signature, secrets: [seal, password] })
+        Some(Token { user, since, lifetime, claims, signature, secrets: [seal, password] })
     }
 
     /// Whether one of these keys signed the token for this cluster. `None` if it has no signature.
@@ -124,7 +152,7 @@ mod tests {
     #[test]
     fn a_token_names_its_user_and_detects_any_changed_byte() {
         let rights = rights("seal", "hash", 7);
-        let token = issue(USER, &rights, ClusterId(1), &[1; 32]).unwrap();
+        let token = issue(USER, &rights, ClusterId(1), &[1; 32], Some(30)).unwrap();
         assert!(is_valid(&token, &rights, 1, 1) && Token::parse(&token, &rights).unwrap().user == USER);
         for at in 0..token.len() {
             let mut changed = token.clone().into_bytes();
@@ -139,7 +167,8 @@ mod tests {
     #[test]
     fn a7_a_token_is_bound_to_cluster_key_seal_and_password() {
         let own = rights("seal", "hash", 7);
-        let token = issue(USER, &own, ClusterId(1), &[1; 32]).unwrap();
+        let token = issue(USER, &own, ClusterId(1), &[1; 32], None).unwrap();
+        assert!(token.split('.').nth(2).unwrap().parse::<u64>().is_ok(), "0.1.3 can't read it");
         assert!(!is_valid(&token, &own, 2, 1), "A7: it is valid in another cluster");
         assert!(!is_valid(&token, &own, 1, 2), "A7: it is valid without the key");
         for other in [rights("other", "hash", 7), rights("seal", "other", 7), rights("seal", "hash", 8)] {

@@ -26,8 +26,8 @@ use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, ScopedCluster, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{
-    Ballot, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, ProposerId, Revision, Stage,
-    Trouble, TroubleKind,
+    Ballot, Cluster, ClusterId, ClusterVersion, Freshness, Lineage, NodeId, PlacementEdits, ProposerId,
+    Revision, Stage, Trouble, TroubleKind,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -110,6 +110,8 @@ struct LearnerReports {
     has_stage: bool,
     /// The cluster whose lineage is final, since it serves.
     settled: Option<ClusterId>,
+    /// The cluster that is known to have version 6 or later.
+    upgraded: Option<ClusterId>,
     lineage: Option<Lineage>,
     /// The latest time at which no gateway without keys was seen running, in seconds since 1970.
     all_signed_at: u64,
@@ -365,6 +367,11 @@ impl ClusterPoller {
         reports.has_keyless_gateway() && issued >= reports.all_signed_at
     }
 
+    /// Whether all members of this cluster can read a token that carries its end.
+    pub(crate) fn reads_token_ends(&self, cluster: ClusterId) -> bool {
+        self.reports.borrow().upgraded == Some(cluster)
+    }
+
     pub(crate) fn has_leader(&self) -> bool {
         *self.has_leader.borrow()
     }
@@ -612,12 +619,18 @@ impl Polls<'_> {
         let needs_stage = matches!(node, NodeId::Learner(_))
             && (cluster.is_none() || poller.reports.borrow().settled != cluster);
         let freshness = if needs_stage { Some(connection.freshness().await?) } else { None };
+        let needs_version =
+            matches!(node, NodeId::Learner(_)) && cluster.is_some_and(|id| !poller.reads_token_ends(id));
+        let version = if needs_version { connection.versions().await?.and_then(|it| it.known) } else { None };
 
         let leads = matches!(&status, Status::Proposer(proposer) if proposer.phase == PhaseName::Leading);
         lock(&self.connected).insert(node, leads);
         match status {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
                 reports.bytes = database_bytes(&learner);
+                if version >= Some(ClusterVersion::V6) {
+                    reports.upgraded = cluster;
+                }
                 freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
                 poller.epoch.fetch_add(reports.merge_cards(node, cards).into(), Ordering::Relaxed);

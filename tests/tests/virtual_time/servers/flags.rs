@@ -93,7 +93,7 @@ fn a7_use_renews_no_token_of_jwt_but_its_watches_go_on() {
             let all = hosts::<2>();
             let [issuer, other] = &all;
             issuer.start_new(&all, flags);
-            other.start_new(&all, &flags.replace("jwt", "jwt,pub-key=file"));
+            other.start_new(&all, &flags.replace("jwt,ttl=30s", "jwt,pub-key=file"));
             issuer.ready().await;
             other.ready().await;
             let token = switch_logins_on(issuer).await;
