@@ -186,7 +186,9 @@ impl Connection {
         let counts = match self.port.rules.subject_counts {
             SubjectCounts::Always => name.is_some(),
             // A proxy that translates JSON has that header, and a certificate of its own.
-            SubjectCounts::InGrpc => is_grpc && !request.headers().contains_key("grpcgateway-accept"),
+            SubjectCounts::InGrpc if is_grpc => !request.headers().contains_key("grpcgateway-accept"),
+            // etcd's own translator makes that header of `Accept`, which Go's clients don't send.
+            SubjectCounts::InGrpc => name.is_none() && !request.headers().contains_key("accept"),
             SubjectCounts::Never => false,
         };
         if !counts {

@@ -64,6 +64,16 @@ fn a7_a_certificate_without_a_user_may_probe_and_no_more() {
         expect("Maintenance/Alarm", "", " -H token:old.1", [16, 16]);
         expect("Cluster/MemberList", "", " -H grpcgateway-accept:*", [3, 3]);
 
+        let is_served = |route: &str, options: &str| {
+            let target = showing(&format!("{url}/v3/{route}"), "nameless");
+            scene.curl(&format!(r#"-d {{"key":"aw=="}} {options} {target}"#)).0
+        };
+        for route in ["cluster/member/list", "maintenance/alarm", "lease/leases"] {
+            assert!(is_served(route, "-H Accept:"), "{url} {route}");
+            assert!(!is_served(route, "-H Accept:*/*") || is_old && url == URLS[1], "A7: {url} {route}");
+        }
+        assert!(!is_served("kv/range", "-H Accept:"), "A7: {url} shows a key");
+
         assert_eq!(scene.grpc(&root, "KV/Put", "\n\x01k\x18\x07"), Some(0));
         expect("Lease/LeaseLeases", "", "", [7, 7]);
         expect("Lease/LeaseTimeToLive", "\x08\x07\x10\x01", "", [7, 7]);
@@ -90,6 +100,23 @@ fn a7_a_token_of_jwt_ends_in_use_and_needs_a_private_key() {
                 let caller = format!("{url} -H token:{}", scene.token(url, "root"));
                 until("the token to end", || scene.range(&caller) == Some(16));
             }
+        }
+    }
+}
+
+#[test]
+fn a_plain_token_counts_beside_the_credentials_for_a_proxy() {
+    let Some(scene) = Scene::new("proxied", &[]) else { return };
+    let (_member, url) = (scene.start(HTTPS), URLS[0]);
+    until("it to serve", || scene.range(url) == Some(0));
+    scene.switch_logins_on(url);
+
+    let valid = scene.token(url, "root");
+    for credentials in ["Basic dTp3", "Bearer e30.e30.c2ln", "opaque"] {
+        for (token, is_valid) in [(valid.clone(), true), (format!("{valid}00"), false)] {
+            scene.write("headers", &format!("Token: {token}\nAuthorization: {credentials}\n"));
+            let is_served = scene.curl(&format!(r#"-H @headers -d {{"key":"aw=="}} {url}/v3/kv/range"#)).0;
+            assert_eq!(is_served, is_valid, "{credentials}");
         }
     }
 }

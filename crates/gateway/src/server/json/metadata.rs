@@ -5,6 +5,7 @@ use hyper::header::AUTHORIZATION;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
+use crate::authentication::identity::looks_like_token;
 use crate::metrics::client_timeout;
 
 /// The metadata that means something to etcd, by its header in JSON. Any other is left alone, so
@@ -17,8 +18,11 @@ const METADATA: [(&str, &str); 3] = [
 
 /// Gives the metadata the names that it has in gRPC.
 pub(crate) fn rename(headers: &mut HeaderMap) {
-    // etcd ignores a plain `Token`. Programs written for Synod may send it, so it comes last.
-    if headers.contains_key(AUTHORIZATION) || headers.contains_key("grpc-metadata-authorization") {
+    // etcd ignores a plain `Token`. Programs written for Synod may send theirs in it, while
+    // `Authorization` is for a proxy.
+    let has_other =
+        headers.contains_key(AUTHORIZATION) || headers.contains_key("grpc-metadata-authorization");
+    if has_other && !headers.get("token").is_some_and(looks_like_token) {
         headers.remove("token");
     }
 
