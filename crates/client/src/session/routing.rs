@@ -31,7 +31,7 @@ use super::down_reason::DownReason;
 use super::effect::{Effect, Effects};
 use crate::outcome::Failure;
 use attached_learner::{AttachedLearner, Attachment};
-use frugality::{Frugality, PATIENCE};
+use frugality::{DETOUR_DELAY, Frugality};
 use latency_probe::{Action, LatencyProbe};
 use leader::{LeaderTracker, Route};
 use links::{Availability, Links};
@@ -90,7 +90,7 @@ impl Router {
     pub(super) fn make_frugal(&mut self, home: Option<LearnerId>) {
         self.frugality = Some(Frugality::default());
         if let Some(home) = home {
-            self.links.wait_longer_for(home.into(), PATIENCE);
+            self.links.wait_longer_for(home.into(), DETOUR_DELAY);
             self.latency_probe.set_home(home);
         }
     }
@@ -409,7 +409,7 @@ impl Router {
     pub(super) fn learner_deadline(&self, reply_timeout: impl FnOnce() -> Duration) -> Option<Duration> {
         self.learner.deadline(|| {
             let is_home = self.latency_probe.home().is_some_and(|home| self.learner.is(home.into()));
-            if is_home { reply_timeout().max(PATIENCE) } else { reply_timeout() }
+            if is_home { reply_timeout().max(DETOUR_DELAY) } else { reply_timeout() }
         })
     }
 

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 /// How long a frugal client waits for its home, or for its proposals through a learner.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const DETOUR_DELAY: Duration = Duration::from_secs(2);
 /// How long it then uses connections to proposers.
 const DIRECT_TIME: Duration = Duration::from_secs(30);
 
@@ -29,7 +29,7 @@ impl Frugality {
 
     /// A proposal has timed out, or has found no leader.
     pub(super) fn on_failure(&mut self, now: Duration) {
-        if now >= *self.failing_since.get_or_insert(now) + PATIENCE {
+        if now >= *self.failing_since.get_or_insert(now) + DETOUR_DELAY {
             self.go_direct(now);
         }
     }
