@@ -30,9 +30,9 @@ fn bin_dir() -> PathBuf {
         cargo
             .args(["build", "--quiet", "--profile", &profile, "--target-dir"])
             .arg(directory.parent().unwrap());
-        // With any test among the targets, crates have the features of `cargo test --workspace`.
-        cargo.args(["--workspace", "--test=vote_log"]);
-        cargo.args(["--bin=synod-acceptor", "--bin=synod-proposer", "--bin=synod-learner"]);
+        // These targets need what `cargo test --workspace` has compiled. With fewer, cargo gives
+        // the macros' dependencies other settings, and compiles nearly everything again.
+        cargo.args(["--workspace", "--bins", "--examples", "--test=process"]);
         assert!(cargo.status().unwrap().success(), "the daemons could not be built");
     }
     directory
