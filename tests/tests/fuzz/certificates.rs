@@ -25,7 +25,8 @@ fn chain() -> [CertificateDer<'static>; 3] {
     })
 }
 
-/// No bytes can take the place of a certificate in a chain.
+/// No bytes can take the place of a certificate in a chain. No two sound ones meet, since
+/// checking their signature would take most of the time.
 #[test]
 fn of_any_bytes() {
     let [client, middle, root] = chain();
@@ -34,7 +35,7 @@ fn of_any_bytes() {
         within((64 << 10) + 256 * bytes.len(), || {
             assert!(!walk_der(&[any.clone(), middle.clone()], &root));
             assert!(!walk_der(&[client.clone(), any.clone()], &root));
-            assert!(!walk_der(&[client.clone(), middle.clone()], &any));
+            assert!(!walk_der(std::slice::from_ref(&middle), &any));
         });
     });
 }
