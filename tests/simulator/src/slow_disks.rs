@@ -1,11 +1,14 @@
 //! I27: on slow disks, a cluster is slow and nothing worse. While they are the only fault, the
 //! leader keeps its ballot, calls are served, a lease lives as long as it is renewed, and ends when
 //! it isn't. A minority of disks that hang holds up no call.
+//!
+//! The one exception: a leader that is near the slow disks, and far from the quick ones, may hand
+//! over to a proposer that needn't wait for them.
 
-use synod_protocol::{LeaseId, NodeId};
+use synod_protocol::{LeaseId, NodeId, ProposerId};
 
 use crate::client::{ClientProcess, Service};
-use crate::coverage::Slowness;
+use crate::coverage::{Happening, Slowness};
 use crate::lasting::clients;
 use crate::node::{Running, Timer};
 use crate::plan::{SlowDisks, Us, stream};
@@ -38,8 +41,15 @@ pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
     serve(world, &clients(world), 3 * world.timeout_us())?;
 
     let ballot = world.ballots.last().copied();
+    let elections = world.ballots.len();
+    let gave_way = world.coverage.count(Happening::SlowLeaderGaveWay);
     outlast(world, &disks, random)?;
-    check(world.ballots.last().copied() == ballot, "I27", || {
+
+    let latest = world.ballots.last().copied();
+    let is_useful_handover = world.ballots.len() == elections + 1
+        && world.coverage.count(Happening::SlowLeaderGaveWay) > gave_way
+        && ballot.zip(latest).is_some_and(|(old, new)| avoids_slow_disks(world, old.proposer, new.proposer));
+    check(latest == ballot || is_useful_handover, "I27", || {
         format!("{:?} follows {ballot:?}, though disks are only slow", world.ballots.last())
     })?;
 
@@ -53,6 +63,25 @@ pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
     }
 
     hang(world, random)
+}
+
+/// Whether slow disks delay the `old` leader far more than the `new` one, which is also quicker.
+fn avoids_slow_disks<T: Tracer>(world: &World<T>, old: ProposerId, new: ProposerId) -> bool {
+    let total_us = |leader: ProposerId| quorum_us(world, leader, world.slow_sync_us());
+    let delay_us = |leader: ProposerId| total_us(leader) - quorum_us(world, leader, 0);
+    delay_us(old) > 3 * delay_us(new) && total_us(old) > total_us(new)
+}
+
+/// How long a leader waits for a quorum's votes, without jitter, if a slow sync takes `sync_us`.
+fn quorum_us<T: Tracer>(world: &World<T>, leader: ProposerId, sync_us: Us) -> Us {
+    let leader = world.index_of(leader.into());
+    let vote_us = |index: usize| {
+        let trip_us = 2 * world.plan.hosts.way(leader, index).least_us;
+        if world.nodes[index].slow_sync_us.is_some() { trip_us + sync_us } else { trip_us }
+    };
+    let mut votes = Vec::from_iter(voters(world).into_iter().map(vote_us));
+    votes.sort_unstable();
+    votes.get(world.ledger.newest().now.quorums.phase2() - 1).copied().unwrap_or_default()
 }
 
 /// One client holds a lease, and later abandons it. The others call meanwhile.
