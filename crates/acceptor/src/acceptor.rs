@@ -44,6 +44,9 @@ const PREALLOCATED: NamedTimer = NamedTimer::new("preallocated");
 enum Lead {
     /// It has led since it was last silent.
     Shown,
+    /// A transfer has brought a probe since it last led: it calls the roll, or has stepped down.
+    /// Further transfers don't restart the leader timer, since they may all be probes.
+    Doubted,
     /// Only a transfer has ended its silence.
     Presumed,
     /// That transfer has brought a probe, so it has stepped down.
@@ -215,10 +218,13 @@ impl Acceptor {
 
     fn on_probe(&mut self, from: ProposerId, probe: u64, known: RosterVersion, effects: &mut Out) {
         // On a very narrow link, a former leader's probes would keep all rivals away (I26).
-        if self.lead == Lead::Presumed && from == self.durable.head().promised.proposer {
+        let is_promised = from == self.durable.head().promised.proposer;
+        if self.lead == Lead::Presumed && is_promised {
             self.lead = Lead::GivenUp;
             self.leader_silent = true;
             self.trickling = None;
+        } else if self.lead == Lead::Shown && is_promised && self.trickling == Some(from) {
+            self.lead = Lead::Doubted;
         }
 
         // The timer was set while the network seemed far slower.
@@ -536,7 +542,9 @@ impl Role for Acceptor {
             }
             self.trickling = Some(peer);
             self.leader_silent = false;
-            self.set_leader_timer(effects);
+            if self.lead != Lead::Doubted {
+                self.set_leader_timer(effects);
+            }
         }
     }
 

@@ -376,6 +376,26 @@ fn i26_the_trickling_probes_of_a_former_leader_are_no_sign_of_life() {
     }
 }
 
+/// Found by the simulator, with seed 99900035.
+#[test]
+fn i26_a_leader_whose_probes_follow_its_heartbeats_without_a_pause_falls_silent() {
+    let trickle_probe = |world: &mut World| {
+        world.acceptor.on_transfer(P1, true, &mut Effects::default());
+        world.one(P1, ToAcceptor::Probe { probe: 1, known: RosterVersion::default() });
+    };
+
+    let mut world = World::open();
+    world.one(P1, accept(1, 1, 0, &[]));
+    trickle_probe(&mut world);
+    world.acceptor.timer_ms = 0;
+    trickle_probe(&mut world);
+    assert_eq!(world.acceptor.timer_ms, 0, "I26: probes restart the leader timer");
+
+    world.acceptor.on_timer(Timer::LeaderSilent, &mut Effects::default());
+    trickle_probe(&mut world);
+    assert!(world.acceptor.leader_silent, "I26: nobody else could be elected");
+}
+
 #[test]
 fn s12_an_acceptor_that_is_not_open_votes_on_nothing() {
     let mut world = World::empty();
