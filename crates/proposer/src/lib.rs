@@ -315,6 +315,12 @@ impl Proposer {
         leader.resume(&self.config.tuning, effects);
         self.lead(leader, effects);
         votes.iter().for_each(|(from, accepted)| self.on_accepted(*from, accepted, effects));
+
+        // The suspension cancelled the resend timer. Unless that round ends here, a lost Accept
+        // waits for up to three rounds (I15). The votes count first, so that less is sent again.
+        if let Phase::Leading(resumed) = &mut self.phase {
+            resumed.resend(effects);
+        }
     }
 
     // Handover.
