@@ -23,7 +23,8 @@ pub(crate) struct Election {
     last_probe: u64,
     /// The highest round that was used or seen (S5).
     highest_round: u64,
-    /// The highest ballot that was used or seen. Clients are redirected to its proposer.
+    /// The highest ballot that was used or seen, except an own one that has lost to a lower one.
+    /// Clients are redirected to its proposer.
     highest_ballot: Ballot,
     /// Whether the leader of `highest_ballot` is thought to be alive.
     is_leader_alive: bool,
@@ -73,6 +74,18 @@ impl Election {
     /// A new pre-vote, in which replies to earlier probes don't count.
     pub(crate) fn next_pre_vote(&self) -> PreVote {
         PreVote::after(self.last_probe)
+    }
+
+    /// Forgets an own ballot if a quorum follows another proposer at a lower one, as happens when
+    /// all Prepares were lost. It would hide that leader from handovers (I24) and from clients.
+    /// Its round stays used (S5).
+    pub(crate) fn forget_lost_ballot(&mut self, own: ProposerId, pre_vote: &PreVote, rosters: &Rosters) {
+        if self.highest_ballot.proposer == own
+            && let Some(ballot) = pre_vote.leader_with_quorum(rosters)
+            && ballot.proposer != own
+        {
+            self.highest_ballot = ballot;
+        }
     }
 
     /// Records the highest ballot whose leader some acceptor still hears.

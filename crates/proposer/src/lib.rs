@@ -169,6 +169,7 @@ impl Proposer {
             return ignore_stale(voter.0, "a reply to an earlier probe");
         }
         pre_vote.record_reply(voter, promised, silent);
+        self.election.forget_lost_ballot(self.config.id, pre_vote, &self.rosters);
         self.election.record_live_leader(self.config.id, pre_vote.live_leader());
         let precedence =
             || self.handover.precedence(self.config.id, self.election.highest_ballot(), &self.rosters);

@@ -141,6 +141,14 @@ impl PreVote {
         self.replies.values().filter(|(.., silent)| !silent).map(|(_, ballot, _)| *ballot).max()
     }
 
+    /// The ballot of the live leader, if a Phase-2 quorum hears it.
+    pub(crate) fn leader_with_quorum(&self, rosters: &Rosters) -> Option<Ballot> {
+        let ballot = self.live_leader().filter(|ballot| !ballot.is_none())?;
+        let hearing = self.replies.iter().filter(|(_, (_, promised, silent))| *promised == ballot && !silent);
+        let followers: Vec<Voter> = hearing.map(|(acceptor, (disk, ..))| (*acceptor, *disk)).collect();
+        rosters.is_phase2(&followers).then_some(ballot)
+    }
+
     /// Sends the probe to all acceptors, and sets the timer that repeats it.
     pub(crate) fn send_probe(&self, rosters: &Rosters, times: Timeouts, effects: &mut Out) {
         let (probe, known) = (self.probe, rosters.version());

@@ -166,6 +166,21 @@ fn a_successor_holds_proposals_through_phase_1_and_campaigns_once() {
     assert_eq!(accepts(&world.message(acceptor(2), promise(ballot, 0, &[])), acceptor(1)), [1]);
 }
 
+/// Found by the simulator, with seed 99902862.
+#[test]
+fn i24_a_proposer_whose_prepares_were_lost_succeeds_the_leader_of_a_lower_ballot() {
+    let mut world = three_proposers().following();
+    let take_over = HandoverNote::TakeOver { ballot: THEIRS, delay_ms: 0 };
+    world.note(P2, take_over);
+    let lost = world.proposer.election.highest_ballot();
+    world.run(|it, effects| it.on_timer(Timer::PrepareTimeout, effects));
+
+    let mut world = world.following();
+    assert_eq!(world.fire(TICK).1, [(P2, HandoverNote::Candidate(fitness(0, 0)))]);
+    world.note(P2, take_over);
+    assert!(world.proposer.election.highest_ballot() > lost, "S5");
+}
+
 #[test]
 fn a_successor_releases_what_it_holds_and_refuses_the_lead_without_a_quorum() {
     let mut world = three_proposers().following();
