@@ -135,8 +135,7 @@ impl Succession {
             self.disk_ticks = self.disk_ms / times.succession_tick_ms().max(1);
         }
 
-        // The usual round trip is the shortest one, so jitter comes on top of it.
-        let network_ms = times.round_trip_ms.saturating_sub(3 * self.pace.usual_round_trip_ms / 2);
+        let network_ms = times.round_trip_ms.saturating_sub(with_jitter(self.pace.usual_round_trip_ms));
         // Slow disks would delay any other leader as much, however pings happen to meet the syncs.
         let network_ms = network_ms.saturating_sub(self.disk_ms);
         self.network_delays.push_front((in_flight_bytes <= BULK_BYTES).then_some(network_ms));
@@ -316,9 +315,39 @@ fn is_far_slower(delay_ms: u64, other_ms: u64, times: Timeouts) -> bool {
     delay_ms > other_ms.saturating_mul(3).saturating_add(margin_ms(times))
 }
 
-/// How long a write takes at this proposer.
+/// The longest round trip that counts as no delay. The usual one is the shortest, so jitter comes
+/// on top of it.
+fn with_jitter(usual_ms: u64) -> u64 {
+    usual_ms.saturating_add(usual_ms / 2)
+}
+
+/// How long a write may take at this proposer. Its delay leaves the jitter out, so without that a
+/// distant proposer would seem quicker than it is (I27).
 fn total_ms(fitness: &Fitness) -> u64 {
-    fitness.usual_ms.saturating_add(fitness.delay_ms)
+    with_jitter(fitness.usual_ms).saturating_add(fitness.delay_ms)
+}
+
+/// Found by the simulator, with seed 99911665.
+#[test]
+fn i27_a_slow_leader_gives_way_only_to_a_candidate_with_shorter_round_trips() {
+    use synod_protocol::transport::timeouts::RoundTrips;
+
+    let times = |ms| Timeouts::new(250, RoundTrips { quorum_ms: ms, farthest_ms: ms });
+    let measured = |usual_ms, round_trip_ms| {
+        let mut succession = Succession::default();
+        succession.on_pace(Pace::new(0, usual_ms));
+        succession.measure(0, times(round_trip_ms));
+        succession.fitness(0, 0)
+    };
+
+    for (own_ms, other_ms, should_give_way) in [(217, 212, false), (160, 170, false), (217, 116, true)] {
+        let mut leader = Succession::default();
+        let gives_way = (0..2 * SLOW_TICKS).any(|_| {
+            leader.on_candidate(ProposerId(2), Handicap::None, measured(116, other_ms));
+            leader.review(Handicap::None, measured(1, own_ms), Backlog::default(), times(own_ms)).is_some()
+        });
+        assert_eq!(gives_way, should_give_way, "I27: round trips of {own_ms} ms against {other_ms} ms");
+    }
 }
 
 #[test]
