@@ -76,10 +76,13 @@ impl Display for Summary<'_> {
         ends.sort_unstable();
         match ends.first() {
             Some((end, id)) => {
-                let days = end.saturating_sub(now) / DAY_S;
+                let when = match end.checked_sub(now) {
+                    Some(left_s) => format!("ends in {} days", left_s / DAY_S),
+                    None => "has expired".into(),
+                };
                 let links =
                     if self.1.has_plain_links { "not encrypted between members" } else { "encrypted" };
-                writeln!(f, "connections {links}; the first certificate ends in {days} days ({id})")?;
+                writeln!(f, "connections {links}; the first certificate {when} ({id})")?;
             }
             None => writeln!(f, "connections not encrypted")?,
         }

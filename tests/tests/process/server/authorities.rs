@@ -156,4 +156,7 @@ fn each_certificate_that_a_member_relies_on_counts_for_its_expiry() {
     until("a status", || {
         status().contains("not encrypted between members; the first certificate ends in 16 days")
     });
+    issue(("host", "middle", HOST), -1);
+    bundle();
+    until("an expiry in the summary", || status().contains("the first certificate has expired"));
 }
