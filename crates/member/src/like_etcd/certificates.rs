@@ -151,7 +151,8 @@ impl PeerSecurity {
         if matches!(self, PeerSecurity::External(_)) && !self.has_authority() {
             warn!(
                 "peers can be forged, as in etcd: the system's authorities vouch for the hosts that this member dials, but whoever \
-                 reaches its peer URL can pose as a member, and read and change everything. Give all members --peer-trusted-ca-file"
+                 reaches its peer URL can pose as a member, and read and change everything. Give all members --peer-trusted-ca-file. \
+                 Until then, the peers' authority must be among the system's, or in SSL_CERT_FILE or SSL_CERT_DIR"
             );
         }
     }
