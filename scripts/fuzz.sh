@@ -15,11 +15,13 @@ targets=("$@")
 # Instrumented, in a target folder of its own: other flags would rebuild everything each time.
 coverage="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters"
 coverage="$coverage -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares"
+# The dev profile optimizes no dependency. libFuzzer itself, and then the readers of certificates, would take most of the time.
+optimized=(--config=profile.dev.package.{bolero-libfuzzer,der,const-oid,synod-link}.opt-level=2)
 host=$(rustc -vV | sed -n 's/^host: //p')
 program=$(
     RUSTFLAGS="--cfg fuzzing --cfg fuzzing_libfuzzer $coverage" CARGO_PROFILE_DEV_CODEGEN_UNITS=1 BOLERO_FUZZER=libfuzzer \
         cargo test --target "$host" --target-dir "${CARGO_TARGET_DIR:-target}/fuzz" -p synod-tests --test fuzz --no-run \
-        --message-format json-render-diagnostics | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' | tail -n 1
+        "${optimized[@]}" --message-format json-render-diagnostics | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' | tail -n 1
 )
 [ -x "$program" ] || exit 1
 if [ ${#targets[@]} = 0 ]; then
