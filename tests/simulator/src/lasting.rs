@@ -28,8 +28,11 @@ const NOTICE_US: Us = 25_000_000;
 const REST: u64 = 3;
 /// The elections that it may take to get there.
 const MAX_ELECTIONS: usize = 8;
-/// Bytes that a choked link carries in an election timeout.
+/// Bytes that a choked link carries in an election timeout, or in [`MAX_PACE_MS`] if that is less.
 const CHOKED_BYTES: u64 = BULK_BYTES / 4;
+/// A longer election timeout makes heartbeats no rarer. They alone would fill a narrower link,
+/// which then is as good as cut, while the [`Topology`] counts on it.
+const MAX_PACE_MS: u64 = 1_000;
 /// An overloaded link is offered this many times what it carries.
 const OVERLOAD: u64 = 5;
 
@@ -293,12 +296,13 @@ fn pile_up<T: Tracer>(world: &mut World<T>) -> Check {
 fn choke<T: Tracer>(world: &mut World<T>, pairs: Vec<(usize, usize)>) {
     world.story.note(world.now, || format!("{} directed pairs are choked for good", pairs.len()));
     let timeout_ms = world.plan.cluster.tuning.election_timeout_ms;
-    let bandwidth = Bandwidth::lasting(CHOKED_BYTES * 1_000 / timeout_ms);
+    let pace_ms = timeout_ms.min(MAX_PACE_MS);
+    let bandwidth = Bandwidth::lasting(CHOKED_BYTES * 1_000 / pace_ms);
     world.choked = pairs.into_iter().map(|pair| (pair, bandwidth)).collect();
     world.weather.ordered = true;
     let workload = &mut world.plan.workload;
     (workload.value_bytes, workload.puts, workload.at_once) = (BULK_BYTES, 1_000, 1);
-    workload.think_us = 2 * world.plan.clients * timeout_ms * 1_000 * BULK_BYTES / CHOKED_BYTES;
+    workload.think_us = 2 * world.plan.clients * pace_ms * 1_000 * BULK_BYTES / CHOKED_BYTES;
     workload.deadline_us = (30 * timeout_ms * 1_000, 30 * timeout_ms * 1_000);
     set_calling(world, true);
 }
