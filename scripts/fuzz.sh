@@ -15,7 +15,7 @@ targets=("$@")
 # Instrumented, in a target folder of its own: other flags would rebuild everything each time.
 coverage="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters"
 coverage="$coverage -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares"
-# The dev profile optimizes no dependency. libFuzzer itself, and then the readers of certificates, would take most of the time.
+# The dev profile optimizes few dependencies. libFuzzer itself, and then the readers of certificates, would take most of the time.
 optimized=(--config=profile.dev.package.{bolero-libfuzzer,der,const-oid,synod-link}.opt-level=2)
 host=$(rustc -vV | sed -n 's/^host: //p')
 program=$(
