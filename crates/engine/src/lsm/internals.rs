@@ -30,6 +30,7 @@
 
 use std::cmp::Reverse;
 use std::fs::File;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub(super) use lsm_tree::compaction::PullDown;
@@ -37,7 +38,7 @@ use lsm_tree::config::CompressionPolicy;
 use lsm_tree::table::block::decoder::ParsedItem;
 pub(super) use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
-use lsm_tree::{AnyTree, CompressionType, SeqNo, UserKey};
+use lsm_tree::{AnyTree, CompressionType, SeqNo};
 pub(super) use lsm_tree::{InternalValue, KeyRange, Table};
 
 /// Has the data blocks of all further tables compressed.
@@ -89,11 +90,31 @@ pub(super) fn uncompressed_bytes(table: &Table) -> Option<u64> {
     Some(u64::from_le_bytes(entry.value[..].try_into().ok()?))
 }
 
-/// Shows the last key of each data block, and the offset at which the block ends. It reads only
-/// the table's index, past the cache.
+/// A data block that hasn't been read.
+pub(super) struct StoredBlock<'a> {
+    file: &'a File,
+    handle: BlockHandle,
+    compression: CompressionType,
+}
+
+impl StoredBlock<'_> {
+    /// Where it lies in its table's file.
+    pub(super) fn offsets(&self) -> Range<u64> {
+        let start = self.handle.offset().0;
+        start..start + u64::from(self.handle.size())
+    }
+
+    /// Reads it, past the cache. A scan of its keys would also read both its neighbors.
+    pub(super) fn records(&self) -> lsm_tree::Result<Vec<InternalValue>> {
+        let block = DataBlock::new(Block::from_file(self.file, self.handle, self.compression)?);
+        Ok(block.iter().map(|record| record.materialize(block.as_slice())).collect())
+    }
+}
+
+/// Shows each data block in order. It reads only the table's index, past the cache.
 pub(super) fn for_each_block(
     table: &Table,
-    mut see: impl FnMut(&UserKey, u64) -> lsm_tree::Result<()>,
+    mut see: impl FnMut(StoredBlock<'_>) -> lsm_tree::Result<()>,
 ) -> lsm_tree::Result<()> {
     let file = File::open(&*table.path)?;
     let entries = |handle: BlockHandle| -> lsm_tree::Result<Vec<KeyedBlockHandle>> {
@@ -101,10 +122,11 @@ pub(super) fn for_each_block(
         Ok(index.iter().map(|entry| entry.materialize(index.as_slice())).collect())
     };
 
+    let compression = table.metadata.data_block_compression;
     let is_partitioned = table.regions.index.is_some();
     for top in entries(table.regions.tli)? {
         for block in if is_partitioned { entries(top.into_inner())? } else { vec![top] } {
-            see(block.end_key(), block.offset().0 + u64::from(block.size()))?;
+            see(StoredBlock { file: &file, handle: block.into_inner(), compression })?;
         }
     }
     Ok(())

@@ -5,7 +5,7 @@
 //! size. A fixed place in each block would keep step with deletes of every other key.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::Range;
 
 use lsm_tree::UserKey;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -14,7 +14,7 @@ use super::encoding;
 use super::internals::{self, InternalValue, Table};
 use super::tables::Tables;
 
-/// A tree has between half this many samples and all of them, so the standard error is about 3 %.
+/// Between half this many bytes and all of them are drawn, so the standard error is about 3 %.
 const MAX_SAMPLES: usize = 400;
 /// Long keys get fewer samples, which take at most this much memory (I14).
 const MAX_KEYS_BYTES: usize = 2 << 20;
@@ -80,34 +80,39 @@ impl Sampler {
     }
 }
 
+/// A large record may be drawn hundreds of times. It becomes one sample of that weight, because
+/// each sample costs reads of its whole block.
 fn draw(table: &Table, stratum_bytes: u64) -> lsm_tree::Result<Vec<Sample>> {
     // Even distances might keep step with a pattern in the keys.
     let offset_in = |stratum: u64| {
         stratum * stratum_bytes + xxh3_64_with_seed(&stratum.to_le_bytes(), table.id()) % stratum_bytes
     };
-    let mut samples = Vec::new();
+    let mut samples: Vec<Sample> = Vec::new();
     if offset_in(0) >= table.metadata.file_size {
         return Ok(samples);
     }
 
     let mut offsets = (0..).map(offset_in).peekable();
-    let mut start = 0;
-    let mut after = Bound::Unbounded;
-    internals::for_each_block(table, |last, end| {
-        while let Some(offset) = offsets.next_if(|offset| *offset < end) {
-            let block = table.range((after.clone(), Bound::Included(last.clone())));
-            let records = block.collect::<lsm_tree::Result<Vec<_>>>()?;
-            let key = key_at(&records, offset - start, end - start).unwrap_or(&last[..]);
-            // The key is copied, or it would keep its block in memory.
-            samples.push(Sample {
-                key: key.into(),
-                bytes: stratum_bytes,
-                is_dead: false,
-                compressible_bytes: None,
-            });
+    internals::for_each_block(table, |block| {
+        let Range { start, end } = block.offsets();
+        if offsets.peek().is_none_or(|offset| *offset >= end) {
+            return Ok(());
         }
-        start = end;
-        after = Bound::Excluded(last.clone());
+
+        let records = block.records()?;
+        while let Some(offset) = offsets.next_if(|offset| *offset < end) {
+            let Some(key) = key_at(&records, offset.saturating_sub(start), end - start) else { continue };
+            match samples.last_mut() {
+                Some(last) if last.key[..] == *key => last.bytes += stratum_bytes,
+                // The key is copied, or it would keep its block in memory.
+                _ => samples.push(Sample {
+                    key: key.into(),
+                    bytes: stratum_bytes,
+                    is_dead: false,
+                    compressible_bytes: None,
+                }),
+            }
+        }
         Ok(())
     })?;
     Ok(samples)

@@ -22,6 +22,7 @@ use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::{Cursor, MemoryStorage, StateMachine, Storage};
 
 use crate::full_disk::Mounted;
+use crate::merges::read::bytes_read_by;
 use crate::support::{Log, seeds};
 
 const LEARNER: LearnerId = LearnerId(2);
@@ -189,6 +190,16 @@ fn i10_the_last_change_in_a_long_chain_wins() {
         );
         fs::remove_dir_all(&folder).unwrap();
     }
+}
+
+#[test]
+fn a_conversion_reads_large_values_only_a_few_times() {
+    let folder = folder("large-values");
+    shaped_chain(&folder, Shape { keys: 12, key_bytes: 8, value_bytes: 1_000_000 }, 0);
+
+    let times = bytes_read_by(|| drop(on_disk(&folder, OPTIONS).unwrap())) / 12_000_000;
+    assert!(times < 8, "the values were read {times} times");
+    fs::remove_dir_all(&folder).unwrap();
 }
 
 #[test]
