@@ -3,7 +3,7 @@
 name: synod
 
 x-server: &server
-  image: synod:0.1.4
+  image: synod:0.1.5
   restart: unless-stopped
   environment:
     SYNOD_CLUSTER: /etc/synod/cluster.toml

@@ -65,7 +65,7 @@ spec:
           livenessProbe: {httpGet: {path: /livez, port: 7101}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7101}}
           resources: {requests: {cpu: 250m, memory: 256Mi}}
-          image: synod:0.1.4
+          image: synod:0.1.5
           env: &env
             - {name: SYNOD_CLUSTER, value: /etc/synod/cluster.toml}
             - name: SYNOD_ID
@@ -83,7 +83,7 @@ spec:
           livenessProbe: {httpGet: {path: /livez, port: 7201}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7201}}
           resources: {requests: {cpu: 250m, memory: 512Mi}}
-          image: synod:0.1.4
+          image: synod:0.1.5
           env: *env
           volumeMounts: *mounts
           securityContext: *locked
@@ -93,7 +93,7 @@ spec:
           livenessProbe: {httpGet: {path: /livez, port: 7301}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7301}}
           resources: {requests: {cpu: 500m, memory: 2Gi}}
-          image: synod:0.1.4
+          image: synod:0.1.5
           env: *env
           volumeMounts: *mounts
           securityContext: *locked
@@ -133,7 +133,7 @@ spec:
           command: [synod-gateway, --listen, "0.0.0.0:2379", --advertise-client-urls, "https://etcd.synod.svc:2379"]
           readinessProbe: {tcpSocket: {port: 2379}}
           resources: {requests: {cpu: 250m, memory: 256Mi}}
-          image: synod:0.1.4
+          image: synod:0.1.5
           env: [{name: SYNOD_CLUSTER, value: /etc/synod/cluster.toml}]
           volumeMounts: [{name: cluster, mountPath: /etc/synod}]
           securityContext:
