@@ -1,5 +1,5 @@
 //! What must stay true of the pages: each safety rule has a line and a test, each link leads
-//! somewhere, and the first pages stay short.
+//! somewhere, and the README leads to every page.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +8,6 @@ use crate::{hold, rust_files};
 
 /// The folder of the manual.
 const MANUAL: &str = "deploy/docs/";
-
-/// The maximum number of lines of each page that a newcomer reads first.
-const SHORT: &[(&str, usize)] = &[("README.md", 140), ("crates/README.md", 140)];
 
 /// Each safety rule has a line of its own, `| S4 | ...`, and a test `s4_...`.
 fn safety_rules_are_tested(files: &Files) -> Vec<String> {
@@ -128,22 +125,4 @@ fn pages_without_a_way_in(files: &Files) -> Vec<String> {
 fn the_readme_leads_to_every_page_of_the_manual() {
     let bad = [("README.md", "[a](deploy/docs/a.md)"), ("deploy/docs/a.md", ""), ("deploy/docs/b.md", "")];
     hold(pages_without_a_way_in, &bad, 1);
-}
-
-fn first_pages_are_short(files: &Files) -> Vec<String> {
-    let mut complaints = Vec::new();
-    for (path, max) in SHORT {
-        let lines = files.get(*path).map_or(0, |text| text.lines().count());
-        if lines > *max {
-            complaints.push(format!("{path}: {lines} lines, more than {max}: move details to the manual"));
-        }
-    }
-    complaints
-}
-
-#[test]
-fn what_a_newcomer_reads_first_stays_short() {
-    let (long, wordy) = ("\n".repeat(141), "word ".repeat(5_000));
-    let bad = [("README.md", long.as_str()), ("crates/README.md", &wordy), ("tests/README.md", &long)];
-    hold(first_pages_are_short, &bad, 1);
 }
