@@ -230,6 +230,34 @@ fn every_page_does_what_it_says() {
     }
 }
 
+#[test]
+fn the_runbook_for_a_mistaken_delete_brings_the_keys_back() {
+    let page = include_str!("../../../deploy/docs/runbooks.md");
+    let runbook = page.split("\n## ").find(|section| section.starts_with("Undo a mistaken delete")).unwrap();
+    let checks = r#"```sh
+        [ "$(synod get app/colour) $(synod get app/size)" = 'green large' ]
+        synod log app/colour | grep '^4.*delete$'
+
+        # The import detaches a key from its lease, and leaves newer keys alone.
+        lease=$(synod lease grant 10m)
+        synod put --lease "$lease" app/owner me
+        good=$(synod log app/owner | cut -f 1)
+        synod put app/newer kept
+        synod list app/ --at "etcd:$((good + 1))" --output json | synod import
+        synod lease revoke "$lease"
+        [ "$(synod get app/owner) $(synod get app/newer)" = 'me kept' ]
+
+        # After a compaction, only a backup has the keys.
+        synod backup monday.backup
+        synod delete --prefix app/
+        synod compact "$(synod log app/owner --limit 1 | cut -f 1)"
+        synod list app/ --at "$good" 2>&1 | grep 'that revision is too old'
+        synod list app/ --backup monday.backup --output json | synod import
+        [ "$(synod list app/ --count)" = 4 ]
+    ```"#;
+    run("mistaken-delete", &[by_hand(), runbook, checks].join("\n"));
+}
+
 /// These commands need networks of their own, which not every system lets a user make.
 #[test]
 fn its_three_commands_lead_to_five_hosts() {
