@@ -553,6 +553,8 @@ where
                 report.claimed_by = self.examiner.claimed_by(now, &self.process.network);
                 report.disk_delay_ms = self.process.network.disk_delay().as_millis() as u64;
                 report.memory = self.disk.memory();
+                let own = self.process.network.node;
+                report.warnings.extend(synod_link::trust_warning(self.transport.cluster(), own));
                 report.are_edits_durable = self.keep_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);

@@ -51,6 +51,7 @@ mod reload;
 mod restrictions;
 mod stand_in;
 mod trust;
+mod trust_copy;
 
 use std::fmt;
 use std::fs;
@@ -110,17 +111,21 @@ impl fmt::Display for CredentialsError {
 
 /// Fails if this program has no cryptography, which is no file's fault.
 fn check_provider() -> Result<(), CredentialsError> {
-    crypto::provider().map(drop).map_err(|why| CredentialsError {
-        path: None,
-        why,
-        is_external: false,
-        source: None,
-    })
+    crypto::provider().map(drop).map_err(CredentialsError::without_file)
 }
 
 impl CredentialsError {
     fn new(path: &Path, why: String) -> CredentialsError {
         CredentialsError { path: Some(path.into()), why, is_external: false, source: None }
+    }
+
+    fn without_file(why: String) -> CredentialsError {
+        CredentialsError { path: None, why, is_external: false, source: None }
+    }
+
+    /// The same error about a file that Synod hasn't generated.
+    fn external(self) -> CredentialsError {
+        CredentialsError { is_external: true, ..self }
     }
 
     fn unreadable(path: &Path, error: io::Error) -> CredentialsError {
@@ -141,6 +146,12 @@ pub(crate) struct Credentials {
     expiry: Option<Expiry>,
     /// Verifies servers by their hosts, if the certificates are external.
     by_host: Option<ServerAt>,
+    /// The server's address, if these belong to an outbound connection.
+    dialed: Option<String>,
+    /// The CAs in effect, if they come from an external peer trust file.
+    peer_trust: Option<Arc<Trust>>,
+    /// Whether that file has changed, but would lock this member out.
+    is_trust_deferred: bool,
     external: Option<Arc<ExternalCertificates>>,
 }
 
@@ -211,6 +222,11 @@ pub fn report_expiry(cluster: &Cluster, node: NodeId) -> Option<u64> {
         beside.into_iter().flatten().filter(Source::is_loaded).chain(Source::of(cluster, &holder(node)));
     let ends = in_use.filter_map(|source| source.latest().ok()?.expiry);
     ends.inspect(Expiry::warn_if_near).map(|expiry| expiry.at).min()
+}
+
+/// A warning, if a process still trusts CAs that have been removed from its peer trust file.
+pub fn trust_warning(cluster: &Cluster, node: NodeId) -> Option<String> {
+    credentials(cluster, &holder(node)).ok()??.trust_warning()
 }
 
 /// Checks the certificates of a gateway: the one for the cluster, and the one for etcd's clients.
@@ -312,6 +328,9 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         source,
         expiry,
         by_host: None,
+        dialed: None,
+        peer_trust: None,
+        is_trust_deferred: false,
         external: None,
     })
 }
@@ -390,6 +409,31 @@ impl Credentials {
         self.external.is_some()
     }
 
+    fn trust_warning(&self) -> Option<String> {
+        let file = self.external.as_ref()?.authority.as_ref()?.display();
+        self.is_trust_deferred.then(|| {
+            format!(
+                "the old CA is still trusted, because the new peer trust file {file} doesn't accept this member's own \
+                 certificate. It takes effect when the certificate is replaced, or at the next restart"
+            )
+        })
+    }
+
+    /// Verifies the other side's chain as a handshake would. `dialed` is its address if it is the
+    /// server, whose external certificate needn't be valid for a client.
+    fn verify_peer(
+        &self,
+        chain: &[CertificateDer<'_>],
+        dialed: Option<&str>,
+        time: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let (own, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        match self.by_host.as_ref().zip(dialed) {
+            Some((verifier, address)) => verifier.at(address).verify(own, intermediates, time).map(drop),
+            None => self.verifier.verify_client_cert(own, intermediates, time).map(drop),
+        }
+    }
+
     /// Whether callers must show a certificate.
     pub(crate) fn verifies_callers(&self) -> bool {
         self.verifier.client_auth_mandatory()
@@ -424,7 +468,7 @@ impl Credentials {
 
         let session = ClientConnection::new(config, name);
         session
-            .map(|session| (session.into(), self.clone()))
+            .map(|session| (session.into(), Credentials { dialed: Some(address.into()), ..self.clone() }))
             .map_err(|error| io::Error::other(describe(&error)))
     }
 

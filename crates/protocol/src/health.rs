@@ -32,6 +32,9 @@ pub struct HealthReport {
     /// From a learner: the memory of its process. Releases before 0.1.4 don't say.
     #[doc(hidden)]
     pub memory: Option<MemoryReport>,
+    /// What an operator should know although the role is healthy. Releases before 0.1.5 send none.
+    #[doc(hidden)]
+    pub warnings: Vec<String>,
 }
 
 /// The memory of a learner's process.

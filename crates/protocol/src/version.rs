@@ -183,7 +183,8 @@ mod tests {
             assert_eq!(version.min_protocol(ClientId(1).into()), SUPPORTED_VERSIONS.oldest);
             assert!(!version.adds().is_empty(), "`synod status` would offer no upgrade to {version}");
         }
-        assert_eq!(first_protocols.last(), Some(&(ClusterVersion::NEWEST, SUPPORTED_VERSIONS.newest)));
+        // The newest protocol has no cluster version of its own, since it changes no command.
+        assert_eq!(first_protocols.last(), Some(&(ClusterVersion::NEWEST, SUPPORTED_VERSIONS.newest - 1)));
         assert_eq!(ClusterVersion::from(BatchVersion::NEWEST), ClusterVersion::NEWEST);
     }
 }

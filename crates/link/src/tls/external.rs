@@ -20,12 +20,13 @@ use rustls::{
     CertificateError, CipherSuite, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use super::expiry::Expiry;
 use super::fields::{Fields, Side};
 use super::restrictions::{RestrictedClients, Restrictions, ServerAt, host_of, revoked_serials};
 use super::stand_in::certified_key;
-use super::trust::Trust;
+use super::trust::{Trust, check_validity};
 use super::{Credentials, CredentialsError, HTTP, Source, certificates, crypto, describe, has_name};
 
 /// The content of `external.toml`. Paths are absolute.
@@ -101,8 +102,7 @@ impl ExternalCertificates {
     pub fn defect_for_peers(&self, address: &str) -> Option<String> {
         let trust = Trust::read(self.authority.as_ref()?, &*crypto::provider().ok()?).ok()?;
         let host = host_of(address);
-        let as_caller = self.client_identity.as_ref().unwrap_or(&self.identity);
-        [(&self.identity[0], Side::Server), (&as_caller[0], Side::Client)].into_iter().find_map(|(file, side)| {
+        self.own_certificates().into_iter().find_map(|(file, side)| {
             let chain = certificates(file).ok()?;
             let why = match trust.verify(&chain[0], &chain[1..], side, UnixTime::now()) {
                 Err(error @ rustls::Error::InvalidCertificate(CertificateError::Other(_))) => describe(&error),
@@ -117,6 +117,80 @@ impl ExternalCertificates {
         })
     }
 
+    /// Loads the files as a gateway would, without using them.
+    ///
+    /// # Errors
+    /// If one is unusable, or the certificate isn't valid at this time.
+    pub fn check_as_gateway(&self) -> Result<(), CredentialsError> {
+        // An identity that is generated at the start leaves only the other files to check.
+        let checked = if self.identity[0].as_os_str().is_empty() {
+            self.check_without_identity()
+        } else {
+            self.trial_load(None).and_then(|_| self.check_dates())
+        };
+        checked.map_err(CredentialsError::external)
+    }
+
+    /// Loads the files as the member at `address` would. Returns why its peers would refuse it.
+    ///
+    /// # Errors
+    /// If a file is unusable.
+    pub fn check_as_peer(&self, address: &str) -> Result<Option<String>, CredentialsError> {
+        let credentials = self.trial_load(Some(address.into())).map_err(CredentialsError::external)?;
+        if let Err(error) = self.check_dates() {
+            return Ok(Some(error.external().to_string()));
+        }
+
+        let file = self.identity[0].display();
+        let chain = certificates(&self.identity[0])?;
+        if !has_name(&chain[0], host_of(address)) {
+            return Ok(Some(format!("{file}: it doesn't name the host {}", host_of(address))));
+        }
+
+        // This is no proof of a defect, since the peers may have other trust files and flags.
+        if let Err(error) = credentials.verify_peer(&chain, Some(address), UnixTime::now()) {
+            warn!("a peer with this member's settings would refuse {file}: {}", describe(&error));
+        }
+        Ok(self.defect_for_peers(address))
+    }
+
+    fn trial_load(&self, name: Option<String>) -> Result<Credentials, CredentialsError> {
+        let credentials = self.load(Source { file: PathBuf::new(), name }, None)?;
+        credentials.expiry.iter().for_each(Expiry::warn_if_near);
+        Ok(credentials)
+    }
+
+    fn check_without_identity(&self) -> Result<(), CredentialsError> {
+        let (provider, _) = self.algorithms().map_err(CredentialsError::without_file)?;
+        let Some(authority) = &self.authority else { return Ok(()) };
+        self.verifiers(Trust::read(authority, &provider)?.into()).map(drop)
+    }
+
+    fn check_dates(&self) -> Result<(), CredentialsError> {
+        for (file, _) in self.own_certificates() {
+            if let Some(fields) = Fields::of(&certificates(file)?[0]) {
+                check_validity(&fields, UnixTime::now())
+                    .map_err(|error| CredentialsError::new(file, describe(&error)))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The file of the certificate that it presents on each side of a connection.
+    fn own_certificates(&self) -> [(&Path, Side); 2] {
+        let as_caller = self.client_identity.as_ref().unwrap_or(&self.identity);
+        [(&self.identity[0], Side::Server), (&as_caller[0], Side::Client)]
+    }
+
+    /// Whether `new` refuses one of its own certificates that `old` accepts.
+    fn is_locked_out(&self, old: &Trust, new: &Trust) -> bool {
+        self.own_certificates().into_iter().any(|(file, side)| {
+            let Ok(chain) = certificates(file) else { return false };
+            let accepts = |trust: &Trust| trust.verify(&chain[0], &chain[1..], side, UnixTime::now()).is_ok();
+            accepts(old) && !accepts(new)
+        })
+    }
+
     /// The files that it refers to.
     pub(super) fn files(&self) -> impl Iterator<Item = &Path> {
         let identities = self.identity.iter().chain(self.client_identity.iter().flatten());
@@ -124,7 +198,12 @@ impl ExternalCertificates {
         identities.chain(&self.authority).chain(&self.revoked).chain(system).map(PathBuf::as_path)
     }
 
-    pub(super) fn load(&self, source: Source) -> Result<Credentials, CredentialsError> {
+    /// The `previous` CAs stay in effect if the trust file would lock this member out.
+    pub(super) fn load(
+        &self,
+        source: Source,
+        previous: Option<Arc<Trust>>,
+    ) -> Result<Credentials, CredentialsError> {
         let refuse = |why: String| CredentialsError::new(&self.identity[0], why);
         let (provider, versions) = self.algorithms().map_err(refuse)?;
 
@@ -137,9 +216,13 @@ impl ExternalCertificates {
                 refuse("members need an authority to verify each other, and the system has none: give --peer-trusted-ca-file".into())
             })?),
         };
-        let expiry = self.expiry(trust.as_ref().map_or(&[], Trust::certificates))?;
 
-        let (clients, by_host) = trust.map(|trust| self.verifiers(trust.into())).transpose()?.unzip();
+        let kept = previous.filter(|old| trust.as_ref().is_some_and(|new| self.is_locked_out(old, new)));
+        let is_trust_deferred = kept.is_some();
+        let trust = kept.or(trust.map(Arc::new));
+        let expiry = self.expiry(trust.as_deref().map_or(&[], Trust::certificates))?;
+
+        let (clients, by_host) = trust.clone().map(|trust| self.verifiers(trust)).transpose()?.unzip();
         let verifier = match clients {
             Some(clients) if self.authority.is_some() => clients,
             // Anybody can get a certificate from one of the system's authorities.
@@ -173,6 +256,9 @@ impl ExternalCertificates {
             source: source.into(),
             expiry,
             by_host,
+            dialed: None,
+            peer_trust: if is_gateway || self.authority.is_none() { None } else { trust },
+            is_trust_deferred,
             external: Some(self.clone().into()),
         })
     }
@@ -240,7 +326,7 @@ pub fn etcd_client_config(
     own: Option<[PathBuf; 2]>,
     provider: Arc<CryptoProvider>,
 ) -> Result<ClientConfig, CredentialsError> {
-    let external = |error| CredentialsError { is_external: true, ..error };
+    let external = CredentialsError::external;
     let trust = Trust::read(authority, &provider).map_err(external)?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()

@@ -2,24 +2,31 @@
 //!
 //! Files that have changed in any way are read again. While they are unusable, the last good ones
 //! stay in effect. A connection is closed when the peer's CA is no longer in `ca.pem`.
+//!
+//! Playbooks for etcd, which reads its trust file only at the start, may copy a new one before the
+//! certificates. So an external peer trust file is deferred while it would lock this member out.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use rustix::net::Shutdown;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use tracing::{Span, warn};
+use synod_protocol::ClientId;
+use tracing::{Span, info, warn};
 
-use super::{CA_FILE, Credentials, CredentialsError, ExternalCertificates, Source, load};
+use super::fields::Fields;
+use super::{CA_FILE, Credentials, CredentialsError, ExternalCertificates, Source, holder, load, trust_copy};
 use crate::socket::WriteHalf;
 
 /// Time between two checks of the files, while connections are open.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two attempts to apply a deferred trust file, whose CA may not have been valid yet.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Changes whenever a file does: its inode, its length, and its ctime.
 type Fingerprint = (u64, u64, i64, i64);
@@ -31,6 +38,7 @@ struct Loaded {
     fingerprints: Vec<Fingerprint>,
     /// What is wrong with newer files, as logged last.
     logged_error: String,
+    loaded_at: Instant,
 }
 
 static LOADED: Mutex<BTreeMap<Source, Loaded>> = Mutex::new(BTreeMap::new());
@@ -44,7 +52,7 @@ impl Source {
     /// The latest usable credentials.
     pub(super) fn latest(&self) -> Result<Credentials, CredentialsError> {
         let mut all = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
-        match self.reload(all.get(self)) {
+        match self.reload(&all) {
             Ok(newer) => all.extend(newer.map(|loaded| (self.clone(), loaded))),
             Err(error) => {
                 let Some(known) = all.get_mut(self) else { return Err(error) };
@@ -57,11 +65,14 @@ impl Source {
         Ok(all[self].credentials.clone())
     }
 
-    fn reload(&self, known: Option<&Loaded>) -> Result<Option<Loaded>, CredentialsError> {
-        if let Some(external) = ExternalCertificates::read(&self.file.with_file_name(""))? {
+    fn reload(&self, all: &BTreeMap<Source, Loaded>) -> Result<Option<Loaded>, CredentialsError> {
+        let known = all.get(self);
+        if let Some(external) = ExternalCertificates::read(&self.directory())? {
             let own = self.file.with_file_name(ExternalCertificates::FILE);
-            return load_if_changed(known, external.files().chain([&*own]), || external.load(self.clone()))
-                .map_err(|error| CredentialsError { is_external: true, ..error });
+            return load_if_changed(known, external.files().chain([&*own]), || {
+                self.load_external(&external, all)
+            })
+            .map_err(CredentialsError::external);
         }
 
         // A gateway's clients need no certificate if it has never seen a CA file. One that
@@ -75,6 +86,49 @@ impl Source {
         let files = [&*self.file].into_iter().chain(authority);
         load_if_changed(known, files, || load(&self.file, authority, self.name.as_deref()))
     }
+
+    fn directory(&self) -> PathBuf {
+        self.file.with_file_name("")
+    }
+
+    fn is_client(&self) -> bool {
+        self.file.file_stem() == Some(holder(ClientId(0).into()).as_ref())
+    }
+
+    fn load_external(
+        &self,
+        external: &ExternalCertificates,
+        all: &BTreeMap<Source, Loaded>,
+    ) -> Result<Credentials, CredentialsError> {
+        // Only a peer trust file can be deferred.
+        if self.name.is_none() || external.authority.is_none() {
+            return external.load(self.clone(), None);
+        }
+
+        // A member's roles share their files, and one of them may start while a file is deferred.
+        let directory = self.directory();
+        let roles = all.iter().filter(|(source, _)| source.directory() == directory && !source.is_client());
+        let newest = roles.map(|(_, loaded)| loaded).max_by_key(|loaded| loaded.loaded_at);
+        let previous = newest.and_then(|loaded| loaded.credentials.peer_trust.clone());
+        if self.is_client() {
+            return external
+                .load(self.clone(), previous.or_else(|| trust_copy::read(&directory).map(Arc::new)));
+        }
+
+        let credentials = external.load(self.clone(), previous)?;
+        if let Some(trust) = &credentials.peer_trust {
+            // The member doesn't need the copy, so a full disk must not prevent the reload.
+            let _ = trust_copy::write(&directory, trust);
+        }
+
+        let was_deferred = newest.is_some_and(|loaded| loaded.credentials.is_trust_deferred);
+        match credentials.trust_warning() {
+            Some(warning) if !was_deferred => warn!("{warning}"),
+            None if was_deferred => info!("the peer trust file is in effect"),
+            Some(_) | None => {}
+        }
+        Ok(credentials)
+    }
 }
 
 fn load_if_changed<'a>(
@@ -83,10 +137,17 @@ fn load_if_changed<'a>(
     load: impl FnOnce() -> Result<Credentials, CredentialsError>,
 ) -> Result<Option<Loaded>, CredentialsError> {
     let fingerprints = files.map(fingerprint).collect::<Result<Vec<_>, _>>()?;
-    if known.is_some_and(|known| known.fingerprints == fingerprints) {
+    let is_retry_due =
+        |known: &Loaded| known.credentials.is_trust_deferred && known.loaded_at.elapsed() > RETRY_INTERVAL;
+    if known.is_some_and(|known| known.fingerprints == fingerprints && !is_retry_due(known)) {
         return Ok(None);
     }
-    Ok(Some(Loaded { credentials: load()?, fingerprints, logged_error: String::new() }))
+    Ok(Some(Loaded {
+        credentials: load()?,
+        fingerprints,
+        logged_error: String::new(),
+        loaded_at: Instant::now(),
+    }))
 }
 
 fn fingerprint(path: &Path) -> Result<Fingerprint, CredentialsError> {
@@ -154,8 +215,7 @@ fn watch(opened: &Receiver<Watched>) {
 }
 
 impl Watched {
-    /// Verifies the peer with `credentials`, as of the connection's start. Closes the connection
-    /// and returns false if that fails.
+    /// Verifies the peer with `credentials`. Closes the connection and returns false if that fails.
     fn reverify(&mut self, credentials: &Credentials) -> bool {
         if Arc::ptr_eq(&self.credentials.verifier, &credentials.verifier)
             || !credentials.verifier.client_auth_mandatory()
@@ -163,9 +223,17 @@ impl Watched {
             return true;
         }
 
-        self.credentials = credentials.clone();
-        let is_trusted = |(own, rest)| credentials.verifier.verify_client_cert(own, rest, self.since).is_ok();
-        let is_valid = self.chain.split_first().is_some_and(is_trusted);
+        self.credentials = Credentials { dialed: self.credentials.dialed.take(), ..credentials.clone() };
+
+        // A connection outlives its certificate's expiry, so its start counts. A renewed CA wasn't
+        // valid then, so the latest time at which the certificate was valid counts too.
+        let expiry = self.chain.first().and_then(|own| Fields::of(own)).map_or(0, |own| own.not_after);
+        let latest = UnixTime::since_unix_epoch(Duration::from_secs(expiry.min(UnixTime::now().as_secs())));
+        let dialed = self.credentials.dialed.as_deref();
+        let is_valid = [self.since, latest]
+            .into_iter()
+            .any(|time| credentials.verify_peer(&self.chain, dialed, time).is_ok());
+
         if !is_valid && let Some(half) = self.socket.upgrade() {
             // The peer may have closed it already.
             let _ = half.shut_down(Shutdown::Both);

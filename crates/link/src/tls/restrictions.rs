@@ -140,15 +140,11 @@ impl ServerAt {
     pub(super) fn at(&self, address: &str) -> ServerAt {
         ServerAt { host: host_of(address).into(), ..self.clone() }
     }
-}
 
-impl ServerCertVerifier for ServerAt {
-    fn verify_server_cert(
+    pub(super) fn verify(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _role: &ServerName<'_>,
-        ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let host = ServerName::try_from(self.host.as_str()).map_err(|_| CertificateError::NotValidForName)?;
@@ -162,8 +158,21 @@ impl ServerCertVerifier for ServerAt {
             };
             return Err(refusal(format!("its certificate doesn't name the host {}{remedy}", self.host)));
         }
-        let verified = self.authority.verify_server_cert(certificate, intermediates, &host, ocsp, now)?;
+        let verified = self.authority.verify_server_cert(certificate, intermediates, &host, &[], now)?;
         self.restrictions.check(certificate, intermediates).map(|()| verified)
+    }
+}
+
+impl ServerCertVerifier for ServerAt {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _role: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.verify(certificate, intermediates, now)
     }
 
     signatures_by_authority!();

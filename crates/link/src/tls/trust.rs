@@ -125,12 +125,7 @@ impl Trust {
             return Err(refusal(format!("the certificate {defect}")));
         }
 
-        if now.as_secs() < fields.not_before {
-            return Err(CertificateError::NotValidYet.into());
-        }
-        if now.as_secs() > fields.not_after {
-            return Err(CertificateError::Expired.into());
-        }
+        check_validity(fields, now)?;
 
         if self.accepts_any || self.certificates.contains(own) {
             return Ok(());
@@ -200,6 +195,16 @@ impl Trust {
         }
         Ok(())
     }
+}
+
+pub(super) fn check_validity(fields: &Fields<'_>, now: UnixTime) -> Result<(), Error> {
+    if now.as_secs() < fields.not_before {
+        return Err(CertificateError::NotValidYet.into());
+    }
+    if now.as_secs() > fields.not_after {
+        return Err(CertificateError::Expired.into());
+    }
+    Ok(())
 }
 
 fn translate(error: webpki::Error) -> Error {

@@ -53,6 +53,10 @@ pub struct Diagnosis {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub memory: BTreeMap<String, MemoryReport>,
+    /// The warnings of healthy processes, each with the names of those that report it.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub warnings: BTreeMap<String, Vec<String>>,
     /// Whether the members speak without TLS, whatever certificates their gateways have.
     #[serde(skip)]
     pub(super) has_plain_links: bool,
@@ -141,7 +145,16 @@ impl Diagnosis {
             .iter()
             .filter_map(|(node, it)| Some((node.to_string(), it.troubles.first()?.reason.clone())));
         let memory = reports.iter().filter_map(|(node, it)| Some((node.to_string(), it.memory.clone()?)));
+
+        let mut warnings = BTreeMap::<_, Vec<_>>::new();
+        for (node, report) in reports {
+            for warning in &report.warnings {
+                warnings.entry(warning.clone()).or_default().push(node.to_string());
+            }
+        }
+
         Diagnosis {
+            warnings,
             has_plain_links: !matches!(cluster.protection, Protection::Tls(_)),
             sites,
             slow,

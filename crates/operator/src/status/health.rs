@@ -96,6 +96,9 @@ impl Display for Summary<'_> {
                           A process's log names the certificate or authority";
             writeln!(f, "warning    these certificates {when}: {}; {advice}", owner.join(", "))?;
         }
+        for (warning, nodes) in &self.1.warnings {
+            writeln!(f, "warning    {}: {warning}", nodes.join(", "))?;
+        }
         let fullest = all().filter_map(|(id, health)| Some((health.free_bytes?, id))).min();
         if let Some((free_bytes, full)) = fullest {
             let (syncs, gib) = (self.1.describe_syncs(), free_bytes as f64 / f64::from(1 << 30));

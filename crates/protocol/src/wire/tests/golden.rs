@@ -13,13 +13,14 @@ use commands::commands;
 use messages::{to_acceptors, to_clients, to_learners, to_proposers};
 
 /// The files, from the oldest version to the newest.
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
     include_str!("golden/13.txt"),
     include_str!("golden/14.txt"),
     include_str!("golden/15.txt"),
     include_str!("golden/16.txt"),
     include_str!("golden/17.txt"),
     include_str!("golden/18.txt"),
+    include_str!("golden/19.txt"),
 ];
 
 /// The comment at the top of each file.
@@ -158,6 +159,7 @@ fn controls() -> Vec<Control> {
                 is_moving: true,
                 warning: Some("w".into()),
             }),
+            warnings: vec!["w".into()],
         })),
         Control::Relay(
             p2,
@@ -212,6 +214,7 @@ fn controls() -> Vec<Control> {
         Control::Backfill(crate::BackfillNote::TryPeer),
         Control::Defragment(Slot(5)),
         Control::Defragmentation(crate::Defragmentation::NoRoom),
+        Control::WritesStalled(crate::Ballot::NONE, Slot(5)),
     ]
 }
 
