@@ -21,18 +21,19 @@ pub(super) fn named(list: &MemberList) -> BTreeSet<Option<u64>> {
 /// Sets the quota if all name the same, or else says which one is `in_force`.
 pub(super) async fn reconcile(
     cluster: &ScopedCluster,
-    named: &BTreeSet<Option<u64>>,
+    list: &MemberList,
     in_force: u64,
 ) -> Result<(), CallError> {
+    let named = named(list);
     if named.iter().all(|bytes| bytes.unwrap_or(0) == in_force) {
         return Ok(());
     }
 
-    if let (1, Some(Some(bytes))) = (named.len(), named.first()) {
+    if let Some(bytes) = list.agreed_quota() {
         let client = Client::connect(cluster.to_cluster(), Options::default());
-        client.limit_total_bytes(*bytes).await?;
+        client.limit_total_bytes(bytes).await?;
         client.close().await?;
-        info!("the quota is {}, as all members' --quota-backend-bytes say", describe(*bytes));
+        info!("the quota is {}, as all members' --quota-backend-bytes say", describe(bytes));
     } else {
         let all =
             Vec::from_iter(named.iter().map(|bytes| bytes.map_or("nothing".into(), describe))).join(" and ");

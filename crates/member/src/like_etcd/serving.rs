@@ -18,7 +18,9 @@ use super::roles::{MemberRoles, POLL_INTERVAL};
 use super::{plan, quota, request_size};
 use crate::composition::announce;
 use crate::gateway::{ClientPorts, Gateway};
-use crate::member_list::{Change, ChangeError, Entry, REQUEST_TIMEOUT, Registry, SILENCE_TIMEOUT, change};
+use crate::member_list::{
+    Change, ChangeError, Entry, MemberList, REQUEST_TIMEOUT, Registry, SILENCE_TIMEOUT, change,
+};
 use crate::wait::{Wait, Waiting};
 
 /// How long the clients' ports stay closed while there is no leader: many programs take an open
@@ -96,6 +98,10 @@ async fn serve_clients(
         is_served && timeout(LEADER_WAIT, change(registry, &publish)).await.is_ok_and(|it| it.is_ok());
     if is_published {
         // If this takes longer, it happens beside the clients' calls.
+        let list = registry.list();
+        if list.agreed_quota().is_some() {
+            let _ = timeout(LEADER_WAIT, reconcile_quota(roles, &list)).await;
+        }
         let _ = timeout(LEADER_WAIT, request_size::raise_if_agreed(roles, &client)).await;
     }
 
@@ -133,16 +139,21 @@ async fn follow_quota(roles: &MemberRoles) -> Infallible {
     loop {
         // Members that start together publish their flags one by one.
         sleep(POLL_INTERVAL).await;
-        let named = quota::named(&changes.borrow_and_update().list);
+        let list = changes.borrow_and_update().list.clone();
+        let named = quota::named(&list);
         if reconciled.as_ref() == Some(&named) {
             changes.changed().await.expect("this holds the registry");
-        } else if let Some(learner) = roles.own().learner().await {
-            let in_force = learner.total.map_or(0, |quota| quota.most_bytes);
-            if quota::reconcile(roles.server.own_cluster(), &named, in_force).await.is_ok() {
-                reconciled = Some(named);
-            }
+        } else if reconcile_quota(roles, &list).await {
+            reconciled = Some(named);
         }
     }
+}
+
+/// Returns whether it has succeeded.
+async fn reconcile_quota(roles: &MemberRoles, list: &MemberList) -> bool {
+    let Some(learner) = roles.own().learner().await else { return false };
+    let in_force = learner.total.map_or(0, |quota| quota.most_bytes);
+    quota::reconcile(roles.server.own_cluster(), list, in_force).await.is_ok()
 }
 
 /// Waits until a voter is healthy, and has the slots up to `slot` on its own disks.
@@ -169,8 +180,7 @@ async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &
         waiting.pause(Wait::NoLeader).await;
     };
 
-    wait_until_reliable(roles, slot).await;
-
+    // This comes first, because the clients' ports may be open already.
     let bytes = config.quota_bytes;
     if roles.home.record.quota_bytes != bytes {
         while let Err(error) = client.limit_total_bytes(bytes).await {
@@ -179,6 +189,8 @@ async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &
         // If this isn't recorded, the next start sets it again.
         let _ = roles.update(|record| record.quota_bytes = bytes).await;
     }
+
+    wait_until_reliable(roles, slot).await;
 }
 
 async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublished: Option<&Change>) {

@@ -202,6 +202,12 @@ impl MemberList {
         self.members.iter().filter(|member| member.is_admitted)
     }
 
+    /// The size quota that the flags of all voters name, if they agree.
+    pub(crate) fn agreed_quota(&self) -> Option<u64> {
+        let first = self.voters().next()?.quota_bytes?;
+        self.voters().all(|member| member.quota_bytes == Some(first)).then_some(first)
+    }
+
     /// Whether no other member than this one votes.
     pub(crate) fn is_sole_voter(&self, number: u16) -> bool {
         self.voters().all(|member| member.number == number)

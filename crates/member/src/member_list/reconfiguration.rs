@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
+use synod_client::{CallError, Client, Options};
 use synod_link::host;
 use synod_operator::membership::{LastHistory, wait_for_backfill};
 use synod_protocol::cluster::{Protection, is_loopback};
@@ -109,6 +110,11 @@ async fn put_in_force(
             heir: next_roster(registry, &rosters, &list, &next).await?,
             without: rosters.acceptors(),
         };
+        if !has_asked && matches!(change, Change::Remove(_)) {
+            // After a failure, the remaining members set the quota when they see the new list.
+            let _ = timeout(REPLY_TIMEOUT, raise_quota(registry, &list, &next)).await;
+        }
+
         has_asked = true;
         rosters = tokio::select! {
             biased;
@@ -117,6 +123,21 @@ async fn put_in_force(
         };
         *silent_since = None;
     }
+}
+
+/// Raises the size quota if only the member that leaves names a lower one. This precedes the
+/// removal, so that no write after it meets the old quota.
+async fn raise_quota(registry: &Registry, list: &MemberList, next: &MemberList) -> Result<(), CallError> {
+    let Some(bytes) = next.agreed_quota() else { return Ok(()) };
+    // Zero means no quota.
+    let is_lower = |other: u64| other != 0 && (bytes == 0 || other < bytes);
+    if !list.voters().any(|member| member.quota_bytes.is_some_and(is_lower)) {
+        return Ok(());
+    }
+
+    let client = Client::connect(registry.file().to_cluster(), Options::default());
+    client.limit_total_bytes(bytes).await?;
+    client.close().await.map(drop)
 }
 
 /// Waits until a roster with this number or a higher one is settled.

@@ -128,6 +128,56 @@ fn a_member_is_taken_at_an_unlisted_url_only_with_its_key_and_while_the_listed_o
 }
 
 #[test]
+fn s12_a_copy_at_another_url_gets_no_vote_while_the_others_have_a_quorum() {
+    for_seeds(async || {
+        let all = hosts::<4>();
+        let [first, second, third, other] = &all;
+        found(&all[..3], "").await;
+        sleep(2 * SECOND).await;
+        third.terminate().await;
+        copy(&third.directory(), &other.directory());
+        other.restart("");
+
+        // A restart costs the quorum only for a moment.
+        for _ in 0..2 {
+            sleep(10 * SECOND).await;
+            second.restart("");
+            second.ready().await;
+            first.put("a", "beside the copy").await;
+        }
+        assert!(!first.log().contains("reached at the URLs of their flags"), "S12: the copy may vote");
+
+        other.kill();
+        third.restart("");
+        third.ready().await;
+        second.terminate().await;
+        first.put("a", "with the real member").await;
+    });
+}
+
+#[test]
+fn two_of_three_members_can_move_before_they_are_updated() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        found(&all, "").await;
+        let ids = [all[0].id_of(&all[1]).await, all[0].id_of(&all[2]).await];
+        let url_of = |member: &Etcd| member.peer_url().replace("2380", "4000");
+        for member in &all[1..] {
+            sleep(3 * SECOND).await;
+            let url = url_of(member);
+            member.restart(&format!("--listen-peer-urls {url} --initial-advertise-peer-urls {url}"));
+        }
+
+        for (member, id) in all[1..].iter().zip(ids) {
+            all[0].insist("update", json!({"ID": id["ID"], "peerURLs": [url_of(member)]})).await;
+        }
+        for member in &all {
+            member.ready().await;
+        }
+    });
+}
+
+#[test]
 fn a_damaged_member_that_is_needed_advises_no_replacement_and_can_be_forced() {
     for_seeds(async || {
         let all = hosts::<2>();
@@ -226,6 +276,33 @@ fn the_quota_that_all_members_name_is_in_force() {
         new.insist("remove", new.id_of(old).await).await;
         let large = json!({"key": "a", "value": "x".repeat(2_000)});
         until("the new quota", async || error_of(&new.call("kv/put", large.clone()).await).is_empty()).await;
+    });
+}
+
+#[test]
+fn no_write_meets_the_quota_of_a_removed_member() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let [old, new] = &all;
+        found(&all[..1], "--quota-backend-bytes 1000").await;
+        old.insist("add", json!({"peerURLs": [new.peer_url()]})).await;
+        new.set_cluster(&all.each_ref(), "existing");
+        new.restart("--quota-backend-bytes 9000");
+        new.ready().await;
+
+        new.insist("remove", new.id_of(old).await).await;
+        new.put("a", &"x".repeat(2_000)).await;
+
+        // An earlier release may stop before it has applied the new quota.
+        until("the removal", async || new.file().acceptors.len() == 1).await;
+        let client = synod_client::Client::connect(new.file(), Default::default());
+        client.limit_total_bytes(1_000).await.unwrap();
+        new.restart("--quota-backend-bytes 9000");
+        new.ready().await;
+        new.put("b", &"x".repeat(2_000)).await;
+
+        let refused = new.call("kv/put", json!({"key": "c", "value": "x".repeat(9_000)})).await;
+        assert!(error_of(&refused).contains("space exceeded"), "{refused}");
     });
 }
 
