@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use synod_console::{fail, log, println};
-use synod_link::check_gateway_credentials;
+use synod_link::{ExternalCertificates, check_gateway_credentials};
 use synod_member::driver::{Removed, run_like_etcd};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::like_etcd as member;
@@ -30,6 +30,8 @@ use crate::version::VERSION;
 pub struct MemberConfig {
     member: member::MemberConfig,
     gateway: Settings,
+    /// Absent if no port for clients uses TLS.
+    client_certificates: Option<ExternalCertificates>,
 }
 
 impl MemberConfig {
@@ -41,10 +43,23 @@ impl MemberConfig {
         let mut member = member::MemberConfig::read(arguments, variables)?;
         member.warnings.extend(ports::rules(&member.flags).1);
         let ports = ports::ports(&member.flags, &Cluster::example((1, 1, 1), ""), Path::new(""))?;
-        if ports.iter().any(|port| port.config.cluster.gateway_tls.is_some()) {
-            certificates::for_clients(&member.flags)?;
+        let has_tls = ports.iter().any(|port| port.config.cluster.gateway_tls.is_some());
+        let client_certificates = has_tls.then(|| certificates::for_clients(&member.flags)).transpose()?;
+        Ok(MemberConfig { gateway: ports::settings(&member.flags)?, member, client_certificates })
+    }
+
+    /// Runs the checks of a start, and logs its warnings. It opens no port and writes no file.
+    fn check(&self) -> Result<()> {
+        let flags = &self.member.flags;
+        let cluster = member::check::check(&self.member)?;
+        ports::warn_of_caps(flags, &cluster);
+        // This warns of an unusable key file.
+        ports::tokens(flags);
+
+        if let Some(external) = &self.client_certificates {
+            external.check_as_gateway().context("the certificates for clients can't be used")?;
         }
-        Ok(MemberConfig { gateway: ports::settings(&member.flags)?, member })
+        Ok(())
     }
 }
 
@@ -64,7 +79,8 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
     }
     if has("help") || has("h") {
         println!(
-            "Starts Synod in etcd's place, with etcd's flags, ETCD_ variables or file.\n{}",
+            "Starts Synod in etcd's place, with etcd's flags, ETCD_ variables or file.\n\n  --check-config\n      \
+             Validates flags, files and certificates, and exits. It opens no port and writes nothing.\n{}",
             flag_table::as_help()
         );
         return ExitCode::SUCCESS;
@@ -75,6 +91,12 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
         let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
         let mut config = MemberConfig::read(arguments, &variables).context("nothing was started")?;
         config.member.begin_logging(&variables)?;
+        if config.member.flags.check_config.is_on() {
+            config.check().context("the configuration is not valid")?;
+            tracing::info!("the configuration is valid");
+            return Ok(());
+        }
+
         match run(config, stop_request(false)?).await {
             // As with etcd, that is no failure, so its units don't restart the member.
             Err(error) if error.is::<Removed>() => {
@@ -130,8 +152,9 @@ impl ClientPorts for FlagPorts {
         Box::pin(async move {
             let (keys, probes) = &mut *self.starting.lock().await;
             let ports = ports::ports(&self.flags, &beside.cluster, keys)?;
+            ports::warn_of_caps(&self.flags, &beside.cluster);
             probes.close().await;
-            composition::open(ports, &self.settings, ports::tokens(&self.flags), beside).await
+            composition::open(ports, &self.settings, ports::tokens(&self.flags), None, beside).await
         })
     }
 }

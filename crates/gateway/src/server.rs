@@ -11,7 +11,7 @@ mod connection;
 mod health;
 mod http;
 mod http1;
-mod http2;
+pub(crate) mod http2;
 mod inbox;
 mod json;
 mod origin;
@@ -32,6 +32,7 @@ use std::time::Duration;
 use futures::future::select_all;
 use synod_client::Options;
 use synod_console::file_limit;
+use synod_console::memory::MemoryGauge;
 use synod_daemon::Probes;
 use synod_link::host;
 use synod_member::member_list::Registry;
@@ -43,7 +44,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use crate::authentication::{Logins, TokenConfig};
-use crate::membership::{Membership, scheme};
+use crate::membership::{FirstPort, Membership, scheme};
 use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
 use crate::server::port::{Port, Socket};
@@ -129,9 +130,31 @@ impl Server {
         ports: Vec<ListenConfig>,
         settings: Settings,
     ) -> io::Result<Server> {
+        Server::bind_in_memory_limit(cluster, ports, settings, None).await
+    }
+
+    /// Like [`Server::bind_with`], with the cluster file's setting `memory_bytes`.
+    ///
+    /// # Errors
+    /// As [`Server::bind`].
+    #[doc(hidden)]
+    pub async fn bind_in_memory_limit(
+        cluster: &Cluster,
+        ports: Vec<ListenConfig>,
+        settings: Settings,
+        memory_bytes: Option<u64>,
+    ) -> io::Result<Server> {
         let ports = ports.into_iter().map(Into::into).collect();
-        Server::bind_beside(&ScopedCluster::of(cluster), ports, settings, TokenConfig::default(), None, None)
-            .await
+        Server::bind_beside(
+            &ScopedCluster::of(cluster),
+            ports,
+            settings,
+            TokenConfig::default(),
+            memory_bytes,
+            None,
+            None,
+        )
+        .await
     }
 
     /// Like [`Server::bind_with`], beside the roles that these `probes` reach, and with the member
@@ -141,6 +164,7 @@ impl Server {
         ports: Vec<PortPlan>,
         mut settings: Settings,
         tokens: TokenConfig,
+        memory_bytes: Option<u64>,
         probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
     ) -> io::Result<Server> {
@@ -163,9 +187,14 @@ impl Server {
         }
         let bound = first.bound().unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
 
-        let membership = Arc::new(
-            Membership::new(cluster, scheme(&port.config.cluster), bound, settings, probes, registry).await,
-        );
+        let port = FirstPort { scheme: scheme(&port.config.cluster), typed: &port.config.address, bound };
+        let memory_bytes = match memory_bytes {
+            Some(given) => given,
+            None if host::is_virtual() => u64::MAX,
+            None => MemoryGauge::of_tool().usage().limit_bytes,
+        };
+        let membership =
+            Arc::new(Membership::new(cluster, port, memory_bytes, settings, probes, registry).await);
         if let Some(key) = tokens.lasting_key {
             membership.poller().key_ring().add(key);
         }

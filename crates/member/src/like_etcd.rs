@@ -10,6 +10,7 @@
 //! The crate's machine decides which of these it is. This file has the tasks that it asks for.
 
 pub mod certificates;
+pub mod check;
 mod compaction;
 mod config;
 pub(crate) mod decision;
@@ -33,6 +34,7 @@ mod request_size;
 mod roles;
 mod serving;
 mod whereabouts;
+mod yaml;
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};

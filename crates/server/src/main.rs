@@ -72,6 +72,10 @@ struct Flags {
     /// What is logged: error, warn, info, debug, trace, or by module (info,synod_proposer=debug)
     #[arg(long, env = "SYNOD_LOG", value_name = "FILTER", default_value = "info")]
     log: String,
+    /// Validate the flags, the cluster file and the certificates, and exit. It listens on no port
+    /// and writes nothing
+    #[arg(long)]
+    check_config: bool,
     /// Stop when standard input closes, so that this process doesn't outlive its supervisor
     #[arg(long)]
     lifeline: bool,
@@ -96,6 +100,13 @@ fn main() -> ExitCode {
             );
             return Err(Failure::configuration(text).into());
         }
+
+        if flags.check_config {
+            flags.plan()?;
+            info!("the configuration is valid");
+            return Ok(());
+        }
+
         let _claim =
             if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster().await?) } else { None };
         composition::serve(flags.plan()?, stop_request(flags.lifeline)?).await

@@ -5,10 +5,12 @@ mod authorities;
 mod callers;
 mod certificates;
 mod chains;
+mod check_config;
 mod flags;
 mod http;
 mod lost_host;
 mod names;
+mod rotation;
 mod scene;
 mod snapshots;
 

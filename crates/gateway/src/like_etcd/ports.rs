@@ -4,18 +4,20 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use synod_member::like_etcd::flag_types::{AuthToken, Interval};
 use synod_member::like_etcd::flags::Flags;
-use synod_member::like_etcd::plan::{DEFAULT_CLIENT_URL, listen_address, name, peer_urls, port};
+use synod_member::like_etcd::plan::{DEFAULT_CLIENT_URL, listen_address, name, peer_urls, port, share_port};
 use synod_member::syntax::is_https;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
+use synod_protocol::txn::MAX_TXN_OPS;
 use tracing::warn;
 
 use crate::authentication::{TokenConfig, TokenPolicy};
 use crate::membership::signing_keys::lasting_key;
 use crate::server::ListenConfig;
+use crate::server::http2::max_calls;
 use crate::server::rules::{IDLE_TIMEOUT, PortPlan, PortRules, SubjectCounts};
 use crate::settings::Settings;
 
@@ -39,16 +41,27 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
     let is_split = !flags.listen_client_http_urls.0.is_empty();
     let mut ports = Vec::new();
     let mut seen = BTreeSet::new();
-    for (purpose, urls) in [
-        (Purpose::Clients, flags.listen_client_urls.or(DEFAULT_CLIENT_URL)),
-        (Purpose::Json, flags.listen_client_http_urls.0.clone()),
-        (Purpose::Metrics, flags.listen_metrics_urls.0.clone()),
+    let mut earlier_urls: Vec<String> = Vec::new();
+    for (purpose, flag, urls) in [
+        (Purpose::Clients, "listen-client-urls", flags.listen_client_urls.or(DEFAULT_CLIENT_URL)),
+        (Purpose::Json, "listen-client-http-urls", flags.listen_client_http_urls.0.clone()),
+        (Purpose::Metrics, "listen-metrics-urls", flags.listen_metrics_urls.0.clone()),
     ] {
         for raw_url in urls {
+            let conflicts =
+                |other: &&String| share_port(other, &raw_url) && is_https(other) != is_https(&raw_url);
+            if let Some(other) = earlier_urls.iter().find(conflicts) {
+                let why = format!(
+                    "--{flag}: one port can't serve both HTTP and HTTPS: give {other} and {raw_url} different ports"
+                );
+                bail!(flags.cite(flag, why));
+            }
+            earlier_urls.push(raw_url.clone());
+
             let address = listen_address(&raw_url);
             let only_health = purpose == Purpose::Metrics;
             // One socket serves a URL that is listed twice.
-            if port(&address) != "0" && !seen.insert((purpose, address.clone(), is_https(&raw_url))) {
+            if port(&address) != "0" && !seen.insert((purpose, address.clone())) {
                 continue;
             }
 
@@ -76,7 +89,8 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
         "client-crl-file",
         "client-cert-allowed-hostname",
     ]) {
-        ensure!(is_encrypted, "--{flag} protects nothing without https:// in --listen-client-urls");
+        let why = format!("--{flag} protects nothing without https:// in --listen-client-urls");
+        ensure!(is_encrypted, flags.cite(flag, why));
     }
     Ok(ports)
 }
@@ -107,6 +121,20 @@ pub(super) fn rules(flags: &Flags) -> (PortRules, Vec<String>) {
         socket_mode: synod_daemon::inherited_umask().map(|mask| 0o777 & !mask),
     };
     (rules, warnings)
+}
+
+/// Warns of the flags that ask for more than the gateway allows.
+pub(super) fn warn_of_caps(flags: &Flags, cluster: &Cluster) {
+    let warn = |flag, cap: String| warn!("{}", flags.cite(flag, format!("--{flag} is capped at {cap}")));
+    if flags.max_txn_ops > Some(MAX_TXN_OPS) {
+        warn("max-txn-ops", format!("{MAX_TXN_OPS} operations in a whole transaction"));
+    }
+
+    // The highest value is etcd's default, and means no limit.
+    let max_streams = max_calls(cluster.tuning.held_bytes);
+    if (max_streams + 1..u32::MAX).contains(&rules(flags).0.max_streams) {
+        warn("max-concurrent-streams", format!("{max_streams} by the memory quota, SYNOD_HELD_BYTES"));
+    }
 }
 
 pub(super) fn settings(flags: &Flags) -> Result<Settings> {

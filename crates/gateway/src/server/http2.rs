@@ -47,13 +47,17 @@ const MAX_RESETS: usize = 1 << 16;
 /// How long frames are ignored that a client sent before it learned that their call has ended.
 const RESET_DURATION: Duration = Duration::from_secs(10);
 
+/// The most concurrent calls on a connection: twice what the memory quota admits, so that a call
+/// beyond the quota is refused, rather than left waiting in the client.
+pub(crate) fn max_calls(held_bytes: u64) -> u32 {
+    (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32
+}
+
 /// The settings of a connection whose caller has this memory quota.
 fn settings(held_bytes: u64, rules: &PortRules) -> Builder {
     let window =
         (held_bytes / u64::from(WINDOWS_PER_CONNECTION)).clamp(u16::MAX.into(), STREAM_WINDOW_BYTES) as u32;
-    // Twice what the quota admits: a call beyond it is refused, rather than left waiting in the
-    // client.
-    let max_calls = (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32;
+    let max_calls = max_calls(held_bytes);
 
     let mut builder = Builder::new();
     builder

@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use sha2::{Digest, Sha256};
 use synod_link::{ANY_AUTHORITY_FILE, CA_FILE, ExternalCertificates, GATEWAY};
 use synod_operator::certificates;
@@ -79,8 +79,9 @@ impl PeerSecurity {
         let restriction = flags.first_in_use(&RESTRICTING_FLAGS);
         let trusts_system = restriction.is_none() && has_https && !is_alone;
 
-        let identity = identity("peer-", flags.peer_cert_file.as_deref(), flags.peer_key_file.as_deref())?;
-        let authority = path("peer-trusted-ca-file", flags.peer_trusted_ca_file.as_deref())?;
+        let identity =
+            identity(flags, "peer-", flags.peer_cert_file.as_deref(), flags.peer_key_file.as_deref())?;
+        let authority = path(flags, "peer-trusted-ca-file", flags.peer_trusted_ca_file.as_deref())?;
         if let Some(identity) = identity
             && (authority.is_some() || trusts_system)
             && !is_separate
@@ -88,13 +89,14 @@ impl PeerSecurity {
             return Ok(PeerSecurity::External(Box::new(ExternalCertificates {
                 identity,
                 client_identity: self::identity(
+                    flags,
                     "peer-client-",
                     flags.peer_client_cert_file.as_deref(),
                     flags.peer_client_key_file.as_deref(),
                 )?,
                 authority,
                 system_authorities: if trusts_system { system_authorities() } else { Vec::new() },
-                revoked: path("peer-crl-file", flags.peer_crl_file.as_deref())?,
+                revoked: path(flags, "peer-crl-file", flags.peer_crl_file.as_deref())?,
                 allowed_common_names: flags.peer_cert_allowed_cn.clone(),
                 allowed_hosts: flags.peer_cert_allowed_hostname.clone(),
                 skips_callers_hosts: flags.peer_skip_client_san_verification.is_on(),
@@ -110,7 +112,12 @@ impl PeerSecurity {
             );
             ensure!(
                 is_alone,
-                "--{flag} needs all of --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+                flags.cite(
+                    flag,
+                    format!(
+                        "--{flag} needs all of --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+                    )
+                )
             );
             return Ok(PeerSecurity::Private);
         }
@@ -235,23 +242,23 @@ fn remote_url(list: &MemberList, number: u16) -> Option<&String> {
 
 /// The certificates for etcd's clients. With `--auto-tls`, their identity is left empty.
 pub fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
-    let identity = identity("", flags.cert_file.as_deref(), flags.key_file.as_deref())?;
+    let identity = identity(flags, "", flags.cert_file.as_deref(), flags.key_file.as_deref())?;
     ensure!(
         identity.is_some() || flags.auto_tls.is_on(),
         "https:// needs --cert-file and --key-file, or --auto-tls"
     );
 
-    let authority = path("trusted-ca-file", flags.trusted_ca_file.as_deref())?;
+    let authority = path(flags, "trusted-ca-file", flags.trusted_ca_file.as_deref())?;
     if let Some(flag) =
         flags.first_in_use(&["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"])
     {
-        ensure!(authority.is_some(), "--{flag} needs --trusted-ca-file");
+        ensure!(authority.is_some(), flags.cite(flag, format!("--{flag} needs --trusted-ca-file")));
     }
 
     Ok(ExternalCertificates {
         identity: identity.unwrap_or_default(),
         authority,
-        revoked: path("client-crl-file", flags.client_crl_file.as_deref())?,
+        revoked: path(flags, "client-crl-file", flags.client_crl_file.as_deref())?,
         allowed_hosts: flags.client_cert_allowed_hostname.clone(),
         ..algorithms(flags)?
     })
@@ -276,16 +283,23 @@ fn refer_to(external: &ExternalCertificates, directory: &Path) -> Result<()> {
 }
 
 /// The file that a flag names. It must be readable.
-fn path(flag: &str, file: Option<&str>) -> Result<Option<PathBuf>> {
+fn path(flags: &Flags, flag: &str, file: Option<&str>) -> Result<Option<PathBuf>> {
     let check = |path| {
-        File::open(path).and_then(|_| std::path::absolute(path)).with_context(|| format!("--{flag} {path}"))
+        File::open(path)
+            .and_then(|_| std::path::absolute(path))
+            .map_err(|why| anyhow!(flags.cite(flag, format!("--{flag} {path}: {why}"))))
     };
     file.map(check).transpose()
 }
 
-fn identity(prefix: &str, certificate: Option<&str>, key: Option<&str>) -> Result<Option<[PathBuf; 2]>> {
-    let certificate = path(&format!("{prefix}cert-file"), certificate)?;
-    Ok(certificate.zip(path(&format!("{prefix}key-file"), key)?).map(Into::into))
+fn identity(
+    flags: &Flags,
+    prefix: &str,
+    certificate: Option<&str>,
+    key: Option<&str>,
+) -> Result<Option<[PathBuf; 2]>> {
+    let certificate = path(flags, &format!("{prefix}cert-file"), certificate)?;
+    Ok(certificate.zip(path(flags, &format!("{prefix}key-file"), key)?).map(Into::into))
 }
 
 /// The versions of TLS and the cipher suites, for clients and peers alike.

@@ -39,7 +39,7 @@ impl AutoCompaction {
             }
             Retention::Time(_) if counts_revisions()? => {
                 bail!(
-                    "--auto-compaction-retention: a duration is no number of revisions; use --auto-compaction-mode periodic"
+                    flags.cite("auto-compaction-retention", "--auto-compaction-retention: a duration is no number of revisions; use --auto-compaction-mode periodic")
                 )
             }
             Retention::Time(time) => AutoCompaction::Periodic(time),

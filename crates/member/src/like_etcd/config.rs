@@ -15,6 +15,11 @@ use super::flags::Flags;
 use super::log_outputs::LogOutputs;
 use super::plan;
 use crate::composition::Engine;
+use crate::syntax::is_https;
+
+/// The range of `election_timeout_ms`.
+const MIN_ELECTION_MS: usize = 50;
+const MAX_ELECTION_MS: usize = 10_000;
 
 /// The configuration of a member.
 #[derive(Debug)]
@@ -47,15 +52,29 @@ impl MemberConfig {
         let (mut overrides, _unknown) =
             synod_daemon::tuning_overrides(&[], &BTreeSet::new(), environment).map_err(Failure::from)?;
         if let Some(ms @ 1..) = flags.election_timeout.or_warn(&mut warnings) {
+            let used_ms = ms.clamp(MIN_ELECTION_MS, MAX_ELECTION_MS);
+            if used_ms != ms {
+                let capped = format!("--election-timeout is capped: uses election_timeout_ms = {used_ms}");
+                warnings.push(flags.cite("election-timeout", capped));
+            }
+
             // Synod's own variable comes later, and so takes precedence.
             overrides.insert(
                 0,
                 Override {
                     source_name: "--election-timeout".into(),
                     key: "election_timeout_ms".into(),
-                    value: ms.clamp(5, 50_000).to_string(),
+                    value: used_ms.to_string(),
                 },
             );
+        }
+
+        let peer_urls = flags.listen_peer_urls.or("");
+        let is_also_plain =
+            |url: &str| peer_urls.iter().any(|other| !is_https(other) && plan::share_port(url, other));
+        if peer_urls.iter().any(|url| is_https(url) && is_also_plain(url)) {
+            let why = "one port can't serve both HTTP and HTTPS, so peers must use HTTPS";
+            warnings.push(flags.cite("listen-peer-urls", why));
         }
 
         let data_dir = flags.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", plan::name(&flags)));
@@ -85,11 +104,18 @@ impl MemberConfig {
             Some(LogStyle::Json) => LogFormat::Json,
         };
         let format = choice(variables, "SYNOD_LOG_FORMAT")?.unwrap_or(asked);
+        let filter = |level| variables.get("SYNOD_LOG").map_or(level, String::as_str);
+
+        // A check creates no log file, and shows its warnings whatever `--log-level` says.
+        if self.flags.check_config.is_on() {
+            return Ok(synod_daemon::begin_server(filter("info"), LogFormat::Text)?);
+        }
+
         let mut outputs = LogOutputs::open(&self.flags, &mut self.warnings);
         if !outputs.is_only_stderr() {
             synod_console::log::redirect(Box::new(move |line| outputs.write(line)));
         }
-        Ok(synod_daemon::begin_server(variables.get("SYNOD_LOG").map_or(level, String::as_str), format)?)
+        Ok(synod_daemon::begin_server(filter(level), format)?)
     }
 
     /// Logs the flags that aren't obeyed, and those that are a risk.

@@ -55,6 +55,22 @@ fn roles_in(path: &Path) -> Vec<String> {
     names.filter(|name| parse_node(name).is_ok()).collect()
 }
 
+/// Fails if the directory belongs to a server that runs from a cluster file.
+pub(super) fn refuse_native_data(path: &Path) -> Result<()> {
+    let file = Cluster::read(path.join(CLUSTER_FILE));
+    let is_foreign = match file {
+        Ok(cluster) => cluster.name != LIKE_ETCD,
+        Err(_) => !roles_in(path).is_empty() && !path.join(CLUSTER_FILE).exists(),
+    };
+    ensure!(
+        !is_foreign,
+        "{} has the data of a server that runs from a cluster file; nothing was changed: start it without etcd's flags, or \
+             choose another --data-dir",
+        path.display()
+    );
+    Ok(())
+}
+
 impl DataDirectory {
     pub(crate) fn lock(config: &MemberConfig) -> Result<DataDirectory> {
         let path = config.data_dir.clone();
@@ -64,18 +80,7 @@ impl DataDirectory {
             .map(LockedFile)
             .with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
 
-        let file = Cluster::read(path.join(CLUSTER_FILE));
-        let is_foreign = match file {
-            Ok(cluster) => cluster.name != LIKE_ETCD,
-            Err(_) => !roles_in(&path).is_empty() && !path.join(CLUSTER_FILE).exists(),
-        };
-        ensure!(
-            !is_foreign,
-            "{} has the data of a server that runs from a cluster file; nothing was changed: start it without etcd's flags, or \
-             choose another --data-dir",
-            path.display()
-        );
-
+        refuse_native_data(&path)?;
         Ok(DataDirectory { path, _lock })
     }
 

@@ -2,21 +2,23 @@
 //!
 //! The [table](super::flag_table) says what becomes of each flag. An unknown one is ignored, unless
 //! it seems to concern security, or is a misspelling that would make this a cluster of its own.
+//! An obsolete security setting is ignored only if the other settings give the same protection.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::fs;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use encoding_rs_io::DecodeReaderBytesBuilder;
-use serde_json::Value;
-use serde_saphyr::DuplicateKeyPolicy;
+use anyhow::{Context, Result, bail, ensure};
+use serde_saphyr::Spanned;
 use synod_operator::text::excerpt;
 
 use super::flag_table::{Row, Treatment};
-use super::flag_types::{bare, is_off, is_plain_false};
+use super::flag_types::{Given, Written, bare, is_off, is_plain_false, is_true};
+use super::yaml::{self, Node};
 
-/// The one flag that is Synod's own.
 pub(super) const INSECURE: &str = "insecure";
+pub(super) const CHECK_CONFIG: &str = "check-config";
+/// Synod's own flags, which also count beside a config file.
+const OWN_FLAGS: [&str; 2] = [INSECURE, CHECK_CONFIG];
 /// A flag with one of these words in its name concerns security.
 const SECURITY_WORDS: [&str; 9] =
     ["auth", "ca", "cert", "cipher", "crl", "key", "password", "tls", "security"];
@@ -26,9 +28,22 @@ const MEMBER_LISTS: [&str; 3] = ["initial-cluster", "initial-cluster-state", "fo
 const TABLES: [&str; 4] =
     ["client-transport-security", "peer-transport-security", "discovery-config", "socket-options"];
 
+/// The value of a flag, and where it comes from.
+#[derive(Clone, Debug)]
+struct Setting {
+    text: String,
+    written: Written,
+}
+
+impl PartialEq for Setting {
+    fn eq(&self, other: &Setting) -> bool {
+        self.text == other.text
+    }
+}
+
 /// Settings by the names of their flags, without the dashes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct FlagTexts(BTreeMap<String, String>);
+pub(super) struct FlagTexts(BTreeMap<String, Setting>);
 
 impl FlagTexts {
     /// Flags override variables. As in etcd, a config file replaces both. Also returns the warnings
@@ -42,13 +57,16 @@ impl FlagTexts {
         let mut warnings = Vec::new();
 
         for (variable, value) in variables.filter(|(_, value)| !value.is_empty()) {
+            let written = Written::new(&variable, "=", &value);
             match variable.strip_prefix("ETCD_").map(usual_spelling) {
                 Some(name) if name == INSECURE || Row::of(stable_name(&name)).is_some() => {
-                    flags.set(&name, value)
+                    flags.set(&name, value, written)
                 }
                 // As in etcd, a variable that is no flag is ignored, whatever its name.
                 Some(_) => unknown.push(variable),
-                None if variable == "SYNOD_INSECURE" && value == "true" => flags.set(INSECURE, value),
+                None if variable == "SYNOD_INSECURE" && value == "true" => {
+                    flags.set(INSECURE, value, written)
+                }
                 // It lifts a protection, so it has one spelling, as in all of Synod's programs.
                 None if variable == "SYNOD_INSECURE" && !is_off(&value) => {
                     warnings.push(format!(
@@ -65,21 +83,28 @@ impl FlagTexts {
             ensure!(argument.starts_with('-'), "{:?} is no flag; --help lists them", excerpt(argument));
             let flag = argument.trim_start_matches('-');
             let is_value = |next: &&String| !next.starts_with('-') || next.parse::<i64>().is_ok();
-            let without_equals = || (flag, arguments.next_if(is_value).map_or("true", String::as_str));
-            let (name, value) = flag.split_once('=').unwrap_or_else(without_equals);
-            flags.set(name, value.into());
+            if let Some((key, value)) = argument.split_once('=') {
+                flags.set(key.trim_start_matches('-'), value.into(), Written::new(key, "=", value));
+            } else if let Some(value) = arguments.next_if(is_value) {
+                flags.set(flag, value.clone(), Written::new(argument, " ", value));
+            } else {
+                flags.set(flag, "true".into(), Written::new(argument, "", ""));
+            }
         }
 
-        if let Some(path) = flags.0.remove("config-file") {
-            let file = read_text(&path).and_then(|text| FlagTexts::parse_file(&text));
+        if let Some(Setting { text: path, .. }) = flags.0.remove("config-file") {
+            let file = yaml::read_text(&path).and_then(|text| FlagTexts::parse_file(&text));
             let mut file = file.with_context(|| format!("--config-file {path}"))?;
-            file.0.extend(flags.0.remove_entry(INSECURE));
+            // In the file, it would keep the member from ever starting.
+            unknown.extend(file.0.remove_entry(CHECK_CONFIG).map(|(name, _)| name));
+            file.0.extend(OWN_FLAGS.into_iter().filter_map(|name| flags.0.remove_entry(name)));
+
             let mut lost = std::mem::replace(&mut flags, file).0;
             lost.retain(|name, value| flags.0.get(name) != Some(value));
-            for (name, value) in &lost {
+            for (name, Setting { text, written }) in &lost {
                 ensure!(
-                    !is_security_flag(name, value),
-                    "--{name} doesn't count beside --config-file: put it into {path}"
+                    !is_security_flag(name, text),
+                    "{written} has no effect beside --config-file: put it into {path}"
                 );
             }
             if !lost.is_empty() {
@@ -90,9 +115,17 @@ impl FlagTexts {
             }
         }
 
-        for (name, value) in flags.0.iter().filter(|(name, _)| *name != INSECURE) {
+        for (name, setting) in flags.0.iter().filter(|(name, _)| !OWN_FLAGS.contains(&name.as_str())) {
+            let Setting { text: value, written } = setting;
+            if let Some(other) = flags.same_protection(name, value) {
+                warnings.push(format!(
+                    "ignores the obsolete setting {written}, because {other} gives the same protection"
+                ));
+                continue;
+            }
+
             let Some(Row { treatment, text, .. }) = Row::of(stable_name(name)) else {
-                check_unknown(name, value)?;
+                check_unknown(name, setting)?;
                 unknown.push(name.clone());
                 continue;
             };
@@ -102,7 +135,10 @@ impl FlagTexts {
                 Treatment::Obeyed | Treatment::Meaningless => false,
             };
             if is_disobeyed {
-                ensure!(*treatment != Treatment::Refused, "--{name} can't be obeyed here. {text}");
+                ensure!(
+                    *treatment != Treatment::Refused,
+                    "--{name} is not supported. {text} (from {written})"
+                );
                 warnings.push(format!("doesn't obey --{name}. {text}"));
             }
         }
@@ -112,39 +148,77 @@ impl FlagTexts {
         Ok((flags, warnings))
     }
 
+    /// If `name` is an obsolete security setting, the supported one that makes it redundant.
+    fn same_protection(&self, name: &str, value: &str) -> Option<&Written> {
+        let current = current_name(name)?;
+        if !is_security_flag(&current, value) {
+            return None;
+        }
+
+        let is_equivalent = |other: &&Setting| {
+            if other.text == value {
+                true
+            } else if current.ends_with("-file") {
+                matches!((fs::read(value), fs::read(&other.text)), (Ok(one), Ok(other)) if one == other)
+            } else {
+                is_true(value) && is_true(&other.text)
+            }
+        };
+        // With a trust file, peers always encrypt and must present a certificate.
+        let stronger = match current.as_str() {
+            "peer-client-cert-auth" | "peer-auto-tls" => self.setting("peer-trusted-ca-file"),
+            _ => None,
+        };
+        stronger.or_else(|| self.setting(&current).filter(is_equivalent)).map(|other| &other.written)
+    }
+
     /// An empty value is the same as none.
-    fn set(&mut self, name: &str, value: String) {
+    fn set(&mut self, name: &str, value: String, written: Written) {
         if value.is_empty() {
             self.0.remove(name);
         } else {
-            self.0.insert(name.into(), value);
+            self.0.insert(name.into(), Setting { text: value, written });
         }
     }
 
     /// Reads YAML, or JSON. As in etcd, keys may have any letter case, and of two spellings the one
     /// that sorts last counts.
     fn parse_file(text: &str) -> Result<FlagTexts> {
-        // As in etcd, a line that a script has appended overrides an earlier one.
-        let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-        let all: Option<BTreeMap<String, Value>> =
-            serde_saphyr::from_str_with_options(text, options).map_err(|error| anyhow!("{error}"))?;
+        let text = text.trim_start_matches('\u{feff}');
         let mut flags = FlagTexts::default();
         let mut nested = FlagTexts::default();
-        for (name, value) in all.into_iter().flatten().filter(|(_, value)| !value.is_null()) {
-            let name = name.to_lowercase();
-            let Some(table) = value.as_object().filter(|_| TABLES.contains(&&*name)) else {
-                flags.set(&name, as_flag(&value));
-                continue;
-            };
-            for (key, value) in BTreeMap::from_iter(table).into_iter().filter(|(_, value)| !value.is_null()) {
-                if let Some(flag) = flag_in_table(&name, &key.to_lowercase()) {
-                    nested.set(&flag, as_flag(value));
+        for (key, node) in &yaml::parse(text)? {
+            let name = key.to_lowercase();
+            if let Node::Table(table) = &node.value
+                && TABLES.contains(&&*name)
+            {
+                for (key, node) in table {
+                    if let Some(flag) = flag_in_table(&name, &key.to_lowercase()) {
+                        nested.set_from_file(&flag, key, node, text);
+                    }
                 }
+            } else {
+                flags.set_from_file(&name, key, node, text);
             }
         }
+
         // etcd reads these only in their tables.
         flags.0.extend(nested.0);
         Ok(flags)
+    }
+
+    fn set_from_file(&mut self, name: &str, key: &str, node: &Spanned<Node>, file: &str) {
+        if matches!(node.value, Node::Null) {
+            return;
+        }
+
+        // Names and tokens that look like numbers aren't converted: ids are derived from them.
+        let source = yaml::source_text(node, file);
+        let value = match yaml::integer(&source) {
+            Some(number) if Row::is_numeric(stable_name(name)) => number.to_string(),
+            Some(_) | None => node.value.as_flag(),
+        };
+        self.set(name, value, Written::new(key, ": ", &source).in_line(node.referenced.line()));
     }
 
     /// The flags that have no meaning here, each with the reason.
@@ -154,28 +228,32 @@ impl FlagTexts {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        debug_assert!(name == INSECURE || Row::of(name).is_some(), "--{name} has no row");
-        self.0.get(name).or_else(|| self.0.get(&format!("experimental-{name}"))).map(String::as_str)
+        self.setting(name).map(|setting| setting.text.as_str())
+    }
+
+    pub(super) fn given(&self, flag: &'static str) -> Option<Given<'_>> {
+        self.setting(flag).map(|Setting { text, written }| Given { flag, text, written })
+    }
+
+    fn setting(&self, name: &str) -> Option<&Setting> {
+        debug_assert!(OWN_FLAGS.contains(&name) || Row::of(name).is_some(), "--{name} has no row");
+        self.0.get(name).or_else(|| self.0.get(&format!("experimental-{name}")))
     }
 }
 
-/// Reads UTF-8, or like etcd also UTF-16 with a byte order mark.
-fn read_text(path: &str) -> Result<String> {
-    let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
-    DecodeReaderBytesBuilder::new().utf8_passthru(true).build(file).read_to_end(&mut bytes)?;
-    String::from_utf8(bytes).map_err(|error| {
-        let line = error.as_bytes()[..error.utf8_error().valid_up_to()].split(|byte| *byte == b'\n').count();
-        anyhow!("line {line} isn't UTF-8: save the file as UTF-8")
-    })
-}
-
-fn as_flag(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        Value::Array(all) => all.iter().map(as_flag).collect::<Vec<_>>().join(","),
-        other => other.to_string(),
-    }
+/// The supported flag that an obsolete or misplaced name stands for.
+fn current_name(name: &str) -> Option<String> {
+    // Old sample files repeat the prefix `peer-` inside `peer-transport-security`.
+    let usual = usual_spelling(name).replace("peer-peer-", "peer-");
+    let current = match usual.as_str() {
+        "ca-file" => "trusted-ca-file",
+        "peer-ca-file" => "peer-trusted-ca-file",
+        "peer-cipher-suites" | "peer-tls-min-version" | "peer-tls-max-version" => {
+            usual.strip_prefix("peer-")?
+        }
+        other => other,
+    };
+    (current != name && Row::of(current)?.treatment == Treatment::Obeyed).then(|| current.into())
 }
 
 /// The flag for a key in one of [`TABLES`].
@@ -204,16 +282,24 @@ fn usual_spelling(name: &str) -> String {
 }
 
 /// Fails if a flag that etcd doesn't have mustn't be ignored.
-fn check_unknown(name: &str, value: &str) -> Result<()> {
+fn check_unknown(name: &str, Setting { text, written }: &Setting) -> Result<()> {
     let usual = usual_spelling(name);
+    if is_security_flag(&usual, text) {
+        let advice = match current_name(name) {
+            Some(flag) => format!("use the setting for --{flag} instead"),
+            None => "see --help".into(),
+        };
+        bail!(
+            "{written} is not supported, and ignoring it could let in clients that it should block: {advice}"
+        );
+    }
+
+    // A mistyped check must not start the member.
+    let must_be_exact = MEMBER_LISTS.contains(&&*usual) || usual == CHECK_CONFIG;
+    ensure!(!must_be_exact || is_off(text), "{written} is misspelled: the flag is --{usual}");
     ensure!(
-        !is_security_flag(&usual, value),
-        "--{name} can't be obeyed here, and whom it keeps out would be let in: see --help"
-    );
-    ensure!(!MEMBER_LISTS.contains(&&*usual) || is_off(value), "--{name} is spelled --{usual}");
-    ensure!(
-        !is_refused(&usual) || is_off(value),
-        "--{name} can't be obeyed here: name all members with --initial-cluster"
+        !is_refused(&usual) || is_off(text),
+        "{written} is not supported: name all members with --initial-cluster"
     );
     Ok(())
 }

@@ -1,14 +1,16 @@
-//! Every flag of etcd 3.4 to 3.7, and what it does here. Parser, `--help`, log and manual all come
-//! from this table. The names are those of etcd's `config.go`, without `experimental-`.
+//! Every flag of etcd 3.4 to 3.7, and what it does here. Parser, `--help` and log all come from
+//! this table, and the manual is tested against it. The names are those of etcd's `config.go`,
+//! without `experimental-`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use Treatment::{AlwaysOn, Meaningless, Obeyed, Refused, Warned};
 
 use super::flag_types::{
     AuthToken, BadValue, CipherSuites, ClusterState, CompactionMode, FlagType, Given, Interval, LogLevel,
-    LogStyle, NeededUrls, QuotaBytes, Retention, Rotation, Switch, TlsVersion, Tolerated, Urls, is_off,
+    LogStyle, NeededUrls, QuotaBytes, Retention, Rotation, Switch, TlsVersion, Tolerated, Urls, Written,
+    bare, is_off,
 };
 use crate::member_list::Entry;
 
@@ -53,6 +55,13 @@ impl Row {
         TABLE.iter().find(|row| row.names().any(|own| own == name))
     }
 
+    /// Whether the flag with this name accepts an integer.
+    pub(super) fn is_numeric(name: &str) -> bool {
+        let mut typed = TABLE.iter().flat_map(|row| row.names().zip(row.types));
+        typed
+            .any(|(flag, kind)| flag == name && [usize::NAME, Duration::NAME, Retention::NAME].contains(kind))
+    }
+
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.names.split_whitespace()
     }
@@ -76,7 +85,7 @@ pub fn as_help() -> String {
     )
 }
 
-/// The table for the manual.
+/// The table in the manual's form. The manual has the same flags, with longer descriptions.
 pub fn as_markdown() -> String {
     render(
         |heading| format!("\n## {heading}\n\n| flag | here |\n|---|---|\n"),
@@ -105,8 +114,12 @@ macro_rules! table {
         #[derive(Clone, Debug, Default)]
         pub struct Flags {
             $($($(pub $field: $kind,)+)?)*
-            /// The one flag that is Synod's own.
+            /// Synod's own flag that allows unencrypted peers on other hosts.
             pub insecure: Switch,
+            /// Synod's own flag that validates the configuration instead of starting.
+            pub check_config: Switch,
+            /// How the user wrote each of etcd's flags above.
+            pub(super) written: BTreeMap<&'static str, Written>,
             /// The flags above that are given, and not as false.
             pub(super) in_use: BTreeSet<&'static str>,
             /// The given flags that have no meaning here, each with the reason.
@@ -114,11 +127,14 @@ macro_rules! table {
         }
 
         impl Flags {
-            pub(super) fn parse<'a>(text_of: impl Fn(&str) -> Option<&'a str>) -> Result<Flags, BadValue> {
+            pub(super) fn parse<'a>(find: impl Fn(&'static str) -> Option<Given<'a>>) -> Result<Flags, BadValue> {
                 let mut flags = Flags::default();
-                $($($(if let Some(text) = text_of($flag) {
-                    flags.$field = FlagType::parse(Given { flag: $flag, text })?;
-                    flags.in_use.extend((!is_off(text)).then_some($flag));
+                $($($(if let Some(given) = find($flag) {
+                    flags.$field = FlagType::parse(given)?;
+                    if !bare(given.text).is_empty() {
+                        flags.written.insert($flag, given.written.clone());
+                    }
+                    flags.in_use.extend((!is_off(given.text)).then_some($flag));
                 })+)?)*
                 Ok(flags)
             }
@@ -333,10 +349,8 @@ table! {
 }
 
 #[test]
-fn each_flag_has_one_row_and_the_manual_has_the_table() {
+fn each_flag_has_one_row() {
     for row in TABLE {
         row.names().for_each(|name| assert!(std::ptr::eq(Row::of(name).unwrap(), row), "{name}"));
     }
-    let page = std::fs::read_to_string("../../deploy/docs/etcd-flags.md").unwrap();
-    assert!(page.ends_with(&as_markdown()), "etcd-flags.md must end with:\n{}", as_markdown());
 }

@@ -3,6 +3,7 @@
 //! Only a boolean may have quotation marks around it, as Docker's env files leave them. In a name
 //! or a path they are part of the text, as they are for etcd.
 
+use std::fmt;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -16,12 +17,42 @@ use crate::syntax::{duration, interval, url};
 const TRUE: [&str; 6] = ["true", "t", "1", "yes", "y", "on"];
 const FALSE: [&str; 6] = ["false", "f", "0", "no", "n", "off"];
 
+/// A setting as the user wrote it, for messages: an argument, a variable, or a line of the file.
+#[derive(Clone)]
+pub(super) struct Written(String);
+
+impl Written {
+    pub(super) fn new(key: &str, separator: &str, value: &str) -> Written {
+        let is_secret = ["password", "secret"].iter().any(|word| key.to_lowercase().contains(word));
+        let value = if is_secret { "..." } else { value };
+        Written(format!("`{key}{separator}{}`", value.replace('\r', "\\r").replace('\n', "\\n")))
+    }
+
+    pub(super) fn in_line(self, line: u64) -> Written {
+        Written(format!("{self} in line {line} of the config file"))
+    }
+}
+
+impl fmt::Display for Written {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Equivalent settings look the same, whatever their source.
+impl fmt::Debug for Written {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Written").finish_non_exhaustive()
+    }
+}
+
 /// A value that its flag doesn't take.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("--{flag}: {why}")]
+#[error("--{flag}: {why} (from {written})")]
 pub struct BadValue {
     flag: &'static str,
     why: String,
+    written: Written,
 }
 
 /// A flag with a value that isn't empty.
@@ -29,6 +60,7 @@ pub struct BadValue {
 pub(super) struct Given<'a> {
     pub(super) flag: &'static str,
     pub(super) text: &'a str,
+    pub(super) written: &'a Written,
 }
 
 impl Given<'_> {
@@ -36,7 +68,7 @@ impl Given<'_> {
         if inside_quotes(self.text).is_some() {
             why += "; its quotation marks have reached the program, so leave them out";
         }
-        BadValue { flag: self.flag, why }
+        BadValue { flag: self.flag, why, written: self.written.clone() }
     }
 
     fn is_not(self, wanted: &str) -> BadValue {
@@ -116,6 +148,10 @@ pub(super) fn is_plain_false(text: &str) -> bool {
     FALSE.iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
+pub(super) fn is_true(text: &str) -> bool {
+    TRUE.iter().any(|word| bare(text).eq_ignore_ascii_case(word))
+}
+
 /// Whether a value of any type asks for nothing.
 pub(super) fn is_off(text: &str) -> bool {
     bare(text).is_empty() || is_plain_false(bare(text))
@@ -134,13 +170,14 @@ impl<const DEFAULT: bool> Switch<DEFAULT> {
 impl<const DEFAULT: bool> FlagType for Switch<DEFAULT> {
     const NAME: &'static str = "boolean";
 
-    fn parse(Given { flag, text }: Given<'_>) -> Result<Self, BadValue> {
+    fn parse(Given { flag, text, written }: Given<'_>) -> Result<Self, BadValue> {
         match bare(text) {
             "" => Ok(Switch(None)),
             word if is_plain_false(word) => Ok(Switch(Some(false))),
-            word if TRUE.iter().any(|known| word.eq_ignore_ascii_case(known)) => Ok(Switch(Some(true))),
+            word if is_true(word) => Ok(Switch(Some(true))),
             _ => {
-                Err(BadValue { flag, why: format!("{:?} is no boolean: write true or false", excerpt(text)) })
+                let why = format!("{:?} is not a boolean: write true or false", excerpt(text));
+                Err(BadValue { flag, why, written: written.clone() })
             }
         }
     }
@@ -171,7 +208,7 @@ impl FlagType for usize {
     const NAME: &'static str = "number";
 
     fn parse(given: Given<'_>) -> Result<Self, BadValue> {
-        given.text.parse().map_err(|_| given.is_not("no number of plain digits"))
+        given.text.parse().map_err(|_| given.is_not("not a non-negative integer"))
     }
 }
 

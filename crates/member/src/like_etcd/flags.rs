@@ -3,9 +3,9 @@
 
 use anyhow::{Result, ensure};
 
-use super::flag_sources::{FlagTexts, INSECURE};
+use super::flag_sources::{CHECK_CONFIG, FlagTexts, INSECURE};
 pub use super::flag_table::Flags;
-use super::flag_types::{FlagType, Given, Switch, inside_quotes, is_off, is_plain_false};
+use super::flag_types::{FlagType, Switch, inside_quotes, is_off, is_plain_false};
 use crate::syntax::is_https;
 
 impl Flags {
@@ -16,10 +16,10 @@ impl Flags {
     ) -> Result<(Flags, Vec<String>)> {
         let (texts, mut warnings) = FlagTexts::read(arguments, variables)?;
 
-        let mut flags = Flags::parse(|name| texts.get(name))?;
-        if let Some(text) = texts.get(INSECURE) {
-            flags.insecure = Switch::parse(Given { flag: INSECURE, text })?;
-        }
+        let mut flags = Flags::parse(|name| texts.given(name))?;
+        let switch = |name| texts.given(name).map_or(Ok(Switch::default()), Switch::parse);
+        flags.insecure = switch(INSECURE)?;
+        flags.check_config = switch(CHECK_CONFIG)?;
         flags.meaningless = texts.meaningless().map(|(name, why)| (name.into(), why)).collect();
         flags.check_protections(&texts)?;
 
@@ -35,6 +35,14 @@ impl Flags {
     /// The first of these flags that asks for anything, for an error that names it.
     pub fn first_in_use<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
         names.iter().copied().find(|name| self.in_use.contains(*name))
+    }
+
+    /// Completes a message about `flag` with the key and value as the user wrote them.
+    pub fn cite(&self, flag: &str, message: impl std::fmt::Display) -> String {
+        match self.written.get(flag) {
+            Some(written) => format!("{message} (from {written})"),
+            None => message.to_string(),
+        }
     }
 
     /// Release 0.1.3 takes a false with quotation marks or spaces for true. Where that gives a
@@ -62,8 +70,8 @@ impl Flags {
             let was_misread = is_off(text) && !is_plain_false(text);
             ensure!(
                 !(was_misread && would_protect),
-                "--{flag}: {text:?} would switch off a protection that release 0.1.3 has on with this value. Write true to keep \
-                 it, or false without quotation marks and spaces to do without it"
+                self.cite(flag, format!("--{flag}: {text:?} would switch off a protection that release 0.1.3 has on with this value. Write true to keep \
+                 it, or false without quotation marks and spaces to do without it"))
             );
         }
         Ok(())

@@ -24,6 +24,9 @@ use crate::wait::Wait;
 /// How long one attempt may take.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+pub(super) const NO_SEEDS: &str =
+    "--initial-cluster-state existing joins a running cluster: name its members in --initial-cluster";
+
 /// The other members of `--initial-cluster`, and how to connect to them.
 pub(super) struct Seeds {
     file: Cluster,
@@ -36,10 +39,7 @@ impl Seeds {
         let home = Home::new(path.into(), Record::of_flags(config)?);
         let Record { known, number, .. } = &home.record;
         let members = Vec::from_iter(known.list.members.iter().filter(|it| it.number != *number).cloned());
-        ensure!(
-            !members.is_empty(),
-            "--initial-cluster-state existing joins a running cluster: name its members in --initial-cluster"
-        );
+        ensure!(!members.is_empty(), NO_SEEDS);
 
         let security = PeerSecurity::of(&config.flags, &known.list, *number)?;
         let (file, _) = home.cluster(config, &security)?;

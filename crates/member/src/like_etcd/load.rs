@@ -103,7 +103,10 @@ async fn wait_until_unlocked(directory: &Path) {
 }
 
 /// As in etcd, the restore has said who the members are. Only if it has named none do the flags.
-fn restored_members(config: &MemberConfig, restored: &RestoredMember) -> Result<(MemberList, u16)> {
+pub(super) fn restored_members(
+    config: &MemberConfig,
+    restored: &RestoredMember,
+) -> Result<(MemberList, u16)> {
     let mut members = restored.members.clone();
     if config.forces_new_cluster() {
         members.retain(|member| member.id == restored.member_id);

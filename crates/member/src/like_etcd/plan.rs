@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use synod_operator::text::excerpt;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::wire;
@@ -48,6 +48,27 @@ pub fn peer_urls(flags: &Flags) -> Vec<String> {
     flags.initial_advertise_peer_urls.or(&default.join(","))
 }
 
+/// The URLs at which the member `own` listens for peers.
+pub(super) fn listen_peer_urls(flags: &Flags, own: &Entry, is_sole_voter: bool) -> Vec<String> {
+    // Without the flag, etcd listens on loopback. A sole voter needs no more.
+    let mut default = own.peer_urls.join(",");
+    if is_sole_voter && !is_loopback(address(&own.peer_urls[0])) {
+        default = format!("http://127.0.0.1:{}", port(&own.peer_urls[0]).parse().unwrap_or(0_u16));
+    }
+    flags.listen_peer_urls.or(&default)
+}
+
+/// Whether listening at both URLs would need the same port or socket file.
+pub fn share_port(one: &str, other: &str) -> bool {
+    if socket_path(one).or(socket_path(other)).is_some() {
+        return socket_path(one) == socket_path(other);
+    }
+
+    let [one, other] = [one, other].map(listen_address);
+    let share_interface = one == other || one.starts_with(':') || other.starts_with(':');
+    share_interface && port(&one) == port(&other) && port(&one) != "0"
+}
+
 /// The members of a new cluster, and this one's number. As in etcd, their ids and the cluster's
 /// follow from the peer URLs and the token.
 pub(super) fn first_members(flags: &Flags) -> Result<(MemberList, u16)> {
@@ -60,10 +81,12 @@ pub(super) fn first_members(flags: &Flags) -> Result<(MemberList, u16)> {
         member.id = wire::hash_of(&(token, BTreeSet::from_iter(&member.peer_urls))) as u64;
     }
     let own = members.iter().find(|member| member.name == name(flags)).map(|own| own.id);
-    let own =
-        own.with_context(|| format!("--initial-cluster has no member called {:?}", excerpt(name(flags))))?;
+    let own = own.with_context(|| {
+        let why = format!("--initial-cluster has no member called {:?}", excerpt(name(flags)));
+        flags.cite("initial-cluster", why)
+    })?;
     let cluster_id = wire::hash_of(&BTreeSet::from_iter(members.iter().map(|member| member.id))) as u64;
-    founders(cluster_id, members, own)
+    founders(cluster_id, members, own).map_err(|why| anyhow!(flags.cite("initial-cluster", why)))
 }
 
 /// Checks and numbers the members of a new cluster. Returns the number of the one with the id

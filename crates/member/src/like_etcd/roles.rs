@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use synod_daemon::RolePort;
 use synod_link::{Affiliation, Scope, host};
 use synod_operator::ScopedCluster;
-use synod_protocol::cluster::{Settings, is_loopback};
+use synod_protocol::cluster::Settings;
 use synod_protocol::member_key::KeySource;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
@@ -27,7 +27,7 @@ use super::own_roles::OwnRoles;
 use super::plan;
 use crate::composition::{Composition, Founding, REPLY_TIMEOUT, open_port};
 use crate::member_list::{Known, MemberList, Registry};
-use crate::syntax::{address, is_connectable, is_https, socket_path};
+use crate::syntax::{is_connectable, is_https, socket_path};
 use crate::wait::QUORUM_WAIT;
 
 /// Time between two looks at the roster.
@@ -295,14 +295,8 @@ async fn open_ports(config: &MemberConfig, home: &Home) -> Result<Vec<RolePort>>
         return Ok(ports);
     }
 
-    // Without the flag, etcd listens on loopback. A sole voter needs no more.
-    let mut default = own.peer_urls.join(",");
-    if home.record.is_sole_voter() && !is_loopback(address(&own.peer_urls[0])) {
-        default = format!("http://127.0.0.1:{}", plan::port(&own.peer_urls[0]).parse().unwrap_or(0_u16));
-    }
-
     let mut seen = BTreeSet::new();
-    for url in config.flags.listen_peer_urls.or(&default) {
+    for url in plan::listen_peer_urls(&config.flags, own, home.record.is_sole_voter()) {
         // Peers don't connect to files, but the `synod` command needs a port.
         let address =
             if socket_path(&url).is_some() { "127.0.0.1:0".into() } else { plan::listen_address(&url) };

@@ -37,9 +37,11 @@ fn given(others: &str, flag: &str, value: &str) -> Outcome {
     let variable = |flag: &str| format!("ETCD_{}", flag.to_uppercase().replace('-', "_"));
     let variables = all.iter().map(|(flag, value)| (variable(flag), value.to_string())).collect();
 
-    let outcome = read(&joined, BTreeMap::new());
+    // An error ends with the setting as it was written, which differs between the sources.
+    let reason = |outcome: Outcome| outcome.map_err(|why| why.split(" (from `").next().unwrap().to_string());
+    let outcome = reason(read(&joined, BTreeMap::new()));
     for other in [read(&apart, BTreeMap::new()), read(&[], variables), read_file(&json!(all).to_string())] {
-        assert_eq!(other, outcome, "{flag}={value:?}");
+        assert_eq!(reason(other), outcome, "{flag}={value:?}");
     }
     outcome
 }
@@ -142,4 +144,65 @@ fn a_flag_on_which_the_start_does_not_depend_takes_any_value() {
     given("", "trusted-ca-file", "off").unwrap();
     assert_refused("", "auth-token-ttl", "5m");
     assert_refused("auto-compaction-retention=1", "auto-compaction-mode", "daily");
+}
+
+#[test]
+fn numbers_in_a_file_are_read_as_by_etcd() {
+    for flag in
+        ["quota-backend-bytes", "auto-compaction-retention", "experimental-watch-progress-notify-interval"]
+    {
+        let plain = given("", flag, "800").unwrap();
+        for form in
+            "+800 8_00 8__00_ 0x320 0X3_20 0o1440 01440 0b1100100000 0800 800. 800.0 8e2 8.0E+02 .8e3 8_00.0"
+                .split(' ')
+        {
+            assert_eq!(read_file(&format!("# é\r\n{flag}: {form} # why\r\n")).unwrap(), plain, "{form}");
+        }
+        assert_eq!(read_file(&format!("x: &n 8e2\n{flag}: *n")).unwrap(), plain);
+    }
+
+    assert!(read_file("quota-backend-bytes: -1e0").unwrap().contains("QuotaBytes(0)"));
+    for bad in ["1.50", "1e30", "'8e2'", "_8", "0x", "0x-8", "8GB", "yes"] {
+        let error = read_file(&format!("Max-Txn-Ops: {bad}")).unwrap_err();
+        assert!(error.contains(&format!("`Max-Txn-Ops: {bad}`")), "{error}");
+    }
+}
+
+#[test]
+fn an_obsolete_security_key_is_accepted_only_if_it_adds_no_protection() {
+    for (key, equivalent, insufficient) in [
+        ("peer-client-cert-auth: yes", "trusted-ca-file: ca", "cert-file: own"),
+        ("CA-file: ./Cargo.toml", "trusted-ca-file: Cargo.toml", "trusted-ca-file: /dev/null"),
+        ("ca-file: ca", "trusted-ca-file: ca", "client-cert-auth: true"),
+        ("peer-cert-allowed-cn: a", "allowed-cn: [a]", "trusted-ca-file: ca"),
+        ("peer-auto-tls: 1", "auto-tls: true", "auto-tls: false"),
+    ] {
+        let beside = |other| read_file(&format!("peer-transport-security:\n  {key}\n  {other}"));
+        beside(equivalent).unwrap();
+        let error = beside(insufficient).unwrap_err();
+        assert!(error.contains(key) && !error.contains("peer-peer"), "{error}");
+    }
+
+    given(TLS, "ca-file", "/dev/null").unwrap();
+    given(TLS, "peer-ca-file", "/dev/null").unwrap_err();
+    assert!(!read_file("root-password: sesame").unwrap_err().contains("sesame"));
+}
+
+#[test]
+fn one_port_cannot_serve_both_http_and_https() {
+    for (flag, urls) in [
+        ("listen-client-urls", "http://127.0.0.1:1,https://localhost:1"),
+        ("listen-client-urls", "http://127.0.0.1:1,https://0.0.0.0:1"),
+        ("listen-client-urls", "unix://a:1,unixs://a:1"),
+        ("listen-metrics-urls", "http://localhost:1"),
+    ] {
+        assert!(given(TLS, flag, urls).unwrap_err().contains("both HTTP and HTTPS"), "{urls}");
+    }
+    for urls in [
+        "http://127.0.0.1:1,https://127.0.0.2:1",
+        "http://localhost:0,https://localhost:0",
+        "unix://a:1,https://0.0.0.0:1",
+    ] {
+        given(TLS, "listen-client-urls", urls).unwrap();
+    }
 }

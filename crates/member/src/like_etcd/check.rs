@@ -1,0 +1,110 @@
+//! `--check-config`: the checks of a start that need no port and no write, so that they can run
+//! while etcd still serves.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use rustix::fs::{Access, access};
+use synod_protocol::Cluster;
+use tracing::{info, warn};
+
+use super::certificates::PeerSecurity;
+use super::config::MemberConfig;
+use super::directory::refuse_native_data;
+use super::etcd_member::RestoredMember;
+use super::flags::Flags;
+use super::home::{Home, Record};
+use super::join::NO_SEEDS;
+use super::load::restored_members;
+use super::{plan, request_size};
+use crate::syntax::{address, socket_path};
+
+/// Logs the warnings of a start, and returns the cluster that the member would run in.
+///
+/// # Errors
+/// If the member would refuse to start, or its peers would refuse its certificates.
+pub fn check(config: &MemberConfig) -> Result<Cluster> {
+    config.warn();
+    check_directory(&config.data_dir).with_context(|| config.flags.cite("data-dir", "--data-dir"))?;
+
+    let path = config.data_dir.join("member");
+    let record = expected_record(config, &path)?;
+    info!(members = record.known.list.members.len(), "checks the member {:?}", record.own().name);
+    check_ports(&config.flags, &record)?;
+
+    let security = PeerSecurity::of(&config.flags, &record.known.list, record.number)?;
+    security.warn_of_forgery();
+    check_peer_certificates(&security, &record).context("the peer certificates can't be used")?;
+
+    let home = Home::new(path, record);
+    let (cluster, settings) = home.cluster(config, &security)?;
+    synod_daemon::warn_of_settings(&cluster, &settings, &[]);
+    request_size::warn_of_flag(&config.flags, &home);
+    Ok(cluster)
+}
+
+fn check_directory(path: &Path) -> Result<()> {
+    let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
+    ensure!(existing.is_dir(), "{} is not a directory", existing.display());
+    if let Err(error) = access(existing, Access::WRITE_OK | Access::EXEC_OK) {
+        bail!("cannot write to {}: {error}; run the check as the user of the service", existing.display());
+    }
+    refuse_native_data(path)
+}
+
+/// The record of the next start. Existing data takes precedence over `--initial-cluster`.
+fn expected_record(config: &MemberConfig, member: &Path) -> Result<Record> {
+    match RestoredMember::read(member, config.flags.wal_dir.as_deref()) {
+        Ok(Some(restored)) => return Record::of_founder(config, restored_members(config, &restored)?, 0),
+        Ok(None) => {}
+        // That is the normal state before a migration.
+        Err(why) => {
+            warn!("the data must be restored from a snapshot before Synod can start: {why:#}");
+            return Record::of_flags(config);
+        }
+    }
+
+    // A directory of release 0.1.1 has its record at the top.
+    let saved = Record::read(member)?.or(Record::read(&config.data_dir)?);
+    if let Some(record) = saved.filter(|record| record.known.cluster.is_some()) {
+        return Ok(record);
+    }
+
+    let record = Record::of_flags(config)?;
+    ensure!(!config.joins || !record.is_sole_voter(), config.flags.cite("initial-cluster-state", NO_SEEDS));
+    Ok(record)
+}
+
+/// Fails if the member would bind one port twice.
+fn check_ports(flags: &Flags, record: &Record) -> Result<()> {
+    let mut peer_urls = plan::listen_peer_urls(flags, record.own(), record.is_sole_voter());
+    peer_urls.retain(|url| socket_path(url).is_none());
+
+    let mut bound: Vec<String> = Vec::new();
+    for (flag, urls) in [
+        ("listen-peer-urls", peer_urls),
+        ("listen-client-urls", flags.listen_client_urls.or(plan::DEFAULT_CLIENT_URL)),
+        ("listen-client-http-urls", flags.listen_client_http_urls.0.clone()),
+        ("listen-metrics-urls", flags.listen_metrics_urls.0.clone()),
+    ] {
+        // One socket serves an address that a flag lists twice.
+        let by_address = BTreeMap::from_iter(urls.into_iter().map(|url| (plan::listen_address(&url), url)));
+        for url in by_address.into_values() {
+            if let Some(other) = bound.iter().find(|other| plan::share_port(other, &url)) {
+                bail!(flags.cite(flag, format!("--{flag}: {url} needs the same port as {other}")));
+            }
+            bound.push(url);
+        }
+    }
+    Ok(())
+}
+
+fn check_peer_certificates(security: &PeerSecurity, record: &Record) -> Result<()> {
+    let PeerSecurity::External(external) = security else { return Ok(()) };
+    let Some(defect) = external.check_as_peer(address(&record.own().peer_urls[0]))? else { return Ok(()) };
+
+    ensure!(record.is_sole_voter(), defect);
+    warn!("members that are added later will refuse the peer certificate {defect}");
+    Ok(())
+}
