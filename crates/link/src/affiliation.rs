@@ -56,7 +56,7 @@ pub struct Affiliation {
     changed: Notify,
     /// When a connection has last caused a survey. It is locked during one.
     surveyed_at: tokio::sync::Mutex<Option<Instant>>,
-    /// Locked by the one task that questions a provisional choice.
+    /// Locked by the one task that asks the doubtful addresses.
     questioning: tokio::sync::Mutex<()>,
 }
 
@@ -120,8 +120,8 @@ impl Affiliation {
     }
 
     /// Whether the cluster was chosen on a minority of the caller's addresses.
-    pub fn is_provisional(&self) -> bool {
-        self.state().known.is_provisional()
+    pub fn has_doubtful_seeds(&self) -> bool {
+        !self.state().known.doubtful_seeds().is_empty()
     }
 
     /// The name in the cluster file, or of the server's cluster.
@@ -237,10 +237,18 @@ impl Affiliation {
     /// Logs that another cluster has `address`, unless that is logged already.
     pub(crate) fn log_stranger(&self, address: &str, other: &Profile) {
         let State { known, logged, .. } = &mut *self.state();
-        if let Some(own) = known.own()
-            && logged.insert(address.into(), other.id) != Some(other.id)
-        {
+        let Some(own) = known.own().filter(|own| own.id != other.id) else { return };
+        if logged.insert(address.into(), other.id) == Some(other.id) {
+            return;
+        }
+
+        if known.doubtful_seeds().is_empty() {
             warn!("{address} counts as down, since {}", other.instead_of(own));
+        } else {
+            warn!(
+                "this client stays with cluster {own}, although cluster {other} answers at {address}; to use that \
+                 one, restart the client with only its addresses; otherwise stop it, because new clients may choose it"
+            );
         }
     }
 
@@ -283,13 +291,10 @@ impl Affiliation {
 
         let new = known.own().expect("it has just moved");
         match (old, ground) {
-            (Some(old), Ground::MostAddresses) => warn!(
-                "moves to cluster {new}, which is back at most of this client's addresses; its writes so far went to {old}"
-            ),
             (Some(old), _) => warn!("moves to cluster {new}, which has taken the place of {old}"),
             (None, Ground::FewAddresses) => warn!(
-                "uses {new}, which has few of this client's addresses, and may leave it for a cluster that returns to \
-                 the others: if it is the right one, name its current members in the cluster file or the endpoints"
+                "uses {new}, which has few of this client's addresses: if it is the right one, name its \
+                 current members in the cluster file or the endpoints"
             ),
             (None, _) if !new.may_be_called(Some(&self.name)) => warn!(
                 "the cluster file is for {}, but its addresses are those of {new}, which is used: correct the file",

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::ready;
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_protocol::policy::{ClientKnowledge, Ground, Verdict};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{ClientId, Cluster, ClusterId, NodeId, Profile, Sightings};
+use synod_protocol::{ClientId, Cluster, NodeId, Profile, Sightings};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::affiliation::Affiliation;
@@ -21,7 +21,7 @@ use crate::socket::sockets_of;
 
 /// The shortest time between two surveys that connections cause.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause before the other addresses of a provisional choice are asked again.
+/// The pause before a client's doubtful addresses are asked again.
 const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a silent address is waited for. TCP repeats a lost first packet after this time.
 const GRACE: Duration = Duration::from_secs(1);
@@ -136,8 +136,7 @@ impl Survey {
                 if let Verdict::Move(cluster, _) = verdict { Some(cluster) } else { self.affiliation.id() };
 
             // Rosters name further addresses, at which a candidate may have its quorum.
-            let candidates =
-                seen.clusters().filter(|it| Some(it.id) == chosen || self.is_candidate(&known, it));
+            let candidates = seen.clusters().filter(|it| Some(it.id) == chosen || self.is_candidate(it));
             places.extend(candidates.flat_map(members_of));
             for other in verdict.lacking_sources().into_iter().filter(|it| traced.insert(it.id)) {
                 lineages.push(with_lineage(self.cluster.clone(), other, self.timeout));
@@ -161,9 +160,8 @@ impl Survey {
         seen
     }
 
-    fn is_candidate(&self, known: &ClientKnowledge, cluster: &Profile) -> bool {
-        !self.affiliation.is_of_server()
-            && (known.is_provisional() || cluster.may_be_called(Some(self.affiliation.name())))
+    fn is_candidate(&self, cluster: &Profile) -> bool {
+        !self.affiliation.is_of_server() && cluster.may_be_called(Some(self.affiliation.name()))
     }
 
     /// Whether the missing answers needn't be waited for.
@@ -192,30 +190,20 @@ fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<Roste
     }
 }
 
-/// Keeps asking the addresses that the provisional choice `own` doesn't have, until the caller has
-/// moved. Of several such tasks, one asks at a time. Cancel-safe.
-pub async fn question_choice(affiliation: Arc<Affiliation>, cluster: &Cluster, own: ClusterId) {
+/// If the caller chose its cluster on a minority of its addresses, logs a warning when another
+/// cluster appears at the rest. Of several such tasks, one asks at a time. Cancel-safe.
+pub async fn warn_of_other_clusters(affiliation: Arc<Affiliation>, cluster: Arc<Cluster>) {
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
-    let survey = &Survey::new(affiliation, cluster, ClientId(host::random()).into(), timeout);
+    let survey = &Survey::new(affiliation, &cluster, ClientId(host::random()).into(), timeout);
     let _turn = survey.affiliation.questioning().lock().await;
-    let is_over = || survey.affiliation.id() != Some(own);
 
-    while !is_over() {
-        let ask = |(node, address): (NodeId, String)| async move {
-            let other = survey.ask(node, &address).await.ok()?.cluster?;
-            (other.id != own).then_some(Encounter { node, address, cluster: other })
-        };
-        let replies =
-            FuturesUnordered::from_iter(survey.affiliation.known().other_seeds().into_iter().map(ask));
-
-        // The own members are spared the questions while nobody else answers.
-        let met = replies.filter_map(ready).next().await;
-        if let Some(met) = met {
-            survey.affiliation.log_stranger(&met.address, &met.cluster);
-            survey.run(Goal::Cluster, Some(met), None).await;
+    let check = |(node, address): (NodeId, String)| async move {
+        if let Ok(RosterReply { cluster: Some(other), .. }) = survey.ask(node, &address).await {
+            survey.affiliation.log_stranger(&address, &other);
         }
-        if !is_over() {
-            sleep(QUESTION_INTERVAL).await;
-        }
+    };
+    loop {
+        join_all(survey.affiliation.known().doubtful_seeds().into_iter().map(check)).await;
+        sleep(QUESTION_INTERVAL).await;
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use synod_link::host;
-use synod_link::{Affiliation, Frame, FrameReader, Outbox, Received, Scope, question_choice};
+use synod_link::{Affiliation, Frame, FrameReader, Outbox, Received, Scope, warn_of_other_clusters};
 use synod_protocol::Receipt;
 use synod_protocol::message::ToClient;
 use synod_protocol::transport::handshake::Members;
@@ -116,16 +116,8 @@ pub(super) async fn connect(
                     }
                     let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
                 }));
-            } else if let Some(id) = theirs
-                && affiliation.is_provisional()
-            {
-                let cluster = Arc::clone(&cluster);
-                let events = events.clone();
-                identity_task.spawn(host::inherit(async move {
-                    question_choice(affiliation, &cluster, id).await;
-                    let why = DownReason::Other(format!("this client has left cluster {id}"));
-                    let _gone = events.send((node, connection_id, Event::Down(why))).await;
-                }));
+            } else if affiliation.has_doubtful_seeds() {
+                identity_task.spawn(host::inherit(warn_of_other_clusters(affiliation, Arc::clone(&cluster))));
             }
             DownReason::Other(read(link.reader, node, connection_id, &events).await)
         }

@@ -26,11 +26,12 @@ use synod_operator::membership::{Edit, MemberAddress, reconfigure};
 use synod_operator::restore::{self, LoadOptions};
 use synod_operator::{bootstrap, status};
 use synod_protocol::Cluster;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::until;
 use crate::seed;
 use crate::seeds::{folder, for_several_seeds};
+use applications::Applications;
 use pool::{HOSTS, Kind, PRODUCTION, Pool, Start, Unit, call};
 
 const BRIEF: Duration = Duration::from_millis(1_500);
@@ -442,6 +443,31 @@ impl World {
         self.grow_to(3).await;
     }
 
+    /// A backup is restored on one surviving host, and new clients start with the old addresses.
+    /// Then the abandoned hosts return, and the survivor restarts.
+    async fn restore_and_let_abandoned_hosts_return(&mut self) {
+        let file = self.operators_file();
+        let saved = self.save(false).await;
+        let survivor = self.any_member();
+        let mut abandoned = self.members.clone();
+        abandoned.remove(&survivor);
+        self.old.clear();
+        self.idle = None;
+        self.restore_on(&[survivor], &saved).await;
+
+        let applications = Applications::start(&file, false).await.unwrap();
+        applications.are_served_by(&self.who).await.unwrap();
+        abandoned.values().for_each(|unit| self.pool.start(unit));
+        sleep(Duration::from_millis(self.random.random_range(0..5_000))).await;
+        applications.are_served_by(&self.who).await.unwrap();
+
+        self.pool.kill(survivor);
+        let outage = Duration::from_millis(self.random.random_range(2_000..6_000));
+        timeout(outage, applications.wait_in_vain_for(&self.who)).await.unwrap_err();
+        self.start_members().await;
+        applications.are_served_by(&self.who).await.unwrap();
+    }
+
     async fn step(&mut self) {
         let kind = self.pool.kind;
         let has_sole_founder =
@@ -472,6 +498,10 @@ fn s13_whatever_shares_the_addresses_a_call_is_answered_by_its_own_cluster() {
             Box::pin(world.step()).await;
         }
         world.stop_stranger().await;
+        // In etcd mode, a restore onto other hosts changes etcd's cluster id, and so the name.
+        if kind != Kind::LikeEtcd {
+            Box::pin(world.restore_and_let_abandoned_hosts_return()).await;
+        }
     });
 }
 

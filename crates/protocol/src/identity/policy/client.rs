@@ -47,7 +47,7 @@ pub struct ClientKnowledge {
     /// The name of its first cluster.
     first_name: Option<ClusterName>,
     /// Whether it has chosen on a minority of its seeds.
-    is_provisional: bool,
+    has_few_seeds: bool,
     /// Whether its cluster has listed none of its seeds, as behind a tunnel. What answers at the
     /// roster's addresses then says nothing about the cluster.
     is_translated: bool,
@@ -67,7 +67,7 @@ impl ClientKnowledge {
             own: None,
             former: Vec::new(),
             first_name: None,
-            is_provisional: false,
+            has_few_seeds: false,
             is_translated: false,
             spellings: Sightings::default(),
         }
@@ -93,13 +93,12 @@ impl ClientKnowledge {
         &self.seeds.0
     }
 
-    /// Whether it must keep asking its [other seeds](Self::other_seeds).
-    pub fn is_provisional(&self) -> bool {
-        self.is_provisional
-    }
-
-    /// The seeds that its cluster doesn't list, each address once.
-    pub fn other_seeds(&self) -> Vec<(NodeId, String)> {
+    /// The seeds at which the intended cluster may appear, if this client chose another one on a
+    /// minority of its seeds. Each address is listed once.
+    pub fn doubtful_seeds(&self) -> Vec<(NodeId, String)> {
+        if !self.has_few_seeds {
+            return Vec::new();
+        }
         let mut covered = self.own.as_ref().map(Profile::addresses).unwrap_or_default();
         self.seeds.0.iter().filter(|(_, address)| covered.insert(address.as_str())).cloned().collect()
     }
@@ -140,7 +139,7 @@ impl ClientKnowledge {
         let seeds = self.seeds.addresses();
         if matches!(ground, Ground::MostAddresses | Ground::FewAddresses) {
             self.first_name.clone_from(&new.name);
-            self.is_provisional = ground == Ground::FewAddresses;
+            self.has_few_seeds = ground == Ground::FewAddresses;
             self.is_translated =
                 new.rosters.now.is_known() && !seeds.iter().any(|seed| seen.lists(&new, seed));
         }
@@ -177,18 +176,16 @@ impl ClientKnowledge {
         if let Some(successor) = successor_of(seen, &own, &addresses) {
             return Verdict::Move(successor.id, Ground::Successor);
         }
-        if let Some(better) = others().find(|other| self.corrects_choice(&own, other, seen)) {
-            return Verdict::Move(better.id, Ground::MostAddresses);
-        }
-
         if seen.can_serve(&own) {
             return Verdict::Stay;
         }
 
         let intruders = || others().filter(|other| seen.count_at(other, &addresses) > 0);
         let replacements = || others().filter(|other| self.may_replace(&own, &members, other, seen));
-        match replacements().max_by_key(|other| seen.has_quorum(other)) {
-            Some(other) if seen.has_quorum(other) => Verdict::Move(other.id, Ground::Replacement),
+        let has_arrived =
+            |other: &Profile| seen.has_quorum(other) && !self.may_be_abandoned(&own, &members, other, seen);
+        match replacements().max_by_key(|other| has_arrived(other)) {
+            Some(other) if has_arrived(other) => Verdict::Move(other.id, Ground::Replacement),
             Some(_) => Verdict::Wait(Reason::TooFewAnswers),
             None if intruders().next().is_none() => Verdict::Stay,
             None => {
@@ -236,35 +233,13 @@ impl ClientKnowledge {
         Verdict::Move(best.id, Ground::FewAddresses)
     }
 
-    /// Whether `other` is the cluster that was away when `own` was chosen on few seeds.
-    fn corrects_choice(&self, own: &Profile, other: &Profile, seen: &Sightings) -> bool {
-        let fits = self.is_provisional
-            && seen.has_quorum(other)
-            && self.has_most_seeds(other, seen)
-            && other.may_be_called(self.file_name.as_ref());
-
-        // The seeds may instead be retired hosts of `own`, which have found other uses.
-        let is_original = other.may_be_called(own.name.as_ref())
-            || own.is_loaded_from(other)
-            || self.seeds.addresses().iter().all(|seed| seen.lists(other, seed));
-
-        let is_abandoned = self.is_predecessor(own, other) || self.may_hide_recovery(own, other);
-        fits && is_original && !other.is_loaded_from(own) && !is_abandoned
-    }
-
-    /// Whether a recovery of `other` may lie further back than the client can see. A backup names
-    /// its cluster and the source of that, and the client knows those that it has used.
-    fn may_hide_recovery(&self, own: &Profile, other: &Profile) -> bool {
-        let mut sources = own.sources();
-        for former in &self.former {
-            if sources.first() == Some(&former.id) && former.id != other.id {
-                sources = former.sources();
-            }
-        }
-
-        let Some(source) = sources.first() else { return false };
-        let was_loaded_itself = sources.iter().any(|earlier| earlier != source);
-        was_loaded_itself && *source != other.id && !other.sources().contains(source)
+    /// Whether `other` may be the hosts that a restore left behind. Their roster still lists the
+    /// surviving hosts, so only their answers count. A cluster doesn't record all of its ancestors,
+    /// so this applies to every cluster whose relation to `own` is unknown.
+    fn may_be_abandoned(&self, own: &Profile, members: &Places, other: &Profile, seen: &Sightings) -> bool {
+        // `may_replace` has its own rule for the predecessors of a recovery.
+        let is_explained = other.is_loaded_from(own) || self.is_predecessor(own, other);
+        !is_explained && !members.are_mostly(|address| seen.is_at(other, address))
     }
 
     /// Whether a recovery has given up `other`, for `own` or for a former cluster.

@@ -115,12 +115,13 @@ fn s13_a_gateway_that_refuses_a_cluster_names_it_before_its_callers_leave() {
 }
 
 #[test]
-fn s13_a_client_that_chose_a_drill_warns_and_moves_when_production_is_back() {
+fn s13_a_client_that_chose_a_drill_stays_and_warns_when_production_is_back() {
     for_several_seeds(2, async || {
         let mut world = production(Kind::Servers).await;
         let file = world.file();
         let members = world.members.clone();
         let saved = world.save(false).await;
+        let original = discover(&file, PATIENT).await.unwrap().id.to_string();
         world.restore_on(&[1], &saved).await;
 
         let host = Host::add();
@@ -140,7 +141,17 @@ fn s13_a_client_that_chose_a_drill_warns_and_moves_when_production_is_back() {
 
         // The drill goes on, so no broken connection makes the client look around.
         [2, 3].iter().for_each(|host| world.pool.start(&members[host]));
-        let end = timeout(BOUND, watch).await.expect("S13: the client stays with the drill");
+        sleep(BOUND).await;
+        assert!(!lock.is_lost() && !watch.is_finished(), "S13: the client has left a cluster that serves it");
+        assert!(caller.is_served_in_time(&world.who).await);
+        let drill = discover(&world.file(), PATIENT).await.unwrap().id.to_string();
+        let names_both =
+            |line: &str| line.contains("WARN") && line.contains(&drill) && line.contains(&original);
+        assert!(log_of(host.address()).lines().any(names_both), "no warning names both clusters");
+
+        // Production takes back the drill's host.
+        world.pool.start(&members[&1]);
+        let end = timeout(BOUND, watch).await.expect("S13: the client waits for a drill that has ended");
         end.unwrap().expect_err("the watch goes on in another history");
         timeout(BOUND, lock.lost()).await.expect("the drill's lock is still held");
         assert!(caller.is_served_in_time(PRODUCTION).await);
