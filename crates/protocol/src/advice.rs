@@ -117,7 +117,12 @@ impl Remedy<'_> {
                  each with an empty data directory".into()
             }
             (Remedy::FormWithoutSilent, LikeEtcd) => "leave them out of every member's --initial-cluster".into(),
-            (Remedy::FormWithoutSilent | Remedy::RestoreWithoutSilent, _) => {
+            (Remedy::RestoreWithoutSilent, _) => format!(
+                "{}. If those hosts may boot again with their old data, load the backup with `synod admin recover BACKUP`: \
+                 that stops them when they return, and `synod restore` doesn't",
+                Remedy::FormWithoutSilent.worded(deployment)
+            ),
+            (Remedy::FormWithoutSilent, _) => {
                 "leave their hosts out of the cluster file, and restart the others with that file; `synod admin change --add` \
                  brings them in later".into()
             }

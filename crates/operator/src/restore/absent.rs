@@ -55,7 +55,7 @@ pub(super) fn describe(cluster: &Cluster, absent: &[NodeId], is_formed: bool) ->
     let remedy = Remedy::RestoreWithoutSilent.worded(Deployment::of(&cluster.name));
     let consequence = if !is_formed && acceptors < cluster.acceptors.len() {
         format!(
-            "waits, since a new cluster needs all its acceptors. To go on without them, {remedy}. Then run this again"
+            "waits, since a new cluster needs all its acceptors. To go on without them, run this again after you {remedy}"
         )
     } else if acceptors < quorum || !can_serve {
         format!(
