@@ -22,7 +22,7 @@ use synod_protocol::command::Command;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::role::Delay;
 use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
-use synod_protocol::{Control, LearnerId, Slot};
+use synod_protocol::{Ballot, Control, LearnerId, Slot};
 use synod_store::{Lease, Storage};
 
 use crate::session::Forwarder;
@@ -33,6 +33,8 @@ use crate::timer::{Out, Timer};
 const TICK_MS: u64 = 250;
 /// Ticks in a row without a leader that make an outage.
 const OUTAGE_TICKS: u8 = 3;
+/// Subscription ticks after which a silent leader is assumed to take no renewals.
+const SILENT_SUBSCRIPTIONS: u8 = 2;
 /// Maximum number of marks that are sent to a peer.
 const MAX_SENT_MARKS: Cap<usize> = Cap::size(1_024, 1..=3);
 
@@ -45,6 +47,8 @@ fn ttl_ticks(ttl_ms: u64) -> u64 {
 pub(crate) struct LeaseExpiry {
     ages: Ages,
     outage: Outage,
+    /// The leader's ballot and chosen prefix when it last reported that writes are stalled.
+    stalled_at: Option<(Ballot, Slot)>,
     /// The timer runs only while there are leases.
     is_timer_set: bool,
 }
@@ -55,10 +59,18 @@ impl LeaseExpiry {
         self.ages.ticks(lease).saturating_mul(TICK_MS)
     }
 
-    /// The leader was heard. While disks are full, it takes no renewals.
+    /// The leader was heard with this ballot and chosen prefix. While disks are full or stalled, it
+    /// takes no renewals.
     #[inline]
-    pub(crate) fn on_leader_heard(&mut self, takes_renewals: bool) {
-        self.outage.on_leader_heard(takes_renewals);
+    pub(crate) fn on_leader_heard(&mut self, progress: (Ballot, Slot), has_space: bool) {
+        self.stalled_at.take_if(|stalled_at| progress > *stalled_at);
+        self.outage.on_leader_heard(has_space && self.stalled_at.is_none());
+    }
+
+    /// The leader gets no votes. No tick counts until it, or a later leader, makes progress.
+    pub(crate) fn on_writes_stalled(&mut self, ballot: Ballot, chosen: Slot) {
+        self.stalled_at = Some((ballot, chosen));
+        self.outage.silent_subscriptions = SILENT_SUBSCRIPTIONS;
     }
 
     /// The periodic subscription is due, by which the leader's silence is measured.
@@ -173,7 +185,7 @@ impl Outage {
 
     /// Whether a leader takes renewals now.
     fn is_over(&self, has_leader: bool) -> bool {
-        has_leader && self.silent_subscriptions < 2
+        has_leader && self.silent_subscriptions < SILENT_SUBSCRIPTIONS
     }
 
     /// Whether the next tick may find that the pause before it was an outage.

@@ -117,7 +117,8 @@ impl<S: Storage> Learner<S> {
             self.relay.on_chosen(&chosen, || self.replication.log().tail_first(), effects);
             self.checkpoints.on_acceptor_free_bytes(&chosen);
             let is_blocked = self.checkpoints.blocks_writes(self.state.machine.storage());
-            self.lease_expiry.on_leader_heard(!self.checkpoints.acceptors_are_full() && !is_blocked);
+            let has_space = !self.checkpoints.acceptors_are_full() && !is_blocked;
+            self.lease_expiry.on_leader_heard((ballot, chosen.prefix), has_space);
         } else {
             debug!(%from, %ballot, leader = %self.state.leader, "takes a deposed leader's values, not its claim to lead");
         }
@@ -537,6 +538,12 @@ impl<S: Storage> Role for Learner<S> {
         if let NodeId::Learner(from) = from {
             self.on_peer_control(from, control, effects);
             return Ok(());
+        }
+        if let Control::WritesStalled(ballot, chosen) = control
+            && ballot == self.state.leader
+            && from == ballot.proposer.into()
+        {
+            self.lease_expiry.on_writes_stalled(ballot, chosen);
         }
         let NodeId::Client(from) = from else { return Ok(()) };
         match control {

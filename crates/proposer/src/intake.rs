@@ -24,21 +24,24 @@ impl Intake {
         Intake { fair_queue: FairQueue::new(tuning), renewals: DelayedRenewals::default() }
     }
 
-    /// Queues a proposal's commands for a slot, or says why not.
+    /// Queues a proposal's commands for a slot, or says why not. While the leader
+    /// `awaits_retries` of unknown renewals, all expiries are dropped.
     #[inline]
     pub(crate) fn enqueue(
         &mut self,
         from: NodeId,
         propose: &Propose,
+        awaits_retries: impl FnOnce() -> bool,
         pipeline: &mut Pipeline,
         tuning: &Tuning,
     ) -> Result<(), ProposeRefusal> {
         let mut count = command::count(&propose.commands).ok_or(ProposeRefusal::Malformed)?;
         let mut propose = propose;
         let rest;
-        if !self.renewals.is_empty()
-            && matches!(from, NodeId::Learner(_))
-            && let Some(commands) = self.renewals.without_expiries(&propose.commands)
+        let is_from_learner = matches!(from, NodeId::Learner(_));
+        let drops_all = is_from_learner && awaits_retries();
+        if (drops_all || is_from_learner && !self.renewals.is_empty())
+            && let Some(commands) = self.renewals.without_expiries(&propose.commands, drops_all)
         {
             let Some(left @ 1..) = command::count(&commands) else { return Ok(()) };
             count = left;

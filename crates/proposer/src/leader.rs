@@ -554,6 +554,11 @@ impl Leader {
         }
     }
 
+    /// The time between two quorum checks.
+    pub(crate) fn check_ms(&self) -> u64 {
+        self.quorum_check.check_ms()
+    }
+
     /// Runs the timeouts of a reconfiguration, once for each quorum check.
     pub(crate) fn tick_reconfig(&mut self, tuning: &Tuning, effects: &mut Out) {
         self.reconfig.check_progress(&self.progress, self.pipeline.last_opened());

@@ -59,10 +59,9 @@ impl DelayedRenewals {
 
     /// These commands without the expiries that must wait, if they have any.
     #[cold]
-    pub(crate) fn without_expiries(&self, commands: &Value) -> Option<Value> {
+    pub(crate) fn without_expiries(&self, commands: &Value, drops_all: bool) -> Option<Value> {
         let all = || command::commands(commands.bytes()).map_while(|command| command);
-        let must_wait =
-            |it: &Command<'_>| matches!(it, Command::Lapse { lease, .. } if self.0.contains_key(lease));
+        let must_wait = |it: &Command<'_>| matches!(it, Command::Lapse { lease, .. } if drops_all || self.0.contains_key(lease));
         all().find(must_wait)?;
 
         let mut rest = BatchBuilder::default();

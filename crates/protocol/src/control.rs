@@ -16,7 +16,7 @@ use crate::command::SessionId;
 use crate::fair_scheduling::CallerId;
 use crate::handover::{Handicap, HandoverNote, MoveReply};
 use crate::health::HealthReport;
-use crate::ids::{ClusterId, LearnerId, NodeId, ProposerId, Revision, Slot};
+use crate::ids::{Ballot, ClusterId, LearnerId, NodeId, ProposerId, Revision, Slot};
 use crate::keys::KeyMetadata;
 use crate::limits::Limits;
 use crate::lineage::{Lineage, Stage};
@@ -175,6 +175,10 @@ pub enum Control {
     /// The reply to [`Control::Defragment`].
     #[doc(hidden)]
     Defragmentation(Defragmentation),
+    /// The leader of this ballot tells the learners that the votes for the slot after this one are
+    /// overdue, so that no lease can be renewed (D24).
+    #[doc(hidden)]
+    WritesStalled(Ballot, Slot),
 }
 
 /// How far a learner is with giving back disk space.
@@ -219,6 +223,7 @@ impl Control {
             Control::Trust(_) => "divergence: trust a learner",
             Control::AskLeaseAges(_) => "leases: asks for their ages",
             Control::LeaseAges(..) => "leases: their ages",
+            Control::WritesStalled(..) => "leases: writes are stalled",
             Control::Stall(_) => "the apply loop is stalled",
             Control::TxnCosts(..) => "costs of transactions",
             Control::Members(_) => "the members have changed",

@@ -37,6 +37,7 @@ impl<T: Tracer> World<T> {
                 | Control::Receiving
                 | Control::Delayed
                 | Control::DiskDelay(_)
+                | Control::WritesStalled(..)
                 | Control::Settle(_)
         );
         if self.network.is_cut(index, target) {

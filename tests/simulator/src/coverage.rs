@@ -210,6 +210,7 @@ counters! {
     SuddenQuorum: "runs in which a ballot outlasts the onset of such syncs";
     LeaseKept: "renewed leases that lived on slow disks";
     LeaseEnded: "abandoned leases that ended on slow disks";
+    Stalled: "renewed leases that outlived a stall of a quorum's disks";
     Hung: "runs in which calls are served while disks hang";
 }
 

@@ -1,6 +1,7 @@
 //! I27: on slow disks, a cluster is slow and nothing worse. While they are the only fault, the
 //! leader keeps its ballot, calls are served, a lease lives as long as it is renewed, and ends when
-//! it isn't. A minority of disks that hang holds up no call.
+//! it isn't. A minority of disks that hang holds up no call. If a whole quorum stalls for longer
+//! than the election timeout, the ballot may change, but a renewed lease still lives (D24).
 //!
 //! The one exception: a leader that is near the slow disks, and far from the quick ones, may hand
 //! over to a proposer that needn't wait for them.
@@ -62,6 +63,8 @@ pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
         world.coverage.note(if disks.onset.is_some() { Slowness::Quorum } else { Slowness::SuddenQuorum });
     }
 
+    recover(world)?;
+    stall(world, random)?;
     hang(world, random)
 }
 
@@ -90,7 +93,7 @@ fn outlast<T: Tracer>(world: &mut World<T>, disks: &SlowDisks, random: &mut Rand
     let ttl_us = random.between(2_000_000, 5_000_000) + 6 * world.plan.longest_trip_us();
     world.plan.workload.think_us = random.magnitude(ttl_us / 30, ttl_us / 3);
     let holder = world.index_of(world.node_indexes.probe());
-    let lease = take_lease(world, holder, ttl_us, disks)?;
+    let lease = take_lease(world, holder, ttl_us, SYNCS_OF_A_CALL * disks.sync_us)?;
 
     world.slow_down();
     let held_until = world.now + 2 * ttl_us + 2 * disks.sync_us;
@@ -112,24 +115,74 @@ fn outlast<T: Tracer>(world: &mut World<T>, disks: &SlowDisks, random: &mut Rand
     Ok(())
 }
 
-/// A client takes a lease, and keeps renewing it. `None` if the limits of the plan refuse it.
+/// A client takes a lease, and keeps renewing it, even if disks delay a call by `delay_us`. `None`
+/// if the limits of the plan refuse it.
 fn take_lease<T: Tracer>(
     world: &mut World<T>,
     holder: usize,
     ttl_us: Us,
-    disks: &SlowDisks,
+    delay_us: Us,
 ) -> Result<Option<LeaseId>, Violation> {
-    let timeout_us = call_us(world) + SYNCS_OF_A_CALL * disks.sync_us;
+    let timeout_us = call_us(world) + delay_us;
     order(world, holder, |client| client.insist(Service::Lease { ttl_ms: ttl_us / 1_000 }, timeout_us));
 
-    let lease = |world: &World<T>| client(world, holder)?.granted_lease();
+    let lease = |world: &World<T>| {
+        client(world, holder)?.granted_lease().filter(|lease| world.ledger.has_lease(*lease))
+    };
     let is_granted = world.run(world.now + call_us(world), |world| lease(world).is_some())?;
     let may_be_refused = world.plan.has_users || world.plan.caps.is_some_and(|caps| caps.with_rules);
     check(is_granted || may_be_refused, "I27", || "no lease is granted".into())?;
     Ok(lease(world))
 }
 
-/// The disks recover. Then as many hang as the quorums can spare.
+/// All disks become quick again, and the clients finish their calls.
+fn recover<T: Tracer>(world: &mut World<T>) -> Check {
+    let timeout_us = call_us(world);
+    world.nodes.iter_mut().for_each(|node| node.slow_sync_us = None);
+    let idle_at = world.nodes.iter().map(|node| node.busy_until).fold(world.now, Us::max);
+    world.run(idle_at, |_| false)?;
+    serve(world, &clients(world), timeout_us)
+}
+
+/// So many disks stall that no quorum is left, for longer than the election timeout. One client
+/// renews a lease meanwhile, and the others fill the leader's window with writes.
+fn stall<T: Tracer>(world: &mut World<T>, random: &mut Random) -> Check {
+    let stall_us =
+        world.plan.times().step_down_ms * random.between(1_000, 2_500) + random.between(0, 4_000_000);
+    let ttl_us = random.between(2_000_000, 5_000_000) + 6 * world.plan.longest_trip_us();
+    world.plan.workload.think_us = ttl_us / 8;
+    let holder = world.index_of(world.node_indexes.probe());
+    let delay_us = SYNCS_OF_A_CALL * stall_us + world.timeout_us();
+    let Some(lease) = take_lease(world, holder, ttl_us, delay_us)? else { return recover(world) };
+    let others = Vec::from_iter(clients(world).into_iter().filter(|index| *index != holder));
+    for index in &others {
+        order(world, *index, |client| client.begin_probe(u64::MAX, delay_us));
+    }
+
+    let mut stalled = voters(world);
+    random.shuffle(&mut stalled);
+    let spared = random.below(world.ledger.newest().now.quorums.phase2());
+    for index in stalled.into_iter().skip(spared) {
+        world.story.note(world.now, || format!("the disk of {} stalls", world.nodes[index].id));
+        world.nodes[index].slow_sync_us = Some(stall_us);
+    }
+    world.run(world.now + stall_us, |_| false)?;
+
+    world.nodes.iter_mut().for_each(|node| node.slow_sync_us = None);
+    let idle_at = world.nodes.iter().map(|node| node.busy_until).fold(world.now, Us::max);
+    world.run(idle_at + ttl_us, |_| false)?;
+    serve(world, &others, delay_us)?;
+    check(world.ledger.has_lease(lease), "I27", || {
+        format!("a stall ends lease {lease}, though it is renewed")
+    })?;
+    world.coverage.note(Slowness::Stalled);
+
+    // An election may follow the stall, and the next check allows no time for one.
+    serve(world, &[holder], delay_us)?;
+    world.await_preferred_leader()
+}
+
+/// As many disks hang as the quorums can spare.
 fn hang<T: Tracer>(world: &mut World<T>, random: &mut Random) -> Check {
     let mut voters = voters(world);
     let quorums = &world.ledger.newest().now.quorums;
@@ -137,12 +190,6 @@ fn hang<T: Tracer>(world: &mut World<T>, random: &mut Random) -> Check {
     if spare == 0 {
         return Ok(());
     }
-
-    let timeout_us = call_us(world);
-    world.nodes.iter_mut().for_each(|node| node.slow_sync_us = None);
-    let idle_at = world.nodes.iter().map(|node| node.busy_until).fold(world.now, Us::max);
-    world.run(idle_at, |_| false)?;
-    serve(world, &clients(world), timeout_us)?;
 
     // No time is allowed for the disks that hang.
     let timeout_us = call_us(world);

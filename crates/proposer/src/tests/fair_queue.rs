@@ -3,6 +3,7 @@
 use synod_protocol::LeaseId;
 use synod_protocol::command::{Call, Operation, SessionId, commands, count, encode_lease_ids, sign_batch};
 use synod_protocol::rights::Actor;
+use synod_protocol::transport::timeouts::RoundTrips;
 
 use super::*;
 
@@ -197,4 +198,24 @@ fn d24_an_expiry_overtakes_no_renewal_and_other_leases_end() {
 
     world.timer(Timer::Resend);
     assert_eq!(expired(expire(&mut world)), [held, dead]);
+}
+
+#[test]
+fn d24_on_slow_disks_a_new_leader_lets_retried_renewals_precede_expiries() {
+    let (mut world, ballot) = leader(4);
+    let syncs = RoundTrips { quorum_ms: 2_000, farthest_ms: 2_000 };
+    world.proposer.on_times(Timeouts::on_disks(250, RoundTrips::default(), syncs));
+    let expire = |world: &mut World| {
+        let mut batch = BatchBuilder::default();
+        batch.push(&Command::Lapse { lease: LeaseId(1.try_into().unwrap()), renewed: Slot(1) });
+        taken(world.message(L1, ToProposer::Propose(Propose { tag: 1, commands: batch.finish().0 })))
+    };
+    assert_eq!(expire(&mut world), 0, "D24: an expiry overtakes the retry of a renewal");
+
+    for _ in 0..4 {
+        world.message(acceptor(1), accepted(ballot, &[], 0));
+        world.message(acceptor(2), accepted(ballot, &[], 0));
+        world.timer(Timer::Check);
+    }
+    assert_eq!(expire(&mut world), 1, "abandoned leases never expire");
 }

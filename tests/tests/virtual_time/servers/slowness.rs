@@ -230,3 +230,32 @@ fn grants_of_one_instant_get_different_ids_unless_they_name_one() {
         assert!(error_of(&again).contains("lease already exists"), "{again}");
     });
 }
+
+#[test]
+fn d24_stalls_of_all_disks_do_not_count_against_leases() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        found(&all, "--election-timeout 5000").await;
+        let stall = async |time: Duration| {
+            all.iter().for_each(|member| member.host.set_sync_time(time));
+            sleep(time - SECOND).await;
+            all.iter().for_each(|member| member.host.set_sync_time(Duration::ZERO));
+            sleep(3 * SECOND).await;
+        };
+
+        // This holder has no renewal in the leader's queue.
+        grant(&all[0], 4).await;
+        under_writes(&all[1], stall(7 * SECOND)).await;
+        assert!(!has_ended(&all[0], 4).await, "D24: time without writes counts");
+
+        // The leader knows by now that the disks are slow, so it reports these stalls late.
+        join_all((1..=3).map(|id| grant(&all[0], id))).await;
+        let stalls = async {
+            for _ in 0..2 {
+                stall(9 * SECOND + Duration::from_millis(below(6_000) as u64)).await;
+            }
+        };
+        tokio::join!(biased; under_writes(&all[1], stalls), hold_leases(&all[2]));
+        until("the abandoned lease to end", async || has_ended(&all[0], 4).await).await;
+    });
+}
