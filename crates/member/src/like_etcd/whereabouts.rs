@@ -4,6 +4,9 @@
 //! that corrects the list may need its vote. So it tells the others the URL of its own flags. They
 //! dial it there only while it is silent at its listed URL, and only if it shows the key that they
 //! have confirmed at a listed one. Its roles then pass the same checks as anywhere (S12).
+//!
+//! A copy of a stopped member's directory passes these checks too, and its first vote makes the real
+//! directory unusable. So the others accept a new URL only after they have lacked a quorum for a while.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,6 +28,10 @@ use crate::wait::{Wait, Waiting};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the own acceptor may take to show that it isn't syncing.
 const PROMPT: Duration = Duration::from_millis(250);
+/// For how many election timeouts a quorum must be missing before an unlisted URL is accepted.
+const OUTAGE_TIMEOUTS: u32 = 3;
+/// The minimum of that time, so that the restart of another member isn't taken for an outage.
+const MIN_OUTAGE: Duration = Duration::from_secs(5);
 
 /// Checks each URL that the list gives this member. `advertised` are those of its flags.
 pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Infallible {
@@ -102,10 +109,20 @@ async fn why_absent(own: &Entry, unlisted: &[String]) -> String {
 
 /// Lets this member reach those that have told it of their moves.
 pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
-    let mut before = BTreeMap::new();
+    let mut before: BTreeMap<u16, String> = BTreeMap::new();
     loop {
         sleep(POLL_INTERVAL).await;
-        let moved = roles.gate.verify_moves().await;
+        let mut moved = roles.gate.verify_moves().await;
+        let is_accepted = |number: &u16, url: &String| before.get(number) == Some(url);
+        if !moved.iter().all(|(number, url)| is_accepted(number, url)) {
+            if stays_without_quorum(roles).await {
+                // Members may have moved or returned during the wait.
+                moved = roles.gate.verify_moves().await;
+            } else {
+                moved.retain(|number, url| is_accepted(number, url));
+            }
+        }
+
         if moved != before {
             info!(?moved, "these members are reached at the URLs of their flags, until the list is right");
             roles.admit_moved(moved.clone());
@@ -120,4 +137,11 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
         join_all(told).await;
         before = moved;
     }
+}
+
+/// Waits for a quorum for several election timeouts. Returns whether none has answered.
+async fn stays_without_quorum(roles: &MemberRoles) -> bool {
+    let election_timeout = Duration::from_millis(roles.cluster.tuning.election_timeout_ms);
+    let limit = (OUTAGE_TIMEOUTS * election_timeout).max(MIN_OUTAGE);
+    roles.registry.within(limit, 1, roles.registry.settled()).await.is_none()
 }
