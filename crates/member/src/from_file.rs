@@ -150,11 +150,22 @@ impl FileServer {
         let file = self.server.own_cluster();
         let members = file.discover_members(REPLY_TIMEOUT).await?;
         let addresses = &members.rosters.now.addresses;
-        let address = addresses.get(&self.plan.roles.first()?.node)?;
+        let acceptor = self.plan.roles.iter().find(|role| matches!(role.node, NodeId::Acceptor(_)))?.node;
+        let address = addresses.get(&acceptor)?;
+
+        // If only the acceptor was replaced, the other roles still answer from this server. They have
+        // gone with it if they share its port, or if all of them changed or kept their addresses together.
+        let has_moved =
+            |node: NodeId| self.plan.cluster.address(node) != addresses.get(&node).map(String::as_str);
+        let is_with_acceptor = |node: NodeId, at: &String| {
+            at == address || host_of(at) == host_of(address) && has_moved(node) == has_moved(acceptor)
+        };
 
         let current = file.with_rosters(&members.rosters.in_force(), None);
         for RolePlan { node, .. } in &self.plan.roles {
-            if addresses.get(node) != Some(address) || current.status(*node, REPLY_TIMEOUT).await.is_err() {
+            if !is_with_acceptor(*node, addresses.get(node)?)
+                || current.status(*node, REPLY_TIMEOUT).await.is_err()
+            {
                 return None;
             }
         }
@@ -164,4 +175,8 @@ impl FileServer {
     pub(crate) async fn finish(self, ended: Result<()>) -> Result<()> {
         self.server.finish(ended).await
     }
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }

@@ -53,6 +53,11 @@ impl Network {
     }
 
     fn on_hello(&mut self, now: Duration, caller: Caller) {
+        // This process was looking for a successor, and has reached itself.
+        if caller.hello.from == self.node && self.handshakes.has_dialed(caller.hello.call, self.node) {
+            return self.close(caller.connection);
+        }
+
         self.warn_if_disk_is_missed(now, &caller.hello);
         match self.check_admission(&caller.hello) {
             Ok(()) if self.is_listed(caller.hello.from) && !self.has_certificates() => {

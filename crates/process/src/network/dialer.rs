@@ -21,7 +21,8 @@ use synod_protocol::transport::handshake::{
     self, Greeting, HandshakeRefusal, Hello, NodeIdentity, StopOrder,
 };
 use synod_protocol::{
-    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Rosters, Starts,
+    Backoff, ClusterId, ClusterName, DiskPositions, HaltCause, Introduction, Layout, NodeId, Profile,
+    Rosters, Starts,
 };
 use tracing::{Level, debug, error, info, warn};
 
@@ -143,7 +144,7 @@ impl Network {
         let timeout = match purpose {
             // The callers that wait for a callback must get their reply within their own timeout.
             Purpose::Callback(_) => self.hello_timeout() / 2,
-            Purpose::Link(_) | Purpose::Stop | Purpose::Members => self.hello_timeout(),
+            Purpose::Link(_) | Purpose::Stop | Purpose::SelfCheck | Purpose::Members => self.hello_timeout(),
         };
 
         let connection =
@@ -175,6 +176,7 @@ impl Network {
                 return self.try_adopt(now, self.chosen_cluster());
             }
             Purpose::Stop => self.back_off(now, to),
+            Purpose::SelfCheck => self.on_self_check_reply(&address, &reply),
             Purpose::Members => {
                 self.on_members_reply(now, to, address, reply, now.saturating_sub(started_at))
             }
@@ -447,6 +449,7 @@ impl Network {
 
         self.open(now, to, connection);
         self.membership.on_reached(to, &self.dials[&to].address);
+        self.check_for_successor(now, to);
         let dial = self.dial_of(to);
         info!(peer = %to, address = %dial.address, "connected");
         dial.state = State::Open { since: now };
@@ -521,6 +524,50 @@ impl Network {
 
     fn dial_of(&mut self, to: NodeId) -> &mut Dial {
         self.dials.get_mut(&to).expect("the hellos to a node end when it is no longer dialed")
+    }
+}
+
+/// Noticing that this proposer or learner was replaced (M10). Its successor has the same id, so no
+/// roster tells it to stop, and each of the two would keep replacing the other's connections.
+impl Network {
+    /// A link to `peer` has opened. If the roster gives this process another address than its file
+    /// does, it sends a hello there. It doesn't answer its own hello, so another spelling of its
+    /// address does no harm.
+    fn check_for_successor(&mut self, now: Duration, peer: NodeId) {
+        let addresses = &self.membership.rosters().now.addresses;
+        let Some(listed) = addresses.get(&self.node).cloned() else { return };
+
+        // A copy of a whole cluster reaches its acceptors at other addresses than the roster's, and
+        // doesn't compete with the original.
+        let dialed = &self.dials[&peer].address;
+        let competes = matches!(peer, NodeId::Acceptor(_))
+            && addresses.get(&peer) == Some(dialed)
+            && self.is_introduced_member(peer, dialed);
+
+        if competes && self.file.address(self.node) != Some(&listed) {
+            let hello = self.outbound_hello(self.node);
+            self.greet(now, self.node, listed, Greeting::Hello(hello), Purpose::SelfCheck);
+        }
+    }
+
+    fn on_self_check_reply(&mut self, address: &str, reply: &Reply) {
+        let node = self.node;
+        let has_same_id = matches!(reply, Ok(Greeting::Refused(HandshakeRefusal::NotServed { refused_by, .. })) if *refused_by == node);
+
+        if has_same_id
+            && self.cluster().address(node) == Some(address)
+            && self.is_introduced_member(node, address)
+        {
+            self.notifications.push_back(Notification::Halt(HaltCause::Removed.because(format!(
+                "M10: the cluster lists {node} at {address}, and another process runs as {node} there; if this \
+                 host was replaced, don't start this process again; otherwise give it its own id"
+            ))));
+        }
+    }
+
+    /// Whether the process at `address` has introduced itself as a part of the adopted cluster.
+    fn is_introduced_member(&self, node: NodeId, address: &str) -> bool {
+        self.adoption.adopted().is_some_and(|own| self.neighbours.introduced_at(node, address) == Some(own))
     }
 }
 

@@ -26,6 +26,8 @@ pub(super) enum Purpose {
     Link(DiskPositions),
     /// To order an acceptor to stop.
     Stop,
+    /// To find out whether another process has this one's id and its address in the roster.
+    SelfCheck,
     /// To fetch the roster.
     Members,
     /// To ask whether the node has dialed these inbound connections.

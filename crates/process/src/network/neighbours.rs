@@ -67,6 +67,12 @@ impl Neighbours {
         ))
     }
 
+    /// The cluster that answers for `node` at `address`, if its processes send introductions.
+    /// Without one, a refusal doesn't say which cluster it is from.
+    pub(super) fn introduced_at(&self, node: NodeId, address: &str) -> Option<ClusterId> {
+        self.sightings.at(node, address).filter(|cluster| cluster.name.is_some()).map(|cluster| cluster.id)
+    }
+
     /// Whether this cluster has another name than the file.
     pub(super) fn is_renamed(&self, id: ClusterId) -> bool {
         self.sightings.profile(id).is_some_and(|cluster| !cluster.may_be_called(Some(&self.name)))

@@ -199,8 +199,11 @@ impl Pool {
         MemberConfig::read(&flags, &[("SYNOD_SEGMENT_BYTES".into(), "65536".into())].into()).unwrap()
     }
 
-    /// Gives two hosts on which nothing runs each other's number. Each keeps its addresses.
+    /// Gives two hosts each other's number. Each keeps its addresses and its processes.
     pub(super) fn swap_hosts(&mut self, one: u16, other: u16) {
+        let running = self.running.get_mut();
+        let swapped = [(one, other), (other, one)].map(|(from, to)| Some((to, running.remove(&from)?)));
+        running.extend(swapped.into_iter().flatten());
         for hosts in [&mut self.hosts, &mut self.shielded] {
             if let [Some(first), Some(second)] = [one, other].map(|id| hosts.get(&id).cloned()) {
                 hosts.extend([(one, second), (other, first)]);

@@ -301,3 +301,27 @@ fn s13_after_any_runbook_running_and_restarted_clients_are_served() {
         assert!(!clients.has_panicked(), "a task of a client has panicked");
     });
 }
+
+#[test]
+fn m10_a_replaced_host_that_returns_stops_and_its_successor_keeps_its_connections() {
+    for_several_seeds(2, async || {
+        let kind = [Kind::Daemons, Kind::Servers][(seed() % 2) as usize];
+        let mut world = World::without_callers(Pool::new(kind, false), &[1, 2, 3]).await;
+        let old = world.members[&3].clone();
+        world.pool.kill(3);
+        world.replace(3, 4).await;
+        sleep(BRIEF).await;
+
+        // The old host has its old number and file again, and the successor's is number 4.
+        world.pool.swap_hosts(3, 4);
+        world.pool.start(&old);
+        until("M10: the old host to stop", async || world.pool.error(3).is_some()).await;
+        sleep(BRIEF).await;
+
+        let losses = || world.pool.log(4).matches("connection lost").count();
+        let before = losses();
+        sleep(BOUND).await;
+        assert_eq!(losses(), before, "M10: the old host keeps disconnecting its successor");
+        assert!(!world.pool.log(4).contains("has stopped"), "M10: the successor has stopped");
+    });
+}
