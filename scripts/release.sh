@@ -56,6 +56,8 @@ for unit in gateway server; do
 done
 cp deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/synod.conf"
 cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes,compose} "$tree/share/synod"
+# A release has no source code, so links to it become plain text.
+sed -i -E 's|\[([^]]*)\]\(\.\./\.\./crates/[^)]*\)|\1|g' "$tree"/share/synod/docs/*.md
 linked=(--target "$host" "${programs[@]/#/--package=}")
 wasm=$target/wasm32-unknown-unknown/page/synod_view.wasm
 if [ -f "$wasm" ]; then

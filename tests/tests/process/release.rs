@@ -83,6 +83,8 @@ impl Drop for Running {
 fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     let root = unpacked();
     assert!(root.join("share/synod/docs/install.md").is_file());
+    let architecture = std::fs::read_to_string(root.join("share/synod/docs/architecture.md")).unwrap();
+    assert!(architecture.contains("safe_value.rs") && !architecture.contains("../../crates"));
     let sections = succeeds(Command::new("readelf").arg("-SW").arg(root.join("bin/synod")));
     assert!(sections.contains(".gnu_debuglink") && !sections.contains(".symtab"), "{sections}");
     let config = r#"tar xOf synod-*-image.tar "./$(tar xOf synod-*-image.tar ./manifest.json | grep -om1 'blobs[^"]*')""#;

@@ -94,7 +94,9 @@ fn links_lead_somewhere(files: &Files) -> Vec<String> {
             if !anchor.is_empty() && !anchors(there).contains(&anchor.to_string()) {
                 complaints.push(format!("{page}: {path} has no heading for {link}"));
             }
-            if page.starts_with(MANUAL) && !path.starts_with("deploy/") {
+            // scripts/release.sh turns links to source code into plain text.
+            if page.starts_with(MANUAL) && !path.starts_with("deploy/") && !link.starts_with("../../crates/")
+            {
                 complaints.push(format!("{page}: releases ship this page without {path}"));
             }
         }
