@@ -9,6 +9,7 @@ mod no_crypto;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
@@ -88,8 +89,8 @@ pub enum CertificatesError {
 
 /// Issues a certificate for every process in the cluster file, one for clients, and one for
 /// gateways. It also renews the directory's other certificates: those of users and of members added
-/// later. All are valid from a day before `now`. The first call creates the authority. Returns the
-/// paths of the files.
+/// later. The gateways' certificate keeps all its hosts. All are valid from a day before `now`. The
+/// first call creates the authority. Returns the paths of the files.
 ///
 /// # Errors
 /// If a file can't be written, or the cluster's name isn't valid in a certificate.
@@ -98,17 +99,16 @@ pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<
     let file = |holder: &str| directory.join(format!("{holder}.pem"));
     let of_process = |holder: &str| (file(holder), vec![name(holder), name(METRICS)]);
     let nodes = cluster.nodes().chain(cluster.observers()).map(|(node, _)| holder(node));
-    let mut wanted: BTreeMap<_, _> =
-        nodes.chain([GATEWAY.into()]).map(|holder| of_process(&holder)).collect();
+    let mut wanted: BTreeMap<_, _> = nodes.map(|holder| of_process(&holder)).collect();
     wanted.insert(directory.join(CLIENT), vec![name(&holder(ClientId(0).into()))]);
-    // Etcd's clients know a gateway by its host.
-    let hosts = cluster.gateways.iter().filter_map(|address| Some(address.rsplit_once(':')?.0));
-    let hosts =
-        hosts.chain(["localhost", "127.0.0.1"]).map(|host| host.trim_matches(['[', ']', '.']).to_string());
-    wanted.entry(file(GATEWAY)).or_default().extend(hosts);
+    wanted.insert(file(GATEWAY), gateway_names(cluster));
     if let Some(invalid) = wanted.values().flatten().find(|name| !inspect::is_valid_name(name)) {
         return Err(CertificatesError::Name(invalid.clone()));
     }
+
+    // The file may be older than a gateway, whose clients would refuse it without its host.
+    wanted.entry(file(GATEWAY)).or_default().extend(unlisted_hosts(cluster, directory));
+
     // A certificate is renewed only if its name matches its path.
     for (relative_path, names, _) in list_certificates(directory) {
         let renewed = match relative_path.split_once('/') {
@@ -123,6 +123,34 @@ pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<
     let authority = authority(directory, now)?;
     make_all(directory, &wanted, now, &authority)?;
     Ok([directory.join(CA_FILE)].into_iter().chain(wanted.into_keys()).collect())
+}
+
+/// The names that the cluster file requires in the gateways' certificate. etcd's clients know a
+/// gateway by its host.
+fn gateway_names(cluster: &Cluster) -> Vec<String> {
+    let hosts = cluster.gateways.iter().filter_map(|address| Some(address.rsplit_once(':')?.0));
+    let hosts = hosts.chain(["localhost", "127.0.0.1"]).map(|host| {
+        let host = host.trim_matches(['[', ']', '.']);
+        host.parse::<IpAddr>().map_or_else(|_| host.into(), |address| address.to_string())
+    });
+    [GATEWAY, METRICS].map(|holder| certified_name(holder, &cluster.name)).into_iter().chain(hosts).collect()
+}
+
+/// The hosts in the directory's certificate for gateways that the cluster file doesn't list. Empty
+/// if the certificate belongs to another cluster.
+#[doc(hidden)]
+pub fn unlisted_hosts(cluster: &Cluster, directory: &Path) -> Vec<String> {
+    let listed = gateway_names(cluster);
+    let mut names =
+        inspect::names_and_addresses(&directory.join(format!("{GATEWAY}.pem"))).unwrap_or_default();
+    if !names.contains(&certified_name(GATEWAY, &cluster.name)) {
+        return Vec::new();
+    }
+
+    names.retain(|name| !listed.iter().any(|other| other.eq_ignore_ascii_case(name)));
+    names.sort();
+    names.dedup();
+    names
 }
 
 /// The name in the directory's certificate for clients, if that is another cluster's.
@@ -327,4 +355,20 @@ fn params(names: Vec<String>, now: SystemTime, valid: Duration) -> Result<Certif
 /// Atomically replaces a file with one that only its owner may read.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     replace(path, text.as_bytes(), Readers::Owner)
+}
+
+#[test]
+fn a_renewal_keeps_the_gateway_hosts_of_its_own_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let renew = |name: &str, gateways: &[&str]| {
+        let mut cluster = Cluster::example((1, 1, 1), "");
+        cluster.name = name.into();
+        cluster.gateways = gateways.iter().map(ToString::to_string).collect();
+        make(&cluster, directory.path(), SystemTime::now()).unwrap();
+        unlisted_hosts(&cluster, directory.path())
+    };
+
+    assert!(renew("own", &["a.example:1", "b.example:1", "10.0.0.2:1", "[fd00:0::3]:1"]).is_empty());
+    assert_eq!(renew("own", &["a.example:1"]), ["10.0.0.2", "b.example", "fd00::3"]);
+    assert!(renew("other", &[]).is_empty());
 }

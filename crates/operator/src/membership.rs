@@ -5,6 +5,7 @@
 
 mod edit;
 mod gateways;
+mod laggards;
 mod last_history;
 mod lost_host;
 mod reconfiguration;
@@ -231,8 +232,8 @@ pub fn cluster_file_with(
         ),
     ];
     file.extend(changes.map(|(key, value)| (key.to_string(), value)));
-    if let Some(gateways) = file.get_mut("gateways") {
-        *gateways = cluster.gateways.clone().into();
+    if file.contains_key("gateways") || !cluster.gateways.is_empty() {
+        file.insert("gateways".into(), cluster.gateways.clone().into());
     }
     Ok(file.to_string())
 }

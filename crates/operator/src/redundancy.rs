@@ -4,9 +4,12 @@
 
 use std::time::Duration;
 
+use synod_protocol::message::Status;
 use synod_protocol::{Cluster, NodeId};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+use crate::progress::Progress;
+use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 use crate::status::{ClusterStatus, State, status_of_members};
 use crate::waiter::Waiter;
@@ -28,57 +31,83 @@ pub async fn wait_for_redundancy(
 ) -> Result<ClusterStatus, NotRedundant> {
     let mut waiter = Waiter::new();
     let mut goal = None;
-    let mut last_obstacle = String::new();
-    let mut progress_at = Instant::now();
+    let mut steps = Progress::new();
+    let mut transfers = Progress::new();
     loop {
         let (status, _) = status_of_members(cluster).await;
         // The goal stays put, since under load no learner is ever level with the leader.
         goal = goal.or(status.leader.as_ref().map(|leader| leader.chosen));
         let Some(obstacle) = obstacle(cluster, &status, newcomers, goal) else { return Ok(status) };
 
-        waiter.explain(&obstacle, &mut report);
-        if obstacle != last_obstacle {
-            last_obstacle = obstacle;
-            progress_at = Instant::now();
-        } else if progress_at.elapsed() > timeout {
-            return Err(NotRedundant(obstacle));
+        waiter.explain(&obstacle.text, &mut report);
+
+        // The cluster's status has a snapshot transfer only as text.
+        if let Awaited::Snapshot(node @ NodeId::Learner(learner)) = obstacle.awaited
+            && let Ok(Status::Learner(status)) = cluster.status(node, STATUS_TIMEOUT).await
+        {
+            transfers.record_learner(learner, &status);
+        }
+        steps.record(obstacle.awaited, obstacle.slot);
+        if steps.stalled_for().min(transfers.stalled_for()) > timeout {
+            return Err(NotRedundant(obstacle.text));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What is still missing. It changes with each step of progress, and not with clients' writes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Awaited {
+    Leader,
+    Answer(NodeId),
+    Snapshot(NodeId),
+    Slots(NodeId),
+    Checkpoint(NodeId),
+    SpareAcceptor,
+    SpareLearner,
+}
+
+/// The first thing that is still missing.
+struct Obstacle {
+    awaited: Awaited,
+    /// The slot that the process has reached, if slots are awaited.
+    slot: u64,
+    text: String,
+}
+
 fn obstacle(
     cluster: &Cluster,
     status: &ClusterStatus,
     newcomers: &[NodeId],
     goal: Option<u64>,
-) -> Option<String> {
-    let Some(goal) = goal else { return Some("no proposer leads".into()) };
+) -> Option<Obstacle> {
+    let missing = |awaited, text: String| Some(Obstacle { awaited, slot: 0, text });
+    let Some(goal) = goal else { return missing(Awaited::Leader, "no proposer leads".into()) };
 
-    let names = Vec::from_iter(newcomers.iter().map(NodeId::to_string));
-    for process in status.processes.iter().filter(|process| names.contains(&process.id)) {
-        let lack = match &process.state {
-            None => "doesn't answer".into(),
+    for process in &status.processes {
+        let Some(&node) = newcomers.iter().find(|node| node.to_string() == process.id) else { continue };
+        return match &process.state {
+            None => missing(Awaited::Answer(node), format!("{node} doesn't answer")),
             Some(State::Learner { transfer: Some(transfer), .. }) => {
-                format!("fetches a snapshot: {transfer}")
+                missing(Awaited::Snapshot(node), format!("{node} fetches a snapshot: {transfer}"))
             }
             Some(State::Learner { applied: slot, .. } | State::Acceptor { held: slot, .. })
                 if *slot < goal =>
             {
-                format!("is at slot {slot} of {goal}")
+                let text = format!("{node} is at slot {slot} of {goal}");
+                Some(Obstacle { awaited: Awaited::Slots(node), slot: *slot, text })
             }
             Some(State::Learner { .. }) if !status.learners.holders.contains(&process.id) => {
-                "has no sound checkpoint yet".into()
+                missing(Awaited::Checkpoint(node), format!("{node} has no sound checkpoint yet"))
             }
             Some(_) => continue,
         };
-        return Some(format!("{} {lack}", process.id));
     }
 
     if status.acceptors.more_failures == 0 && cluster.quorums.failures_survived() > 0 {
-        return Some("no acceptor may fail yet".into());
+        return missing(Awaited::SpareAcceptor, "no acceptor may fail yet".into());
     }
-    (status.learners.more_failures == 0 && cluster.learners.len() > 1)
-        .then(|| "no learner may fail yet".into())
+    if status.learners.more_failures == 0 && cluster.learners.len() > 1 {
+        return missing(Awaited::SpareLearner, "no learner may fail yet".into());
+    }
+    None
 }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Rejected};
 use crate::membership;
+use crate::progress::{CatchUp, Progress};
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
@@ -49,8 +50,8 @@ pub(crate) struct Source {
     avoided: Option<LearnerId>,
     /// Whether the learners must be located before the next request.
     is_outdated: bool,
-    /// The sum of the lagging learners' progress, when it was last looked at.
-    catch_up_mark: u64,
+    /// How far the lagging learners have come.
+    catch_up: Progress<CatchUp>,
     fetcher: ChunkFetcher,
 }
 
@@ -64,7 +65,7 @@ impl Source {
             statuses: BTreeMap::new(),
             avoided: None,
             is_outdated: true,
-            catch_up_mark: 0,
+            catch_up: Progress::new(),
             fetcher: ChunkFetcher::new(Vec::new(), cluster_id, CHUNK_TIMEOUT),
         }
     }
@@ -212,10 +213,13 @@ impl Source {
 
     /// Whether any learner below `min_slot` has made progress since this was last asked.
     pub(crate) fn is_catching_up(&mut self, min_slot: Slot) -> bool {
-        let lagging = self.statuses.values().flatten().filter(|status| status.applied < min_slot);
-        let mark =
-            lagging.map(|it| it.applied.0 + it.transfer.as_ref().map_or(0, |transfer| transfer.bytes)).sum();
-        std::mem::replace(&mut self.catch_up_mark, mark) != mark
+        let mut has_advanced = false;
+        for (learner, status) in &self.statuses {
+            if let Some(status) = status.as_ref().filter(|status| status.applied < min_slot) {
+                has_advanced |= self.catch_up.record_learner(*learner, status);
+            }
+        }
+        has_advanced
     }
 
     /// A sentence for each learner whose status shows why it can't serve `min_slot`.

@@ -78,6 +78,37 @@ fn after_a_kill_at_any_step_the_same_command_finishes_the_reconfiguration() {
 }
 
 #[test]
+fn a_change_under_load_names_a_second_dead_acceptor_and_succeeds_without_it() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("second-loss", (5, 1, 1)).await;
+        let client = daemons.client();
+        client.put("k", "v").await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        daemons.kill(AcceptorId(5));
+        daemons.kill(AcceptorId(4));
+        let new = daemons.start_new(AcceptorId(6));
+        let mut edit = Edit { replace: vec![(AcceptorId(4), Some(new))], ..Edit::default() };
+
+        let write = async |count| {
+            for _ in 0..count {
+                client.put("k", "v").await.unwrap();
+                tokio::time::sleep(Duration::from_millis(500)).await;
+            }
+        };
+        write(6).await;
+        let refused = tokio::select! {
+            biased;
+            ended = membership::reconfigure(&daemons.cluster, &edit, DEADLINE, |_| {}) => ended.unwrap_err(),
+            () = write(200) => panic!("a growing lag counts as progress"),
+        };
+        assert!(refused.to_string().ends_with("--without a5"), "{refused}");
+
+        edit.without.insert(AcceptorId(5));
+        daemons.change(&edit).await;
+    });
+}
+
+#[test]
 fn m2_a_lost_disk_that_was_needed_is_not_replaced() {
     for_seeds(async || {
         const A1: AcceptorId = AcceptorId(1);

@@ -23,6 +23,15 @@ pub fn names_and_expiry(file: &Path) -> Option<(Vec<String>, u64)> {
     Some((fields.names.valid_dns().map(Into::into).collect(), fields.not_after))
 }
 
+/// The DNS names, followed by the IP addresses, of the first certificate in a file.
+#[doc(hidden)]
+pub fn names_and_addresses(file: &Path) -> Option<Vec<String>> {
+    let first = certificates(file).ok()?.swap_remove(0);
+    let names = Fields::of(&first)?.names;
+    let addresses = names.addresses().iter().map(ToString::to_string);
+    Some(names.valid_dns().map(String::from).chain(addresses).collect())
+}
+
 /// The first expiry that matters in a file with a chain or with authorities, in seconds since 1970.
 #[doc(hidden)]
 pub fn first_expiry(file: &Path) -> Option<u64> {

@@ -49,6 +49,11 @@ impl<'a> Names<'a> {
         self.dns.iter().copied().filter(|name| is_pattern(name))
     }
 
+    /// The IP addresses.
+    pub(super) fn addresses(&self) -> &[IpAddr] {
+        &self.addresses
+    }
+
     /// Whether one of them stands for `host`, which is a name or an address.
     pub(super) fn cover(&self, host: &str) -> bool {
         match host.trim_matches(['[', ']']).parse::<IpAddr>() {

@@ -2,14 +2,18 @@
 //!
 //! No roster names gateways. But the file shows beside which roles each one runs, and the roster
 //! shows where those have gone. So an entry follows its roles, and nothing has to be stored.
+//! Gateways that were added later are known to the learners while they run.
 
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use synod_protocol::cluster::{is_loopback, port_of};
 use synod_protocol::{Cluster, NodeId};
 use tokio::time::timeout;
 
 use super::SHORT_TIMEOUT;
+use crate::gateway_cards::running_gateways;
+use crate::scoped_cluster::ScopedCluster;
 
 /// The host of `host:port`.
 pub(super) fn host_of(address: &str) -> &str {
@@ -50,7 +54,8 @@ pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option
     (hosts.len() == 1 && !known.any(|address| host_of(address) == new_host)).then(|| on_host(entry, new_host))
 }
 
-/// The `gateways` for a file of the `current` members. One that runs on without its roles stays.
+/// The `gateways` for a file of the `current` members. One that runs on without its roles stays,
+/// and running gateways that the file lacks are appended.
 pub async fn current_gateways(file: &Cluster, current: &Cluster) -> Vec<String> {
     let locate = |entry: String| async move {
         match gateway_address(file, current, &entry) {
@@ -60,7 +65,38 @@ pub async fn current_gateways(file: &Cluster, current: &Cluster) -> Vec<String> 
             address => address,
         }
     };
-    join_all(file.gateways.iter().cloned().map(locate)).await.into_iter().flatten().collect()
+    let located = join_all(file.gateways.iter().cloned().map(locate)).await;
+    let mut entries = Vec::from_iter(located.into_iter().flatten());
+
+    let cards = running_gateways(&ScopedCluster::of(current)).await;
+    for urls in BTreeSet::from_iter(cards.into_iter().map(|card| card.client_urls)) {
+        entries.extend(missing_entry(file, current, &entries, &urls));
+    }
+    entries
+}
+
+/// The entry to add for a running gateway with these URLs, unless `entries` cover it.
+fn missing_entry(file: &Cluster, current: &Cluster, entries: &[String], urls: &[String]) -> Option<String> {
+    let mut addresses =
+        urls.iter().filter_map(|url| url.strip_prefix("http://").or(url.strip_prefix("https://")));
+
+    // The file's own entries count too, since learners may still have the card of a replaced host.
+    let is_listed = |address: &str| {
+        let spellings = [address.into(), on_host(address, "0.0.0.0"), on_host(address, "[::]")];
+        entries.iter().chain(&file.gateways).any(|entry| spellings.contains(entry))
+    };
+    if addresses.clone().any(is_listed) {
+        return None;
+    }
+
+    // In a file for several hosts, a loopback entry would make every server open that port.
+    let is_one_host = current.nodes().all(|(_, address)| is_loopback(address));
+    let is_valid = |address: &&str| {
+        port_of(address).is_ok()
+            && (is_one_host || !is_loopback(address))
+            && current.nodes().chain(current.observers()).all(|(_, taken)| taken != *address)
+    };
+    addresses.find(is_valid).map(String::from)
 }
 
 /// Whether anything accepts connections there.
@@ -92,6 +128,18 @@ mod tests {
         assert_eq!(entries(&file, &cluster(2, "", 2, "a:2")), ["a:9", "front:9"]);
         assert_eq!(entries(&file, &cluster(2, "", 3, "b:2")), file.gateways);
         assert_eq!(entries(&file, &cluster(1, "", 2, "c:1")), file.gateways, "the file is the newer one");
+    }
+
+    #[test]
+    fn a_running_gateway_is_added_unless_it_is_listed_or_only_local() {
+        let file = cluster(1, "'a:9', '0.0.0.0:7'", 2, "b:1");
+        let entry = |url: &str| missing_entry(&file, &file, &["c:9".into()], &[url.into()]);
+        assert_eq!(entry("https://b:9").as_deref(), Some("b:9"));
+        for url in
+            ["http://a:9", "http://c:9", "http://b:7", "http://b:1", "http://localhost:9", "unix://b:9"]
+        {
+            assert_eq!(entry(url), None, "{url}");
+        }
     }
 
     #[test]

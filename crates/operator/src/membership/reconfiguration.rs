@@ -19,9 +19,11 @@ use synod_protocol::{
 use tokio::time::{Instant, sleep};
 
 use super::edit::{self, AcceptorList, Edit, next_roster};
+use super::laggards::{Laggards, any_answers, slowest_acceptors};
 use super::last_history::{LastHistory, wait_for_backfill};
 use super::{Membership, RPC_TIMEOUT, ReconfigurationError, SHORT_TIMEOUT, discover};
 use crate::poller::wait_until_listening;
+use crate::progress::Progress;
 use crate::rpc;
 use crate::scoped_cluster::ScopedCluster;
 use crate::waiter::Waiter;
@@ -236,17 +238,21 @@ async fn drive_reconfiguration(
     let proposers: Vec<ProposerId> = cluster.proposers.keys().copied().collect();
     let (mut next_proposer, mut hint, mut leader_seen_at) = (0, None, Instant::now());
     let mut silent: BTreeMap<ProposerId, String> = BTreeMap::new();
-    let (mut last_report, mut progress_at, acceptor_timeout) =
-        (String::new(), Instant::now(), ACCEPTOR_TIMEOUT.min(timeout));
-    // Reports each new reason for waiting once, and returns for how long the reason has been the
-    // same.
-    let mut report_wait = |message: String| {
-        if message != last_report {
-            report(&message);
-            (last_report, progress_at) = (message, Instant::now());
-        }
-        progress_at.elapsed()
+
+    // As at the leader, a new disk is never exempt.
+    let is_awaited =
+        |id: &AcceptorId| !edit.without.contains(id) || rosters.now.disks.get(id) != next.disks.get(id);
+    let acceptors = Vec::from_iter(next.disks.keys().copied().filter(is_awaited));
+    let mut wait = Wait {
+        current,
+        next: &next,
+        acceptors,
+        timeout,
+        progress: Progress::new(),
+        checked_at: Instant::now(),
+        report,
     };
+
     while leader_seen_at.elapsed() < timeout {
         let peer = hint.take().unwrap_or_else(|| {
             next_proposer += 1;
@@ -257,35 +263,21 @@ async fn drive_reconfiguration(
             Ok(ReconfigReply::Done { untold }) => {
                 let message =
                     format!("{peer}: the members are in force; notifies {}", AcceptorList(untold.clone()));
-                if untold.is_empty() || report_wait(message) > timeout {
+                if untold.is_empty() || wait.record(Awaited::Notification(untold), 0, &message) > timeout {
                     return Ok(Some(Rosters { now: next.into(), since: rosters.since, heir: None }));
                 }
                 (hint, leader_seen_at) = (Some(peer), Instant::now());
             }
             Ok(ReconfigReply::UnderWay(progress)) => {
+                wait.on_under_way(peer, progress).await?;
                 (hint, leader_seen_at) = (Some(peer), Instant::now());
-                let message = format!("{peer}: {}", self::progress(&progress));
-                let waited = report_wait(message.clone());
-                if waited > acceptor_timeout && !progress.silent.is_empty() {
-                    let names = AcceptorList(progress.silent);
-                    return Err(ReconfigurationError::Waits(
-                        format!("{names} didn't answer for {acceptor_timeout:?}"),
-                        names.to_string(),
-                    ));
-                }
-                // Waiting for checkpoints has no timeout, because their duration grows with the
-                // state.
-                if waited > timeout && progress.learners.is_empty() {
-                    return Err(ReconfigurationError::Stuck(timeout, message));
-                }
             }
             Ok(ReconfigReply::Other(other)) if other.now.number > rosters.now.number => return Ok(None),
             Ok(ReconfigReply::Other(other)) => {
                 let number = other.heir.map_or(other.now.number, |(_, next)| next.number);
                 leader_seen_at = Instant::now();
-                if report_wait(format!("waits for another reconfiguration, to members number {number}"))
-                    > acceptor_timeout
-                {
+                let message = format!("waits for another reconfiguration, to members number {number}");
+                if wait.record(Awaited::OtherChange, number, &message) > ACCEPTOR_TIMEOUT.min(timeout) {
                     return Err(ReconfigurationError::Other(number));
                 }
                 hint = Some(peer);
@@ -300,7 +292,7 @@ async fn drive_reconfiguration(
             Err(error) => drop(silent.insert(peer, error.to_string())),
         }
         if leader_seen_at.elapsed() > rpc_timeout(timeout).min(SHORT_TIMEOUT) {
-            report_wait("waits for a leader".into());
+            wait.record(Awaited::Leader, 0, "waits for a leader");
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -308,12 +300,100 @@ async fn drive_reconfiguration(
     Err(ReconfigurationError::NoLeader(timeout, list.join(", ")))
 }
 
-fn progress(ReconfigProgress { silent, slots, learners }: &ReconfigProgress) -> String {
+/// What a reconfiguration waits for.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Awaited {
+    Leader,
+    OtherChange,
+    /// A step at this leader. It advances when the lag falls.
+    Step {
+        leader: ProposerId,
+        silent: Vec<AcceptorId>,
+        learners: Vec<LearnerId>,
+        has_lag: bool,
+    },
+    /// It advances with the held prefix of the slowest acceptor.
+    SlowestAcceptor,
+    Notification(Vec<AcceptorId>),
+}
+
+/// Reports the progress of a reconfiguration, and decides when to give up.
+struct Wait<'a, R> {
+    current: &'a ScopedCluster,
+    next: &'a Roster,
+    /// The acceptors that must catch up.
+    acceptors: Vec<AcceptorId>,
+    timeout: Duration,
+    progress: Progress<Awaited>,
+    /// When the members were last asked directly.
+    checked_at: Instant,
+    report: R,
+}
+
+impl<R: FnMut(&str)> Wait<'_, R> {
+    /// Reports `message` if `number` is progress. Returns the time since the last progress.
+    fn record(&mut self, awaited: Awaited, number: u64, message: &str) -> Duration {
+        if self.progress.record(awaited, number) {
+            (self.report)(message);
+        }
+        self.progress.stalled_for()
+    }
+
+    async fn on_under_way(
+        &mut self,
+        leader: ProposerId,
+        state: ReconfigProgress,
+    ) -> Result<(), ReconfigurationError> {
+        let message = format!("{leader}: {}", describe(&state));
+        let ReconfigProgress { silent, slots, learners } = state;
+        let step =
+            Awaited::Step { leader, silent: silent.clone(), learners: learners.clone(), has_lag: slots > 0 };
+        let stalled = self.record(step, u64::MAX - slots, &message);
+        if stalled.min(self.checked_at.elapsed()) <= ACCEPTOR_TIMEOUT.min(self.timeout) {
+            return Ok(());
+        }
+
+        if !silent.is_empty() {
+            return Err(self.no_answer(silent));
+        }
+        if slots > 0 && learners.is_empty() {
+            self.check_acceptors().await?;
+        } else if stalled > self.timeout && !any_answers(self.current, self.next, &learners).await {
+            // A running learner has no timeout, because a checkpoint's duration grows with the state.
+            return Err(ReconfigurationError::Stuck(self.timeout, message));
+        }
+
+        self.checked_at = Instant::now();
+        Ok(())
+    }
+
+    /// The lag doesn't fall. Fails unless the slowest acceptor still receives slots.
+    async fn check_acceptors(&mut self) -> Result<(), ReconfigurationError> {
+        let Laggards { acceptors, held } = slowest_acceptors(self.current, self.next, &self.acceptors).await;
+        let Some(held) = held else { return Err(self.no_answer(acceptors)) };
+
+        let names = AcceptorList(acceptors);
+        let message = format!("waits for {names} to catch up from slot {held}");
+        if self.record(Awaited::SlowestAcceptor, held, &message) > self.timeout {
+            let fact = format!("{names} stayed at slot {held} for {:?}", self.timeout);
+            return Err(ReconfigurationError::Waits(fact, names.to_string()));
+        }
+        Ok(())
+    }
+
+    fn no_answer(&self, acceptors: Vec<AcceptorId>) -> ReconfigurationError {
+        let names = AcceptorList(acceptors);
+        let fact = format!("{names} didn't answer for {:?}", ACCEPTOR_TIMEOUT.min(self.timeout));
+        ReconfigurationError::Waits(fact, names.to_string())
+    }
+}
+
+fn describe(ReconfigProgress { silent, slots, learners }: &ReconfigProgress) -> String {
     let learners: Vec<_> = learners.iter().map(ToString::to_string).collect();
     match (silent.as_slice(), slots, learners.as_slice()) {
         ([], 0, []) => "the acceptors vote for the new members".into(),
         ([], 0, _) => format!("waits until {} write a checkpoint", learners.join(", ")),
-        ([], slots, _) => format!("new acceptors catch up: {slots} slots to go"),
+        ([], slots, _) => format!("acceptors catch up: {slots} slots to go"),
         (silent, ..) => format!("waits for {}", AcceptorList(silent.to_vec())),
     }
 }

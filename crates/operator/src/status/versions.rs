@@ -12,6 +12,7 @@ use synod_protocol::{Cluster, ClusterVersion, NodeId, Slot, Stage, StallReport, 
 
 use super::diagnosis::Diagnosis;
 use super::{ClusterStatus, Process, State, announced, status_of_members};
+use crate::gateway_cards::{Card, running_gateways};
 use crate::membership;
 use crate::restore::how_to_finish;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
@@ -67,16 +68,6 @@ pub struct Loading {
     pub advice: String,
 }
 
-/// A gateway's card, the record by which it announces itself to learners: etcd's `Member`, plus a
-/// field that older gateways skip.
-#[derive(Clone, PartialEq, Message)]
-struct Card {
-    #[prost(string, repeated, tag = "4")]
-    client_urls: Vec<String>,
-    #[prost(string, tag = "1000")]
-    release: String,
-}
-
 /// The card of a gateway with this release. `member` is etcd's `Member`, encoded.
 pub fn gateway_card(member: &[u8], release: &str) -> Bytes {
     [member, &Card { client_urls: Vec::new(), release: release.into() }.encode_to_vec()].concat().into()
@@ -123,13 +114,6 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
     Ok(ReleaseReply { release, report, stall, progress, obstacle })
 }
 
-/// The cards of the gateways that are connected to this learner.
-async fn query_gateway_cards(mut connection: Connection) -> Result<Vec<Bytes>, RpcError> {
-    // The request must contain a card. No gateway mistakes this invalid one for a member's.
-    let no_member = Bytes::from_static(&[0xff]);
-    Ok(connection.status_and_cards(&no_member).await?.1)
-}
-
 /// Asks every member and observer for its status and its release.
 pub async fn overview(cluster: &Cluster) -> Overview {
     let (cluster, rosters) = &membership::current_members(&ScopedCluster::of(cluster)).await;
@@ -158,8 +142,7 @@ async fn versions_and_stalls(
     cluster: &ScopedCluster,
 ) -> (Versions, BTreeMap<String, StallReport>, Option<Loading>) {
     let all = cluster.poller_of_all(STATUS_TIMEOUT);
-    let learners = cluster.poller(cluster.learners.keys().copied(), STATUS_TIMEOUT);
-    let (answers, cards) = tokio::join!(all.once(query_release), learners.once(query_gateway_cards));
+    let (answers, cards) = tokio::join!(all.once(query_release), running_gateways(cluster));
     let mut cluster_version = None;
     let mut upgrade_blocked_by = BTreeMap::new();
     let mut releases = BTreeMap::new();
@@ -182,12 +165,7 @@ async fn versions_and_stalls(
         upgrade_blocked_by.extend(obstacle.map(|why| (node.to_string(), why.to_string())));
     }
 
-    for card in cards
-        .into_iter()
-        .filter_map(|(_, cards)| cards.ok())
-        .flatten()
-        .filter_map(|card| Card::decode(card).ok())
-    {
+    for card in cards {
         let release = if card.release.is_empty() { UNNAMED_RELEASE } else { &card.release };
         let shown = |text: &str| text.escape_debug().to_string();
         releases

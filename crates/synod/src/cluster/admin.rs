@@ -361,6 +361,14 @@ impl Admin {
                     .filter_map(|file| Some(file.strip_prefix(&directory).ok()?.to_string_lossy()))
                     .collect();
                 eprintln!("made {} in {}", names.join(", "), directory.display());
+                let kept = certificates::unlisted_hosts(&invocation.cluster, &directory);
+                if !kept.is_empty() {
+                    eprintln!(
+                        "gateway.pem keeps these hosts, although `gateways` in the cluster file doesn't list them: {}. To remove \
+                         them, delete gateway.pem and run this command again",
+                        kept.join(", ")
+                    );
+                }
                 if let Some(name) = replaced {
                     eprintln!(
                         "warning: they replace those of another cluster, such as {name:?}. To get those back, run this again with that \

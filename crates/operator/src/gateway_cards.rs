@@ -1,0 +1,30 @@
+//! Discovers the running gateways. No roster lists them, but each registers with the learners.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::rpc::{Connection, STATUS_TIMEOUT};
+use crate::scoped_cluster::ScopedCluster;
+
+/// A gateway's card, the record by which it announces itself to learners: etcd's `Member`, plus a
+/// field that older gateways skip.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Card {
+    #[prost(string, repeated, tag = "4")]
+    pub(crate) client_urls: Vec<String>,
+    #[prost(string, tag = "1000")]
+    pub(crate) release: String,
+}
+
+/// The cards of all gateways, once for each learner to which they are connected.
+pub(crate) async fn running_gateways(cluster: &ScopedCluster) -> Vec<Card> {
+    let query = |mut connection: Connection| async move {
+        // The request must contain a card. No gateway mistakes this invalid one for a member's.
+        let no_member = Bytes::from_static(&[0xff]);
+        Ok(connection.status_and_cards(&no_member).await?.1)
+    };
+
+    let replies = cluster.poller(cluster.learners.keys().copied(), STATUS_TIMEOUT).once(query).await;
+    let cards = replies.into_iter().filter_map(|(_, cards)| cards.ok()).flatten();
+    cards.filter_map(|card| Card::decode(card).ok()).collect()
+}

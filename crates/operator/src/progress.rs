@@ -1,0 +1,68 @@
+//! Decides whether a wait makes progress.
+//!
+//! Each thing that is awaited has a number that rises with the work. Only a new maximum counts, so
+//! neither a growing lag nor a process that keeps restarting extends a timeout.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use synod_protocol::message::LearnerStatus;
+use synod_protocol::{LearnerId, Slot};
+use tokio::time::Instant;
+
+/// The highest number so far for each measure `K`.
+#[derive(Debug)]
+pub(crate) struct Progress<K> {
+    highest: BTreeMap<K, u64>,
+    advanced_at: Instant,
+}
+
+impl<K: Ord> Progress<K> {
+    pub(crate) fn new() -> Progress<K> {
+        Progress { highest: BTreeMap::new(), advanced_at: Instant::now() }
+    }
+
+    /// Records a number, and returns whether it is progress. The first one of a measure always is.
+    pub(crate) fn record(&mut self, measure: K, number: u64) -> bool {
+        let has_advanced = self.highest.get(&measure).is_none_or(|highest| number > *highest);
+        if has_advanced {
+            self.highest.insert(measure, number);
+            self.advanced_at = Instant::now();
+        }
+        has_advanced
+    }
+
+    /// The time since the last progress.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        self.advanced_at.elapsed()
+    }
+}
+
+/// The measures of a learner that catches up.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CatchUp {
+    AppliedSlot(LearnerId),
+    SnapshotBytes(LearnerId, Option<Slot>),
+}
+
+impl Progress<CatchUp> {
+    /// Records a learner's status, and returns whether it shows progress.
+    pub(crate) fn record_learner(&mut self, learner: LearnerId, status: &LearnerStatus) -> bool {
+        match &status.transfer {
+            Some(transfer) if transfer.bytes > 0 => {
+                self.record(CatchUp::SnapshotBytes(learner, transfer.slot), transfer.bytes)
+            }
+            Some(_) | None => self.record(CatchUp::AppliedSlot(learner), status.applied.0),
+        }
+    }
+}
+
+#[test]
+fn only_a_new_maximum_is_progress() {
+    let mut progress = Progress::new();
+    let samples = [('a', 5), ('b', 0), ('a', 4), ('b', 0), ('a', 5), ('a', 6)];
+    assert_eq!(
+        samples.map(|(measure, number)| progress.record(measure, number)),
+        [true, true, false, false, false, true]
+    );
+}
