@@ -62,12 +62,15 @@ impl Service {
     }
 
     /// Lets another service follow at the same port, if this one's storage asks to be opened again.
-    /// `open` makes it as soon as `is_closed`, and may block. To peers this looks like a restart,
-    /// while the process and its other roles go on.
+    /// To peers this looks like a restart, while the process and its other roles go on.
+    ///
+    /// As soon as `is_closed`, `prepare` does the slow work on another thread. Then `open` runs on
+    /// the role's own thread, because the allocator keeps the first service's memory for that one.
     #[must_use]
     pub fn reopened_by(
         self,
         is_closed: impl Fn() -> bool + Send + 'static,
+        prepare: impl FnOnce() -> Result<(), Failure> + Send + 'static,
         open: impl FnOnce() -> Result<Service, Failure> + Send + 'static,
     ) -> Service {
         let Service { endpoint, start: start_first, stored } = self;
@@ -75,12 +78,12 @@ impl Service {
             while !is_closed() {
                 host::sleep(CLOSE_POLL).await;
             }
-            // It may hold the lock that `open` takes.
+            // It may hold the lock that `prepare` takes.
             drop(is_closed);
 
             let span = Span::current();
-            let opened = host::spawn_blocking(move || span.in_scope(open)).await;
-            opened.unwrap_or_else(|error| Err(Failure::fatal(error)))
+            host::spawn_blocking(move || span.in_scope(prepare)).await.map_err(Failure::fatal)??;
+            open()
         };
 
         let start: Start = Box::new(move |listener| {
@@ -116,7 +119,7 @@ async fn run_reopened(
     reopen: impl Future<Output = Result<Service, Failure>>,
     mut stops: mpsc::UnboundedReceiver<&'static str>,
 ) -> Result<Option<Listener>, Halt> {
-    // A stop doesn't wait for the opening, which may be interrupted anywhere (I16).
+    // A stop doesn't wait for the preparation, which may be interrupted anywhere (I16).
     let next = tokio::select! {
         biased;
         Some(_) = stops.recv() => return Ok(None),

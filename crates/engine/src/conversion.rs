@@ -4,9 +4,9 @@
 //! |---|---|
 //! | Which engine's state is in a directory, and how large is it? | [`contents`] |
 //! | Does it fit into memory? | [`open_in_memory`] loads it unless it doesn't. |
-//! | How much memory do the keys take meanwhile? | `Storage::memory_bytes` |
+//! | How much memory does the state take meanwhile? | `StateMachine::memory_bytes` |
 //! | Is there disk space for a move? | [`room`] |
-//! | How does it move? | [`open_or_convert`], or [`copy`] to leave the directory unchanged |
+//! | How does it move? | [`open_or_convert`]; [`prepare_store`] to open it later; or [`copy`] to leave the directory unchanged |
 //! | What memory does the disk engine take? | [`with_cache`](crate::Options::with_cache) says. |
 //!
 //! The disk engine takes every `key_bytes` that a cluster may have.
@@ -18,7 +18,7 @@ use synod_journal::Directory;
 
 use crate::checkpoint_files::{self, CheckpointError, CheckpointFiles, Options, RecoveredState};
 use crate::data_dir::{self, Format};
-pub use crate::lsm::convert::{ConversionError, copy};
+pub use crate::lsm::convert::{ConversionError, copy, prepare_store};
 pub use crate::lsm::room::{Room, room};
 pub use crate::lsm::stores::open_or_convert;
 
@@ -62,11 +62,11 @@ pub fn contents(directory: &Path) -> io::Result<Contents> {
 pub enum InMemory {
     /// What [`CheckpointFiles::open`] returns.
     Opened(Box<(CheckpointFiles<Directory>, RecoveredState)>),
-    /// The keys don't fit. Their memory is free again, and the directory is still locked.
+    /// The state doesn't fit. Its memory is free again, and the directory is still locked.
     TooLarge(Directory),
 }
 
-/// Like [`CheckpointFiles::open`], but gives up once the keys take more than `max_memory_bytes`.
+/// Like [`CheckpointFiles::open`], but gives up once the state takes more than `max_memory_bytes`.
 /// It also frees the disk space of an unfinished conversion, so a daemon always calls this one.
 pub fn open_in_memory(
     mut locked: Directory,

@@ -34,6 +34,7 @@ mod manifest;
 mod merge;
 mod merge_hook;
 mod merger;
+mod metadata;
 mod open;
 mod options;
 mod overlay;

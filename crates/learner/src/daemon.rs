@@ -14,7 +14,7 @@ mod restart_files;
 mod tests;
 mod upkeep;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use synod_console::memory::{MemoryGauge, Usage};
 use synod_daemon::{Failure, Service, Setup};
@@ -75,6 +75,7 @@ pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service
     }
     warn_of_small_disk(&writer);
 
+    let convert = deferred_conversion(unopened.clone(), data_dir.into(), config.clone());
     let directory = writer.disk().share();
     let mut learner = Learner::recovered(config, recovered.machine, recovered.cluster);
     let new_storage = move |_: &MemoryStorage| Ok(Some(MemoryStorage::seeded(seed)));
@@ -85,8 +86,23 @@ pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service
     let data_dir = data_dir.to_path_buf();
     Ok(setup.service(learner, upkeep).reopened_by(
         move || !directory.is_shared() && is_history_closed(),
+        convert,
         move || open(unopened, &data_dir, Engine::Disk),
     ))
+}
+
+/// Converts the checkpoints of a learner that has closed before it could do so.
+fn deferred_conversion(
+    setup: Setup,
+    data_dir: PathBuf,
+    config: Config,
+) -> impl FnOnce() -> Result<(), Failure> {
+    move || {
+        // The memory of the closed learner may still count against the process.
+        let options = lsm::Options::with_cache(config.tuning.engine_cache_bytes / 2);
+        let convert = |directory| conversion::prepare_store(directory, config.id, config.limits, options);
+        setup.open_data(&data_dir, convert).map(drop)
+    }
 }
 
 /// Loads the state with the engine that is named, or else with the one that it needs. If that is

@@ -147,7 +147,7 @@ impl AssumedSessions {
                             Session { nonce, actor, renewed: self.end, lowest: 1, replies },
                         );
                     }
-                    let Some(session) = sessions.get_mut(call.session).filter(|_| is_archived) else {
+                    let Some(mut session) = sessions.get_mut(call.session).filter(|_| is_archived) else {
                         continue;
                     };
                     if session.deduplicate(slot, call.sequence, call.lowest, window) != Dedup::New {
@@ -155,6 +155,8 @@ impl AssumedSessions {
                     }
                     // Nobody will read this reply. It only makes a retry a duplicate.
                     session.cache_reply(call.sequence, CachedReply { slot, outcome: Outcome::Granted });
+                    drop(session);
+
                     if let Operation::Renew { leases: renewed } = call.operation {
                         decode_lease_ids(renewed).for_each(|lease| _ = leases.renew(lease, slot));
                     } else if let Operation::Grant { lease, .. } = call.operation {

@@ -17,6 +17,7 @@ use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::{LeaseId, Slot};
 
+use crate::footprint::{ALLOCATION_BYTES, entry_bytes};
 use owners::LeaseOwners;
 
 /// The maximum number of leases.
@@ -44,6 +45,8 @@ pub struct Leases {
     by_key: OrdMap<Bytes, LeaseId>,
     /// The same pairs in the order of the leases.
     attached: OrdSet<(LeaseId, Bytes)>,
+    /// The total length of the attached keys.
+    key_bytes: u64,
     owners: LeaseOwners,
     /// For each uncollected range tombstone, oldest first, the attachments that no longer count.
     pending: Vec<PendingDetach>,
@@ -104,7 +107,7 @@ impl Leases {
 
     /// Drops the attachments, for a snapshot that is written without them.
     pub(crate) fn forget_keys(&mut self) {
-        (self.by_key, self.attached) = Default::default();
+        (self.by_key, self.attached, self.key_bytes) = Default::default();
     }
 
     /// The lease with the highest id.
@@ -139,11 +142,13 @@ impl Leases {
         }
         let key = Bytes::copy_from_slice(key);
         if let Some(before) = before {
+            self.key_bytes -= key.len() as u64;
             self.by_key.remove(&key);
             self.attached.remove(&(before, key.clone()));
             self.count(before, |keys| keys - 1);
         }
         if let Some(id) = id {
+            self.key_bytes += key.len() as u64;
             self.by_key.insert(key.clone(), id);
             self.attached.insert((id, key));
             self.count(id, |keys| keys + 1);
@@ -217,6 +222,14 @@ impl Leases {
     /// The number of leases and attached keys together.
     pub fn item_count(&self) -> u64 {
         (self.granted.len() + self.by_key.len()) as u64
+    }
+
+    /// About how many bytes of memory the table takes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        // Both maps share one copy of a key, whose reference count is a second allocation.
+        let attachment_bytes = 2 * entry_bytes::<(Bytes, LeaseId)>() + 3 * ALLOCATION_BYTES;
+        let attached_bytes = self.by_key.len() as u64 * attachment_bytes + self.key_bytes;
+        self.len() * entry_bytes::<(LeaseId, Lease)>() + attached_bytes + self.owners.memory_bytes()
     }
 
     pub(crate) fn len(&self) -> u64 {

@@ -26,6 +26,7 @@ mod archived;
 mod auth;
 mod command;
 mod compat;
+mod footprint;
 pub mod history;
 mod lease;
 mod memory;
@@ -57,6 +58,6 @@ pub use snapshot::{
     SnapshotLoader, SnapshotOrigin, SnapshotReader, SnapshotSummary, StateSnapshot,
 };
 #[doc(hidden)]
-pub use snapshot::{KeyCount, SnapshotHead};
+pub use snapshot::{KeyCount, SnapshotHead, SnapshotSplitter, SplitPart};
 pub use state_machine::{ApplyResult, StateMachine};
 pub use storage::{KeylessSnapshot, Record, RecordRef, Snapshot, Storage};

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::KeyRange;
-use synod_protocol::{LeaseId, Revision};
+use synod_protocol::{ClusterVersion, LeaseId, Revision};
 
 use crate::auth::Authorizer;
 use crate::history::Change;
@@ -257,6 +257,14 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
 
     fn memory_bytes(&self) -> u64 {
         self.engine.memory_bytes()
+    }
+
+    fn on_cluster_version(&mut self, version: ClusterVersion) {
+        self.engine.on_cluster_version(version);
+    }
+
+    fn on_bulk_load(&mut self) {
+        self.engine.on_bulk_load();
     }
 
     fn is_full(&self) -> bool {

@@ -10,7 +10,7 @@
 //! session expires by a command that a learner proposes.
 
 use std::collections::VecDeque;
-use std::ops::Bound;
+use std::ops::{Bound, Deref, DerefMut};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -20,6 +20,7 @@ use synod_protocol::rights::Actor;
 use synod_protocol::{Slot, Value};
 
 use crate::auth::Authorizer;
+use crate::footprint::{ALLOCATION_BYTES, entry_bytes};
 use crate::user_counts::UserCounts;
 
 /// The id of the session that the command at `index` of this batch opens.
@@ -160,6 +161,35 @@ impl Session {
     }
 }
 
+/// A session that is being changed. Its replies are counted again when this is dropped.
+pub(crate) struct SessionMut<'a> {
+    session: &'a mut Session,
+    other_replies: &'a mut u64,
+}
+
+impl Deref for SessionMut<'_> {
+    type Target = Session;
+
+    #[inline]
+    fn deref(&self) -> &Session {
+        self.session
+    }
+}
+
+impl DerefMut for SessionMut<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Session {
+        self.session
+    }
+}
+
+impl Drop for SessionMut<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        *self.other_replies += self.session.replies.len();
+    }
+}
+
 /// The open sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Sessions {
@@ -167,6 +197,8 @@ pub(crate) struct Sessions {
     nonces: OrdMap<u128, SessionId>,
     /// The number of open sessions of each user.
     counts: UserCounts,
+    /// The number of cached replies in all sessions.
+    replies: u64,
 }
 
 impl Sessions {
@@ -215,6 +247,7 @@ impl Sessions {
     pub(crate) fn set(&mut self, id: SessionId, session: Session) -> bool {
         let before = self.nonces.insert(session.nonce, id);
         session.actor.iter().for_each(|actor| _ = self.counts.increment(actor.borrowed().name()));
+        self.replies += session.replies.len();
         self.open.insert(id, Arc::new(session));
         before.is_none_or(|before| before == id)
     }
@@ -222,6 +255,7 @@ impl Sessions {
     /// Ends a session if it is open.
     pub(crate) fn end(&mut self, id: SessionId) {
         if let Some(session) = self.open.remove(&id) {
+            self.replies -= session.replies.len();
             self.nonces.remove(&session.nonce);
             session.actor.iter().for_each(|actor| self.counts.decrement(actor.borrowed().name()));
         }
@@ -231,8 +265,20 @@ impl Sessions {
         self.open.get(&id).map(|session| &**session)
     }
 
-    pub(crate) fn get_mut(&mut self, id: SessionId) -> Option<&mut Session> {
-        self.open.get_mut(&id).map(Arc::make_mut)
+    pub(crate) fn get_mut(&mut self, id: SessionId) -> Option<SessionMut<'_>> {
+        let session = Arc::make_mut(self.open.get_mut(&id)?);
+        self.replies -= session.replies.len();
+        Some(SessionMut { session, other_replies: &mut self.replies })
+    }
+
+    /// About how many bytes of memory the table takes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let reply_bytes = size_of::<(u64, CachedReply)>() as u64;
+        let index_bytes = entry_bytes::<(SessionId, Arc<Session>)>() + entry_bytes::<(u128, SessionId)>();
+        let session_bytes = index_bytes + size_of::<Session>() as u64 + 3 * ALLOCATION_BYTES;
+
+        // A reply cache starts with three spare entries, and grows by doubling.
+        self.len() * (session_bytes + 3 * reply_bytes) + self.replies * reply_bytes * 3 / 2
     }
 
     pub(crate) fn by_nonce(&self, nonce: u128) -> Option<SessionId> {

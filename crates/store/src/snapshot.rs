@@ -36,7 +36,7 @@ pub use backup::{BackupError, BackupReader, BackupWriter};
 use format::{Base, Encoder, Header};
 pub use loader::{SnapshotError, SnapshotLoader};
 pub use reader::{SnapshotReader, SnapshotSummary};
-pub use streaming::{KeyCount, SnapshotHead};
+pub use streaming::{KeyCount, SnapshotHead, SnapshotSplitter, SplitPart};
 
 /// The maximum bytes of tombstones and older versions that are skipped for one chunk. So a chunk
 /// may have no items.

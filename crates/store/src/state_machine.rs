@@ -174,6 +174,7 @@ impl<S: Storage> StateMachine<S> {
         let version = self.version_of(value);
         if version >= ClusterVersion::V3 {
             self.apply_state.version = Some(version);
+            self.storage.on_cluster_version(version);
             if let Some(header) = BatchHeader::parse(value.bytes()) {
                 self.apply_state.time_us = header.time_us & MAX_TIME_US;
             }
@@ -226,6 +227,9 @@ impl<S: Storage> StateMachine<S> {
                 Some(Command::Call(_) | Command::Signed { .. }) | None => hash.skipped(),
             }
         }
+        if self.is_restoring() {
+            self.storage.on_bulk_load();
+        }
         self.apply_state.state_hash = hash.end();
         self.apply_state.applied = slot;
         applied
@@ -276,7 +280,7 @@ impl<S: Storage> StateMachine<S> {
         let reply = |slot, outcome| Reply { session: id, sequence, slot, outcome };
         let is_own_session =
             signed.is_none() || self.sessions.get(id).is_some_and(|session| session.belongs_to(signed));
-        let Some(session) = self.sessions.get_mut(id).filter(|_| is_own_session) else {
+        let Some(mut session) = self.sessions.get_mut(id).filter(|_| is_own_session) else {
             return reply(slot, Outcome::Refused(Refusal::NoSession));
         };
         if let Some(actor) = &session.actor {
@@ -293,6 +297,7 @@ impl<S: Storage> StateMachine<S> {
         let outcome = context.apply((id, sequence), session.actor.as_deref(), operation);
         let outcome = outcome.unwrap_or_else(Outcome::Refused);
         if outcome == Outcome::Closed {
+            drop(session);
             self.sessions.end(id);
         } else {
             session.cache_reply(sequence, CachedReply { slot, outcome });
@@ -388,6 +393,13 @@ impl<S: Storage> StateMachine<S> {
     /// Reports that the snapshot from the last [`StateMachine::checkpoint`] is durable.
     pub fn checkpoint_done(&mut self) {
         self.storage.end_checkpoint();
+    }
+
+    /// About how many bytes of memory grow with the state: keys, leases and sessions. Users and
+    /// roles have a small limit of their own.
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> u64 {
+        self.storage.memory_bytes() + self.leases.memory_bytes() + self.sessions.memory_bytes()
     }
 
     /// How many sessions are open.

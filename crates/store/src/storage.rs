@@ -12,6 +12,7 @@ use std::fmt;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
+use synod_protocol::ClusterVersion;
 use synod_protocol::command::KeyMetadata;
 pub use synod_protocol::command::Record;
 use synod_protocol::message::KeyRange;
@@ -134,6 +135,14 @@ pub trait Storage {
     /// Spills changes that no checkpoint has to disk, as far as there is free space. The memory
     /// engine has nothing to do.
     fn relieve(&mut self) {}
+
+    /// All further checkpoints will have at least this cluster version.
+    #[doc(hidden)]
+    fn on_cluster_version(&mut self, _version: ClusterVersion) {}
+
+    /// Hint that a whole state is being loaded, from a snapshot or a backup.
+    #[doc(hidden)]
+    fn on_bulk_load(&mut self) {}
 
     /// Whether there are no keys.
     fn is_empty(&self) -> bool {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use synod_client::{Client, KeyRange, Options};
 use synod_protocol::LearnerId;
+use synod_protocol::txn::{Action, Txn};
 use tokio::time::sleep;
 
 use crate::learners::{L3, learner, wait_for_floor, wait_until_level};
@@ -83,6 +84,28 @@ fn calls_watches_locks_and_the_history_outlive_the_move_of_the_only_learner() {
         assert_eq!(client.list(KeyRange::prefix("big/")).at(first.next()).count().await.unwrap(), 1);
         lock.unlock().await.unwrap();
         daemons.stop(L1).await;
+    });
+}
+
+#[test]
+fn leased_keys_count_towards_the_move() {
+    for_seeds(async || {
+        let daemons = prepare("move-leased", 1, 6).serving().await;
+        let client = daemons.client();
+        let granted = client.grant(Duration::from_secs(600)).await.unwrap();
+
+        // The keys take 36 % of the memory, and attaching them adds half as much.
+        for (lease, engine) in [(None, "memory"), (Some(granted), "disk")] {
+            for batch in 0..15 {
+                let put = |number| Action::Put {
+                    key: format!("{batch}/{number:4000}").into(),
+                    value: "".into(),
+                    lease,
+                };
+                client.txn((0..50).map(put).fold(Txn::new(), Txn::then)).await.unwrap();
+            }
+            assert_eq!(engines(&daemons).await, [engine]);
+        }
     });
 }
 

@@ -66,8 +66,9 @@ pub struct VerifyReport {
 pub(crate) trait Target {
     type Storage: Storage;
 
-    /// Returns an empty storage. After a corrupt file, the loading starts again.
-    fn start(&mut self) -> Self::Storage;
+    /// Returns an empty storage for a chain of this many files. After a corrupt file, the loading
+    /// starts again.
+    fn start(&mut self, files: usize) -> Self::Storage;
 
     /// Gives the next chunk to `loader`. A break stops the loading for good.
     fn push(
@@ -77,7 +78,7 @@ pub(crate) trait Target {
     ) -> Result<ControlFlow<()>, SnapshotError>;
 }
 
-/// The memory engine, until its keys take more than `max_bytes`.
+/// The memory engine, until its state takes more than `max_bytes`.
 struct IntoMemory {
     seed: u64,
     max_bytes: u64,
@@ -86,7 +87,7 @@ struct IntoMemory {
 impl Target for IntoMemory {
     type Storage = MemoryStorage;
 
-    fn start(&mut self) -> MemoryStorage {
+    fn start(&mut self, _files: usize) -> MemoryStorage {
         MemoryStorage::seeded(self.seed)
     }
 
@@ -96,7 +97,7 @@ impl Target for IntoMemory {
         chunk: &[u8],
     ) -> Result<ControlFlow<()>, SnapshotError> {
         loader.push_chunk(chunk)?;
-        let fits = loader.key_memory_bytes() <= self.max_bytes;
+        let fits = loader.memory_bytes() <= self.max_bytes;
         Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     }
 }
@@ -122,7 +123,7 @@ fn list<D: Disk>(disk: &D) -> Result<Vec<String>, CheckpointError> {
     disk.names().map_err(|source| CheckpointError::Unread { name: "the directory".into(), source })
 }
 
-/// Returns `None` if the keys take more than `max_bytes` of memory.
+/// Returns `None` if the state takes more than `max_bytes` of memory.
 pub(crate) fn recover<D: Disk>(
     disk: &mut D,
     options: Options,
@@ -276,7 +277,7 @@ fn read_latest<D: Disk, T: Target>(
             break;
         }
     }
-    let mut machine = StateMachine::new(limits, target.start());
+    let mut machine = StateMachine::new(limits, target.start(readers.len()));
     let mut chain: Vec<CheckpointFile> = Vec::new();
     for mut reader in readers.into_iter().rev() {
         let header = *reader.header();

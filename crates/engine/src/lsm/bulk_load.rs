@@ -9,14 +9,13 @@ use std::path::{Path, PathBuf};
 
 use lsm_tree::UserKey;
 use synod_protocol::cluster::Limits;
-use synod_store::{KeyCount, RecordRef, StateMachine, Storage};
+use synod_store::SplitPart;
 
 use super::encoding::{self, CheckpointHeader, Write};
 use super::error::EngineError;
-use super::flush::metadata_chunks;
-use super::key_index::seal;
-use super::open::open;
+use super::metadata::{self, Digest};
 use super::options::Options;
+use super::owner::StoreFormat;
 use super::room::free_bytes;
 use super::tables::Tables;
 use super::tree::{self, Tree};
@@ -40,6 +39,7 @@ pub(super) struct BulkLoad {
     continues_run: bool,
     /// How many runs have ended.
     ended_runs: u64,
+    metadata: Digest,
 }
 
 impl BulkLoad {
@@ -55,25 +55,43 @@ impl BulkLoad {
             batch_bytes: 0,
             continues_run: false,
             ended_runs: 0,
+            metadata: Digest::default(),
         })
     }
 
     /// Forgets all changes.
     pub(super) fn clear(&mut self) -> Result<(), EngineError> {
-        self.batch.clear();
-        self.batch_bytes = 0;
-        self.continues_run = false;
-        self.ended_runs = 0;
         self.tree.clear()?;
         self.tree.remove_obsolete_tables();
+
+        // The tree is opened again, since an older state may not allow compression.
+        *self = BulkLoad::new(&self.folder, self.limits, self.options)?;
         Ok(())
     }
 
-    /// Sets or deletes a key.
-    pub(super) fn push(&mut self, key: &[u8], record: Option<RecordRef<'_>>) -> Result<(), EngineError> {
-        let value = record.map(|record| encoding::encode(key, record));
-        let key = encoding::record_key(key);
+    /// Takes the next part of the state.
+    pub(super) fn push(&mut self, part: SplitPart<'_>) -> Result<(), EngineError> {
+        match part {
+            SplitPart::Version(version) => {
+                // No release reads this store until an `owner` of that format names it.
+                if StoreFormat::of(Some(version)) == StoreFormat::Compressed {
+                    self.tree.allow_compression();
+                    self.tree.request_compression();
+                }
+                Ok(())
+            }
+            SplitPart::Metadata(chunk) => {
+                let key = encoding::metadata_key(self.metadata.chunks());
+                self.metadata.add(&chunk);
+                self.add((key.into(), Some(chunk.to_vec())))
+            }
+            SplitPart::Key(key, record) => {
+                self.add((encoding::record_key(key), record.map(|record| encoding::encode(key, record))))
+            }
+        }
+    }
 
+    fn add(&mut self, (key, value): Write) -> Result<(), EngineError> {
         // Short runs share a batch. A long one ends its own, so that its tables don't overlap.
         let is_next_run = self.batch.last().is_some_and(|(last, _)| *last >= key);
         let is_full = self.batch_bytes >= self.options.spill_bytes.min(MAX_BATCH_BYTES);
@@ -99,7 +117,7 @@ impl BulkLoad {
         self.batch.dedup_by(|(one, _), (other, _)| one == other);
 
         let key_bytes: usize = self.batch.iter().map(|(key, _)| key.len()).sum();
-        self.tree.fit_blocks(key_bytes / self.batch.len())?;
+        self.tree.fit_blocks(key_bytes / self.batch.len());
         self.tree.write(self.batch.drain(..))?;
         self.batch_bytes = 0;
 
@@ -114,21 +132,18 @@ impl BulkLoad {
         Ok(())
     }
 
-    /// Makes the keys a checkpoint, with the `rest` of their state, and verifies it.
-    pub(super) fn finish(mut self, rest: StateMachine<KeyCount>) -> Result<(), EngineError> {
+    /// Makes the parts a checkpoint with this many `keys`, and verifies it.
+    pub(super) fn finish(mut self, keys: u64) -> Result<(), EngineError> {
         self.write_batch()?;
 
-        let keys = rest.storage().len();
-        let chunks = metadata_chunks(&rest.snapshot());
-        let digest = seal(&chunks);
-        drop(rest);
+        // An empty chain has no state.
+        let chunks = self.metadata.chunks();
+        if chunks == 0 {
+            return Ok(());
+        }
 
-        let header = CheckpointHeader { keys, chunks: chunks.len() as u32 };
-        let header: Write = (encoding::HEADER_KEY.to_vec(), Some(header.bytes()));
-        let chunks = (0..)
-            .zip(chunks)
-            .map(|(number, chunk)| (encoding::metadata_key(number).to_vec(), Some(chunk.to_vec())));
-        self.tree.write(std::iter::once(header).chain(chunks))?;
+        let header = CheckpointHeader { keys, chunks };
+        self.tree.write(std::iter::once((encoding::HEADER_KEY.into(), Some(header.bytes()))))?;
         drop(self.tree);
 
         let files = tree::verify(&self.folder);
@@ -136,10 +151,9 @@ impl BulkLoad {
             return Err(EngineError::Damaged(format!("{file} of the new store {why}")));
         }
 
-        let written = open(&self.folder, self.limits, self.options)?.snapshot();
-        if seal(&metadata_chunks(&written)) != digest
-            || count_records(&written.keys().tree().tables())? != keys
-        {
+        let written = Tree::open(&self.folder, self.options, self.limits.key_bytes)?;
+        let digest = metadata::read(&written, chunks, |_| Ok(()))?;
+        if digest.seal() != self.metadata.seal() || count_records(&written.tables())? != keys {
             return Err(EngineError::Damaged("the new store has another state".into()));
         }
         Ok(())

@@ -8,10 +8,10 @@
 //! | 3. Open that store anew, and read all of it. | the checkpoints | opens them |
 //! | 4. Write `owner`. | the checkpoints | opens them |
 //! | 5. Rename `converting` to `store-<number>`. | the store | refuses, and changes nothing |
-//! | 6. Remove the checkpoints. | the store | opens it, once all are gone |
+//! | 6. Load the store, and remove the checkpoints. | the store | opens it, once all are gone |
 //!
-//! A checkpoint has no range tombstones, and all but its keys passes through the loader and the
-//! encoder of snapshots. So nothing here knows the parts of the state.
+//! A checkpoint has no range tombstones, and a [`SnapshotSplitter`] passes its contents on. So
+//! steps 1 to 5 never build the state, and can run beside a learner that has it in memory (I14).
 
 use std::io;
 use std::ops::ControlFlow;
@@ -21,10 +21,11 @@ use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_full};
 use synod_journal::{Directory, Disk};
 use synod_protocol::cluster::Limits;
 use synod_protocol::{LearnerId, Slot};
-use synod_store::{KeyCount, SnapshotError, SnapshotLoader, StateMachine};
+use synod_store::{KeyCount, SnapshotError, SnapshotLoader, SnapshotSplitter, StateMachine};
 
 use super::bulk_load::BulkLoad;
 use super::error::EngineError;
+use super::metadata::METADATA_CHUNK_BYTES;
 use super::open::open;
 use super::options::Options;
 use super::owner::{OwnerFile, StoreFormat, write_owner};
@@ -32,7 +33,8 @@ use super::room::{Room, room};
 use super::storage::DiskStorage;
 use crate::checkpoint_files::{self, CheckpointError, QuarantinedFile, Target, VerifyReport};
 use crate::data_dir::{
-    CONVERSION_DIR, QUARANTINE_PREFIX, STORE_PREFIX, checkpoint_name, checkpoint_numbers, discard_conversion,
+    CONVERSION_DIR, Format, QUARANTINE_PREFIX, STORE_PREFIX, checkpoint_name, checkpoint_numbers,
+    discard_conversion,
 };
 
 /// Progress is logged after this many bytes of checkpoints.
@@ -84,6 +86,20 @@ fn cause_of(error: EngineError) -> io::Error {
         EngineError::Image(error) => io::Error::other(error),
         error @ EngineError::KeysTooLong { .. } => io::Error::other(error.to_string()),
     }
+}
+
+/// Converts the checkpoints, unless there is a store already. Opening it does the last step.
+#[doc(hidden)]
+pub fn prepare_store(
+    mut locked: Directory,
+    learner: LearnerId,
+    limits: Limits,
+    options: Options,
+) -> Result<(), ConversionError> {
+    if Format::of(&locked.names().map_err(unread)?) == Some(Format::Checkpoints) {
+        convert(&mut locked, learner, 1, limits, options)?;
+    }
+    Ok(())
 }
 
 /// Steps 1 to 5, for the store with this `number`. Returns `None` if no checkpoint has a state.
@@ -200,7 +216,11 @@ pub fn copy<D: Disk>(
     options: Options,
 ) -> Result<(StateMachine<DiskStorage>, VerifyReport), CheckpointError> {
     let built = build(&mut disk, None, folder, limits, options);
-    let copied = built.and_then(|built| Ok((open(folder, limits, options)?, built.report)));
+    let copied = built.and_then(|built| {
+        let machine = open(folder, limits, options)?;
+        let report = VerifyReport { sessions: machine.session_count(), ..built.report };
+        Ok((machine, report))
+    });
     copied.map_err(|failure| match failure {
         Failure::Checkpoints(error) => error,
         Failure::Store(error) => CheckpointError::Io {
@@ -212,6 +232,7 @@ pub fn copy<D: Disk>(
 
 /// A verified store.
 struct Built {
+    /// It doesn't count the sessions.
     report: VerifyReport,
     format: StoreFormat,
 }
@@ -224,40 +245,46 @@ fn build<D: Disk>(
     limits: Limits,
     options: Options,
 ) -> Result<Built, Failure> {
-    let mut target = IntoStore { load: Ok(BulkLoad::new(folder, limits, options)?), read_bytes: 0 };
+    let mut target =
+        IntoStore { load: Ok(BulkLoad::new(folder, limits, options)?), splitter: None, read_bytes: 0 };
     let read = checkpoint_files::read_into(disk, learner, limits, &mut target)?;
     let load = target.load?;
     let (machine, report) = read.expect("only a failure of the store stops the reading");
 
     let format = StoreFormat::of(machine.cluster_version());
     tracing::info!(keys = report.keys, "has read its checkpoints, and verifies the new store");
-    load.finish(machine)?;
+    load.finish(report.keys)?;
     Ok(Built { report, format })
 }
 
-/// Passes the keys of checkpoints on to a store.
+/// Passes the contents of checkpoints on to a store.
 struct IntoStore {
     /// The store, or its first failure.
     load: Result<BulkLoad, EngineError>,
+    /// Absent before the first start.
+    splitter: Option<SnapshotSplitter>,
     read_bytes: u64,
 }
 
-impl IntoStore {
-    fn run(&mut self, step: impl FnOnce(&mut BulkLoad) -> Result<(), EngineError>) {
-        if let Ok(load) = &mut self.load
-            && let Err(error) = step(load)
-        {
-            self.load = Err(error);
-        }
+/// Runs `step`, unless an earlier one has failed.
+fn run(
+    result: &mut Result<BulkLoad, EngineError>,
+    step: impl FnOnce(&mut BulkLoad) -> Result<(), EngineError>,
+) {
+    if let Ok(load) = result
+        && let Err(error) = step(load)
+    {
+        *result = Err(error);
     }
 }
 
 impl Target for IntoStore {
     type Storage = KeyCount;
 
-    fn start(&mut self) -> KeyCount {
+    fn start(&mut self, files: usize) -> KeyCount {
         self.read_bytes = 0;
-        self.run(BulkLoad::clear);
+        run(&mut self.load, BulkLoad::clear);
+        self.splitter = Some(SnapshotSplitter::new(files, METADATA_CHUNK_BYTES.get()));
         KeyCount::default()
     }
 
@@ -266,8 +293,8 @@ impl Target for IntoStore {
         loader: &mut SnapshotLoader<KeyCount>,
         chunk: &[u8],
     ) -> Result<ControlFlow<()>, SnapshotError> {
-        let mut changes = loader.stream_chunk(chunk)?;
-        self.run(|load| changes.try_for_each(|(key, record)| load.push(key, record)));
+        let splitter = self.splitter.as_mut().expect("chunks follow a start");
+        splitter.push(loader, chunk, &mut |part| run(&mut self.load, |load| load.push(part)))?;
 
         let logged = self.read_bytes / PROGRESS_BYTES;
         self.read_bytes += chunk.len() as u64;

@@ -37,6 +37,11 @@ pub(super) fn metadata_key(number: u32) -> [u8; 5] {
     [1, a, b, c, d]
 }
 
+/// Whether a key of the tree contains a user's key, as those of records and of the index do.
+pub(super) fn has_user_key(tree_key: &[u8]) -> bool {
+    matches!(tree_key, [0, 1, ..] | [2, ..])
+}
+
 /// The tree's key for a record.
 pub(super) fn record_key(key: &[u8]) -> Vec<u8> {
     [RECORDS, key].concat()

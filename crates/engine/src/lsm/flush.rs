@@ -4,22 +4,23 @@
 use std::ops::Bound;
 use std::path::Path;
 
-use bytes::Bytes;
 use synod_protocol::message::KeyRange;
-use synod_protocol::metamorphic::Cap;
-use synod_store::{Cursor, RecordRef, Snapshot, StateSnapshot};
+use synod_store::{RecordRef, StateSnapshot};
 
 use super::encoding::{self, CheckpointHeader, Write};
 use super::error::EngineError;
 use super::internals::InternalValue;
 use super::key_index;
+use super::metadata::{self, Digest};
 use super::overlay::Overlay;
+use super::policy::Space;
+use super::sampler;
 use super::snapshot::DiskSnapshot;
 use super::tables::Tables;
 use super::tree::Tree;
 
-/// The approximate size of a metadata chunk, in bytes.
-const METADATA_CHUNK_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=500);
+/// Fewer bytes of keys in a batch never change the size of blocks.
+const MIN_FITTED_KEY_BYTES: usize = 1 << 20;
 
 /// Makes the checkpoints of one storage durable.
 #[derive(Clone)]
@@ -47,19 +48,24 @@ impl Flusher {
     /// contains these writes too. After any other failure, the process must end (S3).
     pub fn write_checkpoint(&self, snapshot: &StateSnapshot<DiskSnapshot>) -> Result<(), EngineError> {
         let frozen = snapshot.keys().frozen_overlay();
+        if let Some(overlay) = frozen {
+            self.fit_format(overlay);
+        }
         self.marking_corruption(self.complete_index())?;
-        let metadata_chunks = metadata_chunks(snapshot);
-        let header = CheckpointHeader { keys: snapshot.key_count(), chunks: metadata_chunks.len() as u32 };
+
+        // The header and the seal sort before the metadata, so that is encoded twice.
+        let mut digest = Digest::default();
+        metadata::encode(snapshot).for_each(|chunk| digest.add(&chunk));
+        let header = CheckpointHeader { keys: snapshot.key_count(), chunks: digest.chunks() };
+
         // If the last checkpoint had more metadata chunks, the extra ones stay in the tree. They
         // are never read, since the header gives the number of chunks.
         let chunks = (0..)
-            .zip(&metadata_chunks)
-            .map(|(number, chunk)| (encoding::metadata_key(number).into(), Some(chunk.to_vec())));
+            .zip(metadata::encode(snapshot))
+            .map(|(number, chunk)| (encoding::metadata_key(number).into(), Some(chunk.into())));
         let tables = self.tree.tables();
         let header = (encoding::HEADER_KEY.into(), Some(header.bytes()));
-        let seal = tables
-            .is_indexed()
-            .then(|| (key_index::SEAL_KEY.into(), Some(key_index::seal(&metadata_chunks))));
+        let seal = tables.is_indexed().then(|| (key_index::SEAL_KEY.into(), Some(digest.seal())));
         let indexed = frozen.filter(|_| tables.is_indexed()).into_iter();
         let index = indexed.flat_map(|overlay| writes(overlay, key_index::PREFIX, &tables, &self.tree));
         let records =
@@ -67,6 +73,29 @@ impl Flusher {
         self.marking_corruption(
             self.tree.write([header].into_iter().chain(seal).chain(index).chain(chunks).chain(records)),
         )
+    }
+
+    /// Chooses block size and compression before a batch that is a large part of the tree. A new
+    /// store may lack the memory or the disk space to correct them afterwards.
+    fn fit_format(&self, overlay: &Overlay) {
+        let tree = &self.tree;
+        if overlay.bytes() < tree.bytes() / 8 {
+            return;
+        }
+
+        let key_bytes: usize = overlay.entries().map(|(key, _)| key.len()).sum();
+        if key_bytes >= MIN_FITTED_KEY_BYTES {
+            tree.fit_blocks(key_bytes / overlay.entries().len());
+        }
+
+        let space = Space {
+            total_bytes: tree.bytes() + overlay.bytes(),
+            compressible_bytes: sampler::compressible_bytes(overlay),
+            ..Space::default()
+        };
+        if space.is_worth_compressing() {
+            tree.request_compression();
+        }
     }
 
     /// Makes the key index from the records, unless it fits them. It can wait for free space.
@@ -98,6 +127,7 @@ impl Flusher {
     /// Writes an overlay to the tree before the first checkpoint. Without their index, the tables
     /// of sorted keys don't overlap, and need no merge.
     pub(super) fn spill(&self, overlay: &Overlay) -> Result<(), EngineError> {
+        self.fit_format(overlay);
         self.tree.set_indexed(false);
         self.tree.write(writes(overlay, encoding::RECORDS, &self.tree.tables(), &self.tree))?;
         match self.tree.compact(0) {
@@ -167,15 +197,4 @@ fn present(
         last = (entry.key.user_key[..] > last[..]).then(|| entry.key.user_key.to_vec())?;
         (!entry.key.is_tombstone()).then_some(entry)
     })
-}
-
-pub(super) fn metadata_chunks<T: Snapshot>(snapshot: &StateSnapshot<T>) -> Vec<Bytes> {
-    let rest = snapshot.without_keys();
-    let (mut metadata_chunks, mut at) = (Vec::new(), Some(Cursor::start()));
-    while let Some(cursor) = at {
-        let chunk = rest.chunk(&cursor, METADATA_CHUNK_BYTES.get());
-        metadata_chunks.push(chunk.bytes);
-        at = chunk.next;
-    }
-    metadata_chunks
 }

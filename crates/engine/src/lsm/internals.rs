@@ -11,7 +11,7 @@
 //! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |
 //! | `get_version_history_lock`, `maintenance` | Older versions would keep merged tables. |
 //! | `PullDown` | It merges level 0 within itself. No other crate can write a strategy. |
-//! | `Tree.0`, its `config` | Compression begins while snapshots keep the tree open. |
+//! | `Tree.0`, its `config` | Compression and block size change while snapshots keep the tree open. |
 //! | the format of `current`, manifests and trailers | The tree doesn't [compare their checksums](super::manifest). |
 //!
 //! The engine also relies on two habits: a merge holds no lock in its [filter](super::merge_hook)
@@ -34,19 +34,27 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub(super) use lsm_tree::compaction::PullDown;
-use lsm_tree::config::CompressionPolicy;
+use lsm_tree::config::{BlockSizePolicy, CompressionPolicy};
 use lsm_tree::table::block::decoder::ParsedItem;
 pub(super) use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
-use lsm_tree::{AnyTree, CompressionType, SeqNo};
+use lsm_tree::{AnyTree, CompressionType, Config, SeqNo};
 pub(super) use lsm_tree::{InternalValue, KeyRange, Table};
 
 /// Has the data blocks of all further tables compressed.
 pub(super) fn compress_new_tables(tree: &mut AnyTree) {
+    config_mut(tree).data_block_compression_policy = CompressionPolicy::all(CompressionType::Lz4);
+}
+
+/// Sets the size of the data blocks of all further tables.
+pub(super) fn set_block_bytes(tree: &mut AnyTree, bytes: usize) {
+    config_mut(tree).data_block_size_policy = BlockSizePolicy::all(bytes as u32);
+}
+
+fn config_mut(tree: &mut AnyTree) -> &mut Config {
     let AnyTree::Standard(tree) = tree else { unreachable!("values aren't kept apart") };
     let config = Arc::get_mut(&mut tree.0).and_then(|inner| Arc::get_mut(&mut inner.config));
-    config.expect("only a running merge shares the configuration").data_block_compression_policy =
-        CompressionPolicy::all(CompressionType::Lz4);
+    config.expect("only a running merge shares the configuration")
 }
 
 /// The sequence number of a table's newest record.

@@ -9,7 +9,6 @@ use bytes::{Buf, BufMut};
 use synod_protocol::Revision;
 use synod_protocol::command::KeyMetadata;
 use synod_store::RecordRef;
-use xxhash_rust::xxh3::Xxh3;
 
 use super::encoding;
 use super::error::EngineError;
@@ -21,13 +20,6 @@ pub(super) const PREFIX: &[u8] = &[0, 1];
 /// A cluster that allows longer keys has no index.
 pub(super) const MAX_KEY_BYTES: u64 = encoding::MAX_KEY_BYTES - 1;
 const ENTRY_BYTES: usize = 28;
-
-/// The seal for the checkpoint with these metadata chunks, which have its slot and its state hash.
-pub(super) fn seal(chunks: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut hash = Xxh3::new();
-    chunks.iter().for_each(|chunk| hash.update(chunk.as_ref()));
-    hash.digest128().to_le_bytes().into()
-}
 
 pub(super) fn encode(RecordRef { stamp, value }: RecordRef<'_>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(ENTRY_BYTES);
@@ -86,7 +78,7 @@ mod tests {
             value: b"v",
         };
         let left = [
-            (SEAL_KEY.into(), Some(seal(&["an earlier checkpoint"]))),
+            (SEAL_KEY.into(), Some(b"an earlier seal!".into())),
             ([PREFIX, b"gone"].concat(), Some(encode(record))),
             (encoding::record_key(b"new"), Some(encoding::encode(b"new", record))),
         ];

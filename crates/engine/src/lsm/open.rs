@@ -9,6 +9,7 @@ use super::encoding::{self, CheckpointHeader};
 use super::error::EngineError;
 use super::key_index;
 use super::long_keys;
+use super::metadata;
 use super::options::Options;
 use super::storage::DiskStorage;
 use super::tree::Tree;
@@ -24,27 +25,19 @@ pub fn open(
     if limits.key_bytes > max {
         return Err(EngineError::KeysTooLong { key_bytes: limits.key_bytes, most: max });
     }
-    let mut tree = Tree::open(folder, options, limits.key_bytes)?;
+    let tree = Tree::open(folder, options, limits.key_bytes)?;
     let usual_key_bytes = tree.tables().usual_key_bytes();
-    tree.fit_blocks(usual_key_bytes)?;
+    tree.fit_blocks(usual_key_bytes);
     let Some(header) = tree.get(&encoding::HEADER_KEY)? else {
         // Keys without a checkpoint belong to a state that was never finished.
         tree.clear()?;
         return Ok(StateMachine::new(limits, DiskStorage::new(tree, None, options)));
     };
     let header = CheckpointHeader::read(&header)?;
-    let mut metadata_chunks = Vec::new();
-    for number in 0..header.chunks {
-        let missing = || EngineError::Damaged(format!("metadata chunk {number} is missing"));
-        metadata_chunks.push(tree.get(&encoding::metadata_key(number))?.ok_or_else(missing)?);
-    }
-    tree.set_indexed(
-        tree.get(&key_index::SEAL_KEY)?.is_some_and(|seal| *seal == key_index::seal(&metadata_chunks)),
-    );
-    let mut loader =
-        SnapshotLoader::with_stored_keys(limits, DiskStorage::new(tree, Some(header.keys), options));
-    for chunk in metadata_chunks {
-        loader.push_chunk(&chunk)?;
-    }
+
+    let storage = DiskStorage::new(tree.clone(), Some(header.keys), options);
+    let mut loader = SnapshotLoader::with_stored_keys(limits, storage);
+    let digest = metadata::read(&tree, header.chunks, |chunk| Ok(loader.push_chunk(chunk)?))?;
+    tree.set_indexed(tree.get(&key_index::SEAL_KEY)?.is_some_and(|seal| *seal == digest.seal()));
     Ok(loader.finish()?)
 }

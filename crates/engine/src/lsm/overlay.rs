@@ -80,7 +80,7 @@ impl Overlay {
         self.entries.is_empty() && self.cleared.is_empty()
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = (&Bytes, &Option<Record>)> {
+    pub(super) fn entries(&self) -> impl ExactSizeIterator<Item = (&Bytes, &Option<Record>)> {
         self.entries.iter()
     }
 

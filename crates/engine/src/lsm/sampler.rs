@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoding;
 use super::internals::{self, InternalValue, Table};
+use super::overlay::Overlay;
 use super::tables::Tables;
 
 /// Between half this many bytes and all of them are drawn, so the standard error is about 3 %.
@@ -20,6 +21,8 @@ const MAX_SAMPLES: usize = 400;
 const MAX_KEYS_BYTES: usize = 2 << 20;
 /// Compression is tried on this many bytes of each sample: a usual block.
 const TRIAL_BYTES: usize = 4 << 10;
+/// The number of such trials for a batch that is still in memory.
+const BATCH_TRIALS: u64 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Estimate {
@@ -148,6 +151,27 @@ fn try_compression(table: &Table, sample: &Sample) -> lsm_tree::Result<u64> {
         }
     }
 
-    let saved_bytes = values.len().saturating_sub(lz4_flex::block::compress(&values).len());
-    Ok(sample.bytes * saved_bytes as u64 / tried_bytes.max(1) as u64)
+    Ok(sample.bytes * saved_bytes(&values) / tried_bytes.max(1) as u64)
+}
+
+/// The same for a batch that is still in memory. Each trial stands for the values up to the next.
+pub(super) fn compressible_bytes(overlay: &Overlay) -> u64 {
+    let stratum_bytes = (overlay.bytes() / BATCH_TRIALS).max(TRIAL_BYTES as u64);
+    let mut trial = Vec::new();
+    let mut passed_bytes = 0;
+    let mut total = 0;
+    for record in overlay.entries().filter_map(|(_, record)| record.as_ref()) {
+        trial.extend(record.value.iter().take(TRIAL_BYTES - trial.len()));
+        passed_bytes += record.value.len() as u64;
+        if passed_bytes >= stratum_bytes {
+            total += passed_bytes * saved_bytes(&trial) / TRIAL_BYTES as u64;
+            passed_bytes = 0;
+            trial.clear();
+        }
+    }
+    total
+}
+
+fn saved_bytes(values: &[u8]) -> u64 {
+    values.len().saturating_sub(lz4_flex::block::compress(values).len()) as u64
 }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::fmt;
 
 use bytes::Bytes;
+use synod_protocol::ClusterVersion;
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
@@ -17,6 +18,7 @@ use super::error::retry_read;
 use super::flush::Flusher;
 use super::options::Options;
 use super::overlay::Overlay;
+use super::owner::StoreFormat;
 use super::parallel_io::{drop_in_background, read_parallel};
 use super::snapshot::DiskSnapshot;
 use super::span_counts::SpanCounts;
@@ -259,6 +261,20 @@ impl Storage for DiskStorage {
         if !self.has_checkpoint && self.frozen.is_none() && !self.live.is_empty() {
             self.spill();
         }
+    }
+
+    fn on_cluster_version(&mut self, version: ClusterVersion) {
+        // No release reads a store until `owner` names it, with the format of its first checkpoint.
+        // Once that has begun, the checkpoint writer decides.
+        let is_new = !self.has_checkpoint && self.frozen.is_none();
+        if is_new && StoreFormat::of(Some(version)) == StoreFormat::Compressed {
+            self.tree.allow_compression();
+        }
+    }
+
+    fn on_bulk_load(&mut self) {
+        // The source may be compressed, whatever the first keys look like, and fill a similar disk.
+        self.tree.request_compression();
     }
 
     fn snapshot(&self) -> DiskSnapshot {

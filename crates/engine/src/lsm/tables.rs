@@ -111,11 +111,12 @@ impl Tables {
         self.runs.iter().filter_map(|run| run.iter().map(block_bytes).max()).sum()
     }
 
-    /// The median length of the keys at which tables begin and end.
+    /// The median length of the users' keys at which tables begin and end.
     pub(super) fn usual_key_bytes(&self) -> usize {
         let ranges = self.all().map(|table| &table.metadata.key_range);
+        let keys = ranges.flat_map(|range| [range.min(), range.max()]);
         let mut lengths: Vec<usize> =
-            ranges.flat_map(|range| [range.min().len(), range.max().len()]).collect();
+            keys.filter(|key| encoding::has_user_key(key)).map(|key| key.len()).collect();
         lengths.sort_unstable();
         lengths.get(lengths.len().saturating_sub(1) / 2).copied().unwrap_or(0)
     }

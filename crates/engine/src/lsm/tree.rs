@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ pub(super) struct Tree(Arc<Shared>);
 
 struct Shared {
     folder: PathBuf,
-    /// It is locked for writing only to begin compression, under the `write_lock`.
+    /// It is locked for writing only to change the format of new tables, under the `write_lock`.
     tree: RwLock<AnyTree>,
     /// What readers see.
     tables: Mutex<Arc<Tables>>,
@@ -86,13 +86,15 @@ struct Shared {
     /// The cluster's limit for keys.
     max_key_bytes: u64,
     /// The size of the blocks of new tables.
-    block_bytes: usize,
+    block_bytes: AtomicUsize,
     /// The bytes of tables that batches have added since the last review.
     added_bytes: AtomicU64,
     /// Whether a merge has filled the disk since the last batch.
     has_filled_disk: AtomicBool,
     /// Whether releases that can't read compressed tables are kept out.
     may_compress: AtomicBool,
+    /// Whether new tables are to be compressed, once they may be.
+    wants_compression: AtomicBool,
     /// Whether the running merge could have been put off.
     is_optional: AtomicBool,
     /// Whether nobody waits for it.
@@ -133,27 +135,6 @@ fn sync(path: &Path) -> Result<(), EngineError> {
 impl Tree {
     /// Opens the tree in `folder`, or creates it. Everything in it is synced when this returns.
     pub(super) fn open(folder: &Path, options: Options, max_key_bytes: u64) -> Result<Tree, EngineError> {
-        Tree::load(folder, options, max_key_bytes, BLOCK_BYTES)
-    }
-
-    /// Opens the tree again with larger blocks, if keys of this length need them (I14). Nobody else
-    /// may have it yet.
-    pub(super) fn fit_blocks(&mut self, key_bytes: usize) -> Result<(), EngineError> {
-        let blocks_per_partition = (BLOCK_BYTES / key_bytes.max(1)).max(1);
-        let block_bytes =
-            (KEYS_PER_PINNED_KEY * key_bytes / blocks_per_partition).next_power_of_two().min(MAX_BLOCK_BYTES);
-        if block_bytes > self.0.block_bytes {
-            *self = Tree::load(self.folder(), self.0.options, self.0.max_key_bytes, block_bytes)?;
-        }
-        Ok(())
-    }
-
-    fn load(
-        folder: &Path,
-        options: Options,
-        max_key_bytes: u64,
-        block_bytes: usize,
-    ) -> Result<Tree, EngineError> {
         if let Ok(text) = std::fs::read_to_string(folder.join(CORRUPTION_MARKER)) {
             return Err(EngineError::Damaged(format!("this was found while it was in use: {}", text.trim())));
         }
@@ -169,7 +150,7 @@ impl Tree {
         let config = Config::new(folder, next.clone(), visible.clone())
             .with_compaction_filter_factory(Some(Arc::new(hook.clone())))
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
-            .data_block_size_policy(BlockSizePolicy::all(block_bytes as u32))
+            .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES as u32))
             // The crate's default would write tables that earlier releases can't read.
             .data_block_compression_policy(CompressionPolicy::disabled())
             .index_block_compression_policy(CompressionPolicy::disabled())
@@ -212,10 +193,11 @@ impl Tree {
             unsynced_bytes,
             options,
             max_key_bytes,
-            block_bytes,
+            block_bytes: BLOCK_BYTES.into(),
             added_bytes: 0.into(),
             has_filled_disk: false.into(),
             may_compress: false.into(),
+            wants_compression: false.into(),
             is_optional: false.into(),
             may_pause: false.into(),
             #[cfg(test)]
@@ -283,9 +265,29 @@ impl Tree {
         self.0.may_pause.store(may_pause, Relaxed);
     }
 
-    /// Lets the tree compress its tables, as soon as that pays.
+    /// Lets the tree compress its tables, as soon as that pays or is requested.
     pub(super) fn allow_compression(&self) {
         self.0.may_compress.store(true, Relaxed);
+    }
+
+    /// Has new tables compressed, as soon as that is allowed.
+    pub(super) fn request_compression(&self) {
+        self.0.wants_compression.store(true, Relaxed);
+    }
+
+    /// Gives new tables larger blocks, if keys of this length need them (I14).
+    pub(super) fn fit_blocks(&self, key_bytes: usize) {
+        let blocks_per_partition = (BLOCK_BYTES / key_bytes.max(1)).max(1);
+        let block_bytes =
+            (KEYS_PER_PINNED_KEY * key_bytes / blocks_per_partition).next_power_of_two().min(MAX_BLOCK_BYTES);
+        self.0.block_bytes.fetch_max(block_bytes, Relaxed);
+    }
+
+    fn apply_format(&self, tree: &mut AnyTree) {
+        internals::set_block_bytes(tree, self.0.block_bytes.load(Relaxed));
+        if self.0.may_compress.load(Relaxed) && self.0.wants_compression.load(Relaxed) {
+            internals::compress_new_tables(tree);
+        }
     }
 
     /// The bytes that batches have added since the last call.
@@ -376,6 +378,11 @@ impl Tree {
         let runs = self.inner().l0_run_count();
         if runs >= MAX_L0_RUNS {
             return Err(EngineError::Uncompacted { runs });
+        }
+
+        // A merge that this batch passes holds the tree. Then the next round of merges does this.
+        if let Ok(mut tree) = self.0.tree.try_write() {
+            self.apply_format(&mut tree);
         }
 
         let before_bytes = self.bytes();
@@ -497,8 +504,9 @@ impl Tree {
         let space = self.space(&mut rewrites.sampler)?;
         let write_lock = self.0.write_lock.exclusive();
         if space.is_worth_compressing() {
-            internals::compress_new_tables(&mut self.0.tree.write().unwrap_or_else(PoisonError::into_inner));
+            self.request_compression();
         }
+        self.apply_format(&mut self.0.tree.write().unwrap_or_else(PoisonError::into_inner));
 
         rewrites.skips = if occasion == Occasion::Defragment { 0 } else { rewrites.skips.saturating_sub(1) };
         if !space.is_worth_rewriting(occasion) {

@@ -2,6 +2,7 @@
 //! interrupts it.
 
 pub(crate) mod interrupted;
+mod metadata;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,8 @@ use crate::support::{Log, seeds};
 
 const LEARNER: LearnerId = LearnerId(2);
 const CLUSTER: ClusterId = ClusterId(77);
-const LIMITS: Limits = Limits { key_bytes: 4 << 10, value_bytes: 1 << 20, session_window: 6, sessions: 40 };
+const LIMITS: Limits =
+    Limits { key_bytes: 4 << 10, value_bytes: 1 << 20, session_window: 6, sessions: 100_000 };
 const OPTIONS: Options = Options { cache_bytes: 1 << 20, spill_bytes: 2 << 20, most_overlay_bytes: 8 << 20 };
 const FILE_OPTIONS: checkpoint_files::Options =
     checkpoint_files::Options { learner: LEARNER, limits: LIMITS, chunk_bytes: 700, seed: 1 };
@@ -73,7 +75,7 @@ fn in_memory(folder: &Path, max_bytes: u64) -> Result<Option<StateMachine<Memory
     })
 }
 
-fn save<S: Storage, W>(writer: &mut W, machine: &mut StateMachine<S>)
+pub(crate) fn save<S: Storage, W>(writer: &mut W, machine: &mut StateMachine<S>)
 where
     W: CheckpointWriter<Snapshot = S::Snapshot, Error: std::fmt::Debug>,
 {

@@ -1,6 +1,7 @@
 //! The disk engine's merges: they write little, give space back, and compress only when they may.
 
 mod interrupted;
+mod loads;
 pub(crate) mod read;
 mod store;
 mod written;

@@ -1,6 +1,6 @@
 //! When a learner moves from the memory engine to the disk engine. Nothing here does I/O.
 //!
-//! Two measures count. The size of the keys is about the same at all learners, so thresholds that
+//! Two measures count. The size of the state is about the same at all learners, so thresholds that
 //! differ by rank spread their moves without a protocol. What the process really uses also shows
 //! buffers, stacks, the allocator's waste, and the old values that snapshots keep.
 
@@ -22,11 +22,11 @@ struct Threshold {
     spread: u64,
 }
 
-/// Keys below this stay, whatever else fills the memory: the disk engine would take no less.
+/// A state below this stays, whatever else fills the memory: the disk engine would take no less.
 const WORTH_MOVING: Threshold = Threshold { first: 10, spread: 0 };
-/// Keys of this size move. A checkpoint under overwrites may double them.
+/// A state of this size moves. A checkpoint under overwrites may double it.
 const LARGE_STATE: Threshold = Threshold { first: 45, spread: 21 };
-/// So do smaller ones, if the process needs this much.
+/// So does a smaller one, if the process needs this much.
 const HIGH_USE: Threshold = Threshold { first: 70, spread: 15 };
 /// From here on, there is no room to convert beside the running learner.
 const TIGHT_USE: Threshold = Threshold { first: 82, spread: 6 };
@@ -51,7 +51,7 @@ pub(super) struct Facts {
     pub(super) limit_bytes: u64,
     /// What the whole process uses; 0 if that is unknown.
     pub(super) used_bytes: u64,
-    /// The memory of its keys, and of those that have arrived of a peer's snapshot.
+    /// The memory of its keys, leases and sessions, and of what has arrived of a peer's snapshot.
     pub(super) state_bytes: u64,
     pub(super) fetched_bytes: u64,
     /// The number of keys in both.

@@ -13,7 +13,7 @@ use synod_daemon::host;
 use synod_engine::conversion::{self, Contents};
 use synod_engine::lsm;
 use synod_journal::Directory;
-use synod_store::Storage;
+use synod_store::{SnapshotLoader, Storage};
 use tracing::{Span, info, warn};
 
 use super::checkpoint_thread::CheckpointThread;
@@ -232,11 +232,10 @@ impl EngineMove {
         let (report, result) = channel();
         let work = move || {
             // `directory` outlives the store, so that nobody opens that while it is still open.
-            let converted = span.in_scope(|| {
-                lsm::open_stores(directory.share(), config.id, config.limits, options).map(drop)
-            });
+            let converted = span
+                .in_scope(|| conversion::prepare_store(directory.share(), config.id, config.limits, options));
             // The learner may have closed meanwhile.
-            let _ = report.send(converted.map_err(|error| error.text));
+            let _ = report.send(converted.map_err(|error| error.to_string()));
         };
 
         self.stage = Stage::Converting(result);
@@ -265,7 +264,7 @@ impl EngineMove {
 fn facts_of<S: Storage>(learner: &Learner<S>, engine: Engine, usage: Usage) -> Facts {
     let state = &learner.state;
     let own: &S = state.machine.storage();
-    let fetched = learner.snapshot_receiver.fetched_keys();
+    let fetched = learner.snapshot_receiver.fetched_state();
     Facts {
         engine,
         version: state.version,
@@ -273,9 +272,9 @@ fn facts_of<S: Storage>(learner: &Learner<S>, engine: Engine, usage: Usage) -> F
         peers: state.peers().count() as u64,
         limit_bytes: usage.limit_bytes,
         used_bytes: usage.used_bytes,
-        state_bytes: own.memory_bytes(),
-        fetched_bytes: fetched.map_or(0, S::memory_bytes),
-        keys: own.len() + fetched.map_or(0, S::len),
+        state_bytes: state.machine.memory_bytes(),
+        fetched_bytes: fetched.map_or(0, SnapshotLoader::memory_bytes),
+        keys: own.len() + fetched.map_or(0, |loader| loader.storage().len()),
         can_convert: true,
     }
 }

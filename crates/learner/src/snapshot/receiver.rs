@@ -222,11 +222,11 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.download.as_ref().map_or(0, |download| download.bytes)
     }
 
-    /// The keys in those chunks.
+    /// The state in those chunks.
     #[cfg(feature = "daemon")]
-    pub(crate) fn fetched_keys(&self) -> Option<&S> {
+    pub(crate) fn fetched_state(&self) -> Option<&SnapshotLoader<S>> {
         let (_, loader) = self.download.as_ref()?.building.as_ref()?;
-        Some(loader.storage())
+        Some(loader)
     }
 
     pub(crate) fn status(&self) -> Option<SnapshotProgress> {

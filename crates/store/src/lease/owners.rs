@@ -16,6 +16,7 @@ use imbl::OrdMap;
 use synod_protocol::LeaseId;
 use synod_protocol::rights::Rights;
 
+use crate::footprint::entry_bytes;
 use crate::user_counts::UserCounts;
 
 /// The owner's name for leases of operators. No user can have this name.
@@ -32,6 +33,10 @@ pub(crate) struct LeaseOwners {
 impl LeaseOwners {
     pub(crate) fn get(&self, lease: LeaseId) -> Option<&str> {
         self.names.get(&lease).map(|name| &**name)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.names.len() as u64 * entry_bytes::<(LeaseId, Arc<str>)>()
     }
 
     /// The number of leases that the user `name` owns.

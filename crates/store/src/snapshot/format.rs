@@ -300,6 +300,17 @@ impl Encoder {
         })
     }
 
+    /// Copies an item of another snapshot.
+    pub(crate) fn copy(&mut self, item: &[u8]) -> bool {
+        self.item(item[0], |encoder| encoder.out.extend_from_slice(&item[1..]))
+    }
+
+    /// Returns the chunk, and begins the next one.
+    pub(crate) fn take_chunk(&mut self) -> Bytes {
+        let next = Encoder::new(self.items, self.digest, self.max_bytes);
+        std::mem::replace(self, next).out.into()
+    }
+
     /// The chunk, the number of items before the next chunk, and their digest.
     pub(crate) fn finish(self) -> (Bytes, u64, u64) {
         (self.out.into(), self.items, self.digest)

@@ -95,6 +95,8 @@ pub struct SnapshotLoader<S> {
     any_limits: bool,
     /// Whether the snapshot only counts its keys.
     is_keyless: bool,
+    /// Whether sessions and leases are left to the caller.
+    skips_tables: bool,
     /// The state on which a delta must build. It is the empty state for a full snapshot.
     base: Base,
     sessions: Sessions,
@@ -115,7 +117,8 @@ pub struct SnapshotLoader<S> {
 
 impl<S: Storage> SnapshotLoader<S> {
     /// Builds a state under `limits` in an empty storage.
-    pub fn new(limits: Limits, storage: S) -> SnapshotLoader<S> {
+    pub fn new(limits: Limits, mut storage: S) -> SnapshotLoader<S> {
+        storage.on_bulk_load();
         SnapshotLoader::on_top_of(StateMachine::new(limits, storage))
     }
 
@@ -129,6 +132,7 @@ impl<S: Storage> SnapshotLoader<S> {
             limits,
             any_limits: false,
             is_keyless: false,
+            skips_tables: false,
             base,
             sessions,
             leases: Leases::default(),
@@ -162,6 +166,17 @@ impl<S: Storage> SnapshotLoader<S> {
     /// Reads a snapshot that counts its keys, but has none.
     pub(crate) fn expecting_no_keys(self) -> SnapshotLoader<S> {
         SnapshotLoader { is_keyless: true, ..self }
+    }
+
+    /// From here on, sessions and leases are neither kept nor counted.
+    pub(crate) fn skip_tables(&mut self) {
+        self.skips_tables = true;
+    }
+
+    /// [`StateMachine::memory_bytes`] of what has come so far.
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> u64 {
+        self.storage.memory_bytes() + self.leases.memory_bytes() + self.sessions.memory_bytes()
     }
 
     /// The leases that have come so far: all of them, once the first key has.
@@ -242,6 +257,8 @@ impl<S: Storage> SnapshotLoader<S> {
 
     fn item(&mut self, item: Item<'_>) -> Result<(), SnapshotError> {
         match item {
+            Item::Session(id, _) if self.skips_tables => self.session_in_order(id),
+            Item::Lease(..) | Item::Owner(_) | Item::Attached(..) if self.skips_tables => Ok(()),
             Item::Header(header) => self.header(header),
             Item::Rights(rights) => {
                 let is_in_order = matches!(self.stage, Stage::Sessions(_, None));
@@ -316,6 +333,7 @@ impl<S: Storage> SnapshotLoader<S> {
             return self.check(false, "a cluster version in the wrong place");
         };
         header.apply_state.version = Some(version);
+        self.storage.on_cluster_version(version);
         self.check(version >= ClusterVersion::V3, "a cluster version that is no replicated state")?;
         // The keys of a newer version can be read, but no slot can be applied to its state.
         let is_supported = self.any_limits || version <= ClusterVersion::NEWEST;
@@ -463,7 +481,7 @@ impl<S: Storage> SnapshotLoader<S> {
         self.check(items == self.items, "an end after another number of items")?;
         self.compare(digest)?;
         self.check(
-            self.sessions.len() == header.sessions,
+            self.skips_tables || self.sessions.len() == header.sessions,
             "another number of sessions than the header says",
         )?;
         self.check(

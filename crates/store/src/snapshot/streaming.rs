@@ -1,11 +1,14 @@
-//! Reads a snapshot and its deltas without holding their keys, for an engine that loads them in
-//! bulk. The loader makes all its checks but those that need the keys: the engine must compare
-//! their number at the end.
+//! Reads a snapshot and its deltas without building their state, for an engine that loads them in
+//! bulk (I14). The loader checks order and digests. The engine must compare the number of keys at
+//! the end. Sessions and leases are validated when its store is opened.
 
-use synod_protocol::Slot;
-use synod_protocol::command::{KeyMetadata, Record};
+use std::collections::BTreeMap;
 
-use super::format::{Decoder, Item};
+use bytes::Bytes;
+use synod_protocol::command::{KeyMetadata, Record, SessionId};
+use synod_protocol::{ClusterVersion, Slot};
+
+use super::format::{Decoder, Encoder, Header, Item};
 use super::loader::{SnapshotError, SnapshotLoader};
 use crate::storage::{KeylessSnapshot, RecordRef, Storage};
 
@@ -33,34 +36,107 @@ impl SnapshotHead {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyCount(u64);
 
-impl<S: Storage> SnapshotLoader<S> {
-    /// [`Storage::memory_bytes`] of the keys that have come so far.
-    #[doc(hidden)]
-    pub fn key_memory_bytes(&mut self) -> u64 {
-        self.storage_mut().memory_bytes()
-    }
+/// What a [`SnapshotSplitter`] produces.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum SplitPart<'a> {
+    /// The final state has at least this cluster version.
+    Version(ClusterVersion),
+    /// The next chunk of the final state [without its keys](crate::StateSnapshot::without_keys).
+    Metadata(Bytes),
+    /// A change of a key. A deleted one has no record.
+    Key(&'a [u8], Option<RecordRef<'a>>),
 }
 
-impl SnapshotLoader<KeyCount> {
-    /// Takes the next chunk, and returns its keys in order. A deleted one has no record.
-    #[doc(hidden)]
-    pub fn stream_chunk<'a>(
+/// Splits a snapshot and its deltas into changes of keys, and the rest of their final state.
+///
+/// The last delta has all of that rest except for the unchanged sessions. So only the encoded
+/// sessions of its predecessors are held, and nothing at all of a snapshot without deltas.
+#[doc(hidden)]
+pub struct SnapshotSplitter {
+    /// The number of snapshots and deltas that haven't begun.
+    remaining: usize,
+    earlier_sessions: BTreeMap<SessionId, Box<[u8]>>,
+    /// Absent once the metadata is complete.
+    encoder: Option<Encoder>,
+}
+
+impl SnapshotSplitter {
+    /// For a chain of `length` snapshots and deltas.
+    pub fn new(length: usize, metadata_chunk_bytes: u64) -> SnapshotSplitter {
+        let encoder = Some(Encoder::new(0, 0, metadata_chunk_bytes));
+        SnapshotSplitter { remaining: length, earlier_sessions: BTreeMap::new(), encoder }
+    }
+
+    /// Has `loader` check the next chunk, and passes its parts to `emit`.
+    pub fn push(
         &mut self,
-        chunk: &'a [u8],
-    ) -> Result<impl Iterator<Item = (&'a [u8], Option<RecordRef<'a>>)> + use<'a>, SnapshotError> {
+        loader: &mut SnapshotLoader<KeyCount>,
+        chunk: &[u8],
+        emit: &mut dyn FnMut(SplitPart<'_>),
+    ) -> Result<(), SnapshotError> {
         if let Some(head) = SnapshotHead::of(chunk) {
-            *self.storage_mut() = KeyCount(head.keys);
+            *loader.storage_mut() = KeyCount(head.keys);
+            loader.skip_tables();
         }
-        self.push_chunk(chunk)?;
+        loader.push_chunk(chunk)?;
+        if let Some(version) = loader.apply_state().version {
+            emit(SplitPart::Version(version));
+        }
 
         let (mut decoder, _, _) = Decoder::new(chunk).expect("the loader has decoded it");
-        Ok(std::iter::from_fn(move || decoder.item()).filter_map(|(item, _)| {
-            if let Item::Key(key, record) = item {
-                return Some((key, Some(record)));
+        while let Some((item, bytes)) = decoder.item() {
+            self.remaining -= usize::from(matches!(item, Item::Header(_)));
+            if self.remaining == 0 {
+                self.merge_last(&item, bytes, emit);
+            } else if let Item::Session(id, _) = item {
+                self.earlier_sessions.insert(id, bytes.into());
+            } else if let Item::SessionEnded(id) = item {
+                self.earlier_sessions.remove(&id);
             }
-            let Item::KeyDeleted(key) = item else { return None };
-            Some((key, None))
-        }))
+
+            if let Item::Key(key, record) = item {
+                emit(SplitPart::Key(key, Some(record)));
+            } else if let Item::KeyDeleted(key) = item {
+                emit(SplitPart::Key(key, None));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds an item of the chain's last member to the metadata.
+    fn merge_last(&mut self, item: &Item<'_>, bytes: &[u8], emit: &mut dyn FnMut(SplitPart<'_>)) {
+        let Some(encoder) = &mut self.encoder else { return };
+        let mut write = |add: &dyn Fn(&mut Encoder) -> bool| {
+            while !add(encoder) {
+                emit(SplitPart::Metadata(encoder.take_chunk()));
+            }
+        };
+
+        // The unchanged sessions that sort before this item come first.
+        while let Some(earlier) = self.earlier_sessions.first_entry() {
+            if let Item::Session(id, _) | Item::SessionEnded(id) = item
+                && id <= earlier.key()
+            {
+                self.earlier_sessions.remove(id);
+                break;
+            }
+            if matches!(item, Item::Header(_) | Item::Rights(_) | Item::Quota(_)) {
+                break;
+            }
+            let unchanged = earlier.remove();
+            write(&|encoder| encoder.copy(&unchanged));
+        }
+
+        if let Item::Header(header) = item {
+            write(&|encoder| encoder.header(&Header { base: None, ..*header }));
+        } else if matches!(item, Item::Key(..) | Item::KeyDeleted(_) | Item::End(..)) {
+            write(&Encoder::end);
+            emit(SplitPart::Metadata(encoder.take_chunk()));
+            self.encoder = None;
+        } else if !matches!(item, Item::SessionEnded(_)) {
+            write(&|encoder| encoder.copy(bytes));
+        }
     }
 }
 
@@ -94,5 +170,59 @@ impl Storage for KeyCount {
 
     fn snapshot(&self) -> KeylessSnapshot {
         KeylessSnapshot(self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::cluster::Limits;
+    use synod_protocol::command::{BatchBuilder, Call, Command, Operation};
+
+    use super::*;
+    use crate::{Cursor, MemoryStorage, StateMachine};
+
+    fn apply(machine: &mut StateMachine<MemoryStorage>, command: Command<'_>) {
+        let mut batch = BatchBuilder::default();
+        batch.push(&command);
+        machine.apply(machine.applied().next(), &batch.finish().0);
+    }
+
+    #[test]
+    fn i10_the_sessions_of_a_chain_are_merged_whatever_each_delta_changes() {
+        // Each of two deltas leaves alone, uses or closes each of three sessions.
+        for mut choices in 0..3_usize.pow(6) {
+            let limits = Limits::default();
+            let mut machine = StateMachine::new(limits, MemoryStorage::default());
+            machine.assume_quota(Some(1 << 20));
+            (0..3).for_each(|nonce| apply(&mut machine, Command::Open { nonce }));
+
+            let mut chain = vec![machine.snapshot().chunk(&Cursor::start(), 4_096)];
+            for sequence in 1..=2 {
+                let base = machine.snapshot().delta_base();
+                for session in [1, 2, 3].map(|slot| SessionId { slot: Slot(slot), position: 0 }) {
+                    if let Some(&operation) = [Operation::KeepAlive, Operation::Close].get(choices % 3) {
+                        apply(&mut machine, Command::Call(Call { session, sequence, lowest: 1, operation }));
+                    }
+                    choices /= 3;
+                }
+                chain.push(machine.snapshot().delta_since(&base).chunk(&Cursor::start(), 4_096));
+            }
+
+            let mut splitter = SnapshotSplitter::new(chain.len(), 100);
+            let mut merged = SnapshotLoader::new(limits, MemoryStorage::default());
+            let mut emit = |part: SplitPart<'_>| {
+                if let SplitPart::Metadata(chunk) = part {
+                    merged.push_chunk(&chunk).unwrap();
+                }
+            };
+            let mut checked = StateMachine::new(limits, KeyCount::default());
+            for chunk in chain {
+                let mut loader = SnapshotLoader::on_top_of(checked);
+                splitter.push(&mut loader, &chunk.bytes, &mut emit).unwrap();
+                checked = loader.finish().unwrap();
+                assert_eq!(checked.memory_bytes(), 0, "I14: the sessions were loaded");
+            }
+            assert_eq!(merged.finish().unwrap(), machine);
+        }
     }
 }

@@ -10,15 +10,19 @@ use bytes::Bytes;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use synod_engine::Options;
 use synod_engine::checkpoint_files::CheckpointError;
-use synod_engine::conversion::{Contents, ConversionError, contents};
+use synod_engine::conversion::{Contents, ConversionError, contents, prepare_store};
 use synod_engine::lsm::find_owner;
+use synod_journal::Directory;
 
 use super::{
-    OPTIONS, Shape, copy_folder, folder, in_memory, names, on_disk, random_chain, save, shaped_chain, whole,
+    LEARNER, LIMITS, OPTIONS, Shape, copy_folder, folder, in_memory, names, on_disk, random_chain, save,
+    shaped_chain, whole,
 };
 use crate::support::seeds;
 
 const FOLDER: &str = "SYNOD_TEST_CONVERTED_FOLDER";
+/// If this is set, the store is not opened.
+pub(super) const PREPARE_ONLY: &str = "SYNOD_TEST_PREPARE_ONLY";
 const MEMORY_BYTES: u64 = 32 << 20;
 /// The exit code after [`ConversionError::NoRoom`].
 pub(crate) const NO_ROOM: i32 = 28;
@@ -30,6 +34,10 @@ fn converts_for_another_test() {
     let Ok(folder) = std::env::var(FOLDER) else { return };
     setrlimit(Resource::Data, Rlimit { current: Some(MEMORY_BYTES), maximum: Some(MEMORY_BYTES) }).unwrap();
 
+    if std::env::var_os(PREPARE_ONLY).is_some() {
+        return prepare_store(Directory::open(Path::new(&folder)).unwrap(), LEARNER, LIMITS, OPTIONS)
+            .unwrap();
+    }
     if std::env::var_os("INTERRUPT_BY").is_none() {
         // The first checkpoint adds the key index.
         let mut opened = on_disk(Path::new(&folder), OPTIONS).unwrap();
@@ -42,7 +50,7 @@ fn converts_for_another_test() {
     }
 }
 
-fn converter(folder: &Path) -> Command {
+pub(super) fn converter(folder: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", "conversion::interrupted::converts_for_another_test", "--nocapture"]);
     command.env(FOLDER, folder);

@@ -43,8 +43,12 @@ fn merges_for_another_test() {
 
 /// A store in which this kind of merge is due.
 fn prepare(folder: &Path, kind: Kind) -> Store {
-    let mut store = open(folder);
-    let content = if matches!(kind, Kind::Compression) { Content::Json } else { Content::Random };
+    // From version 6 on, JSON would be compressed from the start.
+    let (content, version) = match kind {
+        Kind::Compression => (Content::Json, ClusterVersion::V5),
+        Kind::SmallTables | Kind::Rewrite => (Content::Random, ClusterVersion::V6),
+    };
+    let mut store = Store::open(folder, SMALL, version);
     (0..200).for_each(|key| store.put(key, content, 1_000));
     store.save();
     store.tidy();
@@ -64,7 +68,10 @@ fn prepare(folder: &Path, kind: Kind) -> Store {
             (0..200).step_by(2).for_each(|key| store.delete(key));
             store.save();
         }
-        Kind::Compression => {}
+        Kind::Compression => {
+            store.upgrade();
+            store.save();
+        }
     }
     store
 }

@@ -7,13 +7,14 @@ use std::sync::mpsc::{Receiver, channel};
 use bytes::{Bytes, BytesMut};
 use lsm_tree::coding::Decode;
 use lsm_tree::table::block::Header;
+use synod_engine::checkpoint_files::{self, CheckpointFiles};
 use synod_engine::lsm::{OpenedDataDir, open_stores};
 use synod_engine::{CheckpointStep, CheckpointWriter, Options};
 use synod_journal::Directory;
 use synod_protocol::cluster::Limits;
-use synod_protocol::command::{BatchBuilder, BatchHeader, Call, Command, Operation, SessionId};
-use synod_protocol::{ClusterId, ClusterVersion, LearnerId, Slot};
-use synod_store::Cursor;
+use synod_protocol::command::{BatchBuilder, BatchHeader, Call, Command, KeyMetadata, Operation, SessionId};
+use synod_protocol::{ClusterId, ClusterVersion, LearnerId, Revision, Slot};
+use synod_store::{Cursor, MemoryStorage, SnapshotLoader, StateMachine, Storage};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Tables of 64 KiB.
@@ -52,6 +53,28 @@ impl Store {
         Store { version, ..store }
     }
 
+    fn load_into<S: Storage>(&self, storage: S) -> StateMachine<S> {
+        let mut loader = SnapshotLoader::new(Limits::default(), storage);
+        loader.push_chunk(&self.state()).unwrap();
+        loader.finish().unwrap()
+    }
+
+    /// A new learner that has fetched this state, and has no checkpoint yet.
+    pub(super) fn joined(&self, folder: &Path, options: Options) -> Store {
+        let mut store = Store::open(folder, options, self.version);
+        store.opened.machine = self.load_into(store.opened.machine.into_storage());
+        store
+    }
+
+    /// A learner that has converted a checkpoint of this state.
+    pub(super) fn converted(&self, folder: &Path) -> Store {
+        let options = checkpoint_files::Options::new(LearnerId(1), Limits::default(), 1);
+        let (mut files, _) = CheckpointFiles::open(Directory::open(folder).unwrap(), options).unwrap();
+        crate::conversion::save(&mut files, &mut self.load_into(MemoryStorage::default()));
+        drop(files);
+        Store::open(folder, self.options, self.version)
+    }
+
     pub(super) fn reopen(self) -> Store {
         drop(self.opened);
         Store::open(&self.folder, self.options, self.version)
@@ -76,14 +99,39 @@ impl Store {
             .apply(machine.applied().next(), &header.prepend_to(&[batch.finish().0], &mut BytesMut::new()));
     }
 
-    fn set(&mut self, key: u64, value: Option<&[u8]>) {
-        let key = &key.to_be_bytes()[..];
-        let operation = value.map_or(Operation::Delete { key }, |value| Operation::Put { key, value });
+    fn call(&mut self, operation: Operation<&[u8]>) {
         let session = SessionId { slot: Slot(1), position: 1 };
         let sequence = self.opened.machine.applied().0;
-        let before = self.opened.machine.revision();
         self.apply(Command::Call(Call { session, sequence, lowest: sequence, operation }));
+    }
+
+    fn set(&mut self, key: u64, value: Option<&[u8]>) {
+        let key = &key.to_be_bytes()[..];
+        let before = self.opened.machine.revision();
+        self.call(value.map_or(Operation::Delete { key }, |value| Operation::Put { key, value }));
         assert!(self.opened.machine.revision() > before, "the call was refused");
+    }
+
+    /// Restores a key with an empty value.
+    pub(super) fn restore(&mut self, key: &[u8]) {
+        let stamp = KeyMetadata { created: Revision(1), modified: Revision(1), version: 1 };
+        self.call(Operation::Restore { key, value: b"", stamp, backup: 1 });
+        assert!(self.opened.machine.get(key).is_some(), "the call was refused");
+    }
+
+    /// Writes a checkpoint that began before `meanwhile`.
+    pub(super) fn save_around(&mut self, meanwhile: impl FnOnce(&mut Store)) {
+        let snapshot = self.opened.machine.checkpoint();
+        let slot = snapshot.applied();
+        meanwhile(self);
+
+        let OpenedDataDir { machine, stores, .. } = &mut self.opened;
+        let mut step = stores.begin(snapshot, ClusterId(7), false).unwrap();
+        while let CheckpointStep::Wrote(_) = step {
+            step = stores.step().unwrap();
+        }
+        assert_eq!(step, CheckpointStep::Over(Some(slot)));
+        machine.checkpoint_done();
     }
 
     pub(super) fn put(&mut self, key: u64, content: Content, bytes: usize) {
@@ -111,13 +159,7 @@ impl Store {
 
     /// Writes a checkpoint, and merges nothing.
     pub(super) fn save(&mut self) {
-        let OpenedDataDir { machine, stores, .. } = &mut self.opened;
-        let mut step = stores.begin(machine.checkpoint(), ClusterId(7), false).unwrap();
-        while let CheckpointStep::Wrote(_) = step {
-            step = stores.step().unwrap();
-        }
-        assert_eq!(step, CheckpointStep::Over(Some(machine.applied())));
-        machine.checkpoint_done();
+        self.save_around(|_| {});
     }
 
     pub(super) fn tidy(&mut self) {
@@ -167,14 +209,16 @@ impl Store {
         fs::read(self.folder.join("owner")).unwrap()["format ".len()] - b'0'
     }
 
-    /// The tables whose first block has another length on disk than in memory.
-    pub(super) fn compressed_tables(&self) -> usize {
-        let first_block = |table| Header::decode_from(&mut fs::File::open(table).unwrap()).unwrap();
+    /// The header of each table's first block.
+    pub(super) fn first_blocks(&self) -> impl Iterator<Item = Header> {
         self.tables()
             .into_iter()
-            .map(first_block)
-            .filter(|it| it.data_length != it.uncompressed_length)
-            .count()
+            .map(|table| Header::decode_from(&mut fs::File::open(table).unwrap()).unwrap())
+    }
+
+    /// The tables whose first block has another length on disk than in memory.
+    pub(super) fn compressed_tables(&self) -> usize {
+        self.first_blocks().filter(|it| it.data_length != it.uncompressed_length).count()
     }
 }
 
