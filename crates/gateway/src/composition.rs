@@ -43,7 +43,9 @@ pub struct ServerPlan {
 pub fn serve(plan: ServerPlan, stop: Stop) -> BoxFuture<'static, Result<()>> {
     let ServerPlan { cluster, settings, roles, engine, gateway, gateway_settings, is_new_cluster } = plan;
     let host_whitelist = gateway_settings.host_whitelist.clone();
-    let clients = gateway.map(|address| Box::new(OnePort { address, settings: gateway_settings }) as _);
+    let clients = gateway.map(|address| {
+        Box::new(OnePort { address, settings: gateway_settings, memory_bytes: settings.memory_bytes }) as _
+    });
     synod_member::driver::run_from_file(
         from_file::ServerPlan { cluster, settings, roles, engine, clients, host_whitelist, is_new_cluster },
         stop,
@@ -54,6 +56,8 @@ pub fn serve(plan: ServerPlan, stop: Stop) -> BoxFuture<'static, Result<()>> {
 struct OnePort {
     address: String,
     settings: crate::settings::Settings,
+    /// The cluster file's setting.
+    memory_bytes: Option<u64>,
 }
 
 impl ClientPorts for OnePort {
@@ -62,6 +66,7 @@ impl ClientPorts for OnePort {
             vec![ListenConfig::new(&beside.cluster, &self.address).into()],
             &self.settings,
             TokenConfig::default(),
+            self.memory_bytes,
             beside,
         ))
     }
@@ -71,6 +76,7 @@ pub(crate) async fn open(
     ports: Vec<PortPlan>,
     settings: &crate::settings::Settings,
     tokens: TokenConfig,
+    memory_bytes: Option<u64>,
     beside: Beside,
 ) -> Result<Box<dyn Gateway>> {
     let all = Vec::from_iter(ports.iter().map(|port| port.config.address.as_str())).join(", ");
@@ -79,6 +85,7 @@ pub(crate) async fn open(
         ports,
         settings.clone(),
         tokens,
+        memory_bytes,
         Some(beside.probes),
         beside.registry,
     )

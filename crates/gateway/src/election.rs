@@ -19,6 +19,7 @@ use crate::authentication::identity::Login;
 use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, etcd_revision, key_value, parse_lease_id, parse_revision, require_key};
 use crate::error::EtcdError;
+use crate::limits::response_budget::Share;
 
 fn no_leader() -> EtcdError {
     EtcdError::Other(Status::unknown("election: no leader"))
@@ -128,21 +129,26 @@ pub(crate) fn observe(
     futures::stream::try_unfold((ctx, name, observer, None), |(ctx, name, mut observer, written)| async {
         drop(written);
         let mut reservation = ctx.limiter.empty_reservation();
+        let mut share = Share::new(&ctx.limiter);
         // The value counts until it is written, and the next one is asked for.
         let leader = loop {
             let leader = observer.next_ticket().await.map_err(EtcdError::from)?;
-            if reservation.grow_or_overdraw(leader.record.value.len()) {
+            let bytes = leader.record.value.len();
+            if share.add_buffer(bytes).is_ok() && reservation.grow_or_overdraw(bytes) {
                 break leader;
             }
             drop(leader);
+            drop(share);
             reservation.wait_for_overdraft().await?;
+            share = Share::for_stream(&ctx.limiter, bytes).await?;
+            share.rewind(0);
             observer = ctx.client.wait_queue(&name).observe();
         };
 
         let header = ctx.header(leader.record.stamp.modified);
         Ok(Some((
             LeaderResponse { header, kv: Some(key_value(leader)) },
-            (ctx, name, observer, Some(reservation)),
+            (ctx, name, observer, Some(reservation.with_share(share))),
         )))
     })
 }

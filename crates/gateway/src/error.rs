@@ -21,6 +21,12 @@ pub(crate) enum EtcdError {
     Busy,
     /// The results of a call exceed its caller's memory quota.
     MemoryQuota,
+    /// The response budget has too little free memory at the moment.
+    OverBudget,
+    /// The results of a call exceed the part of the response budget that one response may take.
+    ResponseTooLarge {
+        max_bytes: usize,
+    },
     NoLeader,
     /// The outcome is unknown: the call may have taken effect. Clients that get this read again.
     TimedOut,
@@ -151,7 +157,13 @@ impl From<EtcdError> for Status {
                 with_prefix(Code::OutOfRange, "mvcc: required revision is a future revision")
             }
             EtcdError::KeyNotFound => with_prefix(Code::InvalidArgument, "key not found"),
-            EtcdError::Busy => with_prefix(Code::ResourceExhausted, "too many requests"),
+            EtcdError::ResponseTooLarge { max_bytes } => Status::resource_exhausted(format!(
+                "the results would take too much memory: this server allows {max_bytes} bytes; read the keys outside a \
+                 transaction, or give the server more memory"
+            )),
+            EtcdError::Busy | EtcdError::OverBudget => {
+                with_prefix(Code::ResourceExhausted, "too many requests")
+            }
             EtcdError::MemoryQuota => Status::resource_exhausted(Refusal::MEMORY_QUOTA_EXCEEDED.to_string()),
             EtcdError::NoLeader => with_prefix(Code::Unavailable, "no leader"),
             EtcdError::TimedOut => with_prefix(Code::Unavailable, "request timed out"),

@@ -29,6 +29,7 @@ use crate::grpc::gzip::decompress;
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 use crate::limits::request_size::{LARGE_MESSAGE_BYTES, check_length, max_message_bytes, txn_memory_bytes};
+use crate::limits::response_budget::Share;
 
 /// Size of the prefix before each message.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -286,15 +287,21 @@ pub(crate) fn unary(message: &impl Message) -> Result<Response<Body>, Status> {
 }
 
 /// Responds to a call that has taken effect and can't be repeated. If the response exceeds the
-/// caller's memory quota, the outcome is reported as unknown.
+/// caller's memory quota or the response budget, the outcome is reported as unknown. `share` is
+/// what the call holds for its results already.
 pub(crate) fn unary_charged(
     limiter: &Arc<CallerLimiter>,
     message: &impl Message,
+    share: Option<Share>,
 ) -> Result<Response<Body>, Status> {
     match message.encoded_len() {
         ..=SMALL_MESSAGE_BYTES => unary(message),
         bytes => {
-            Ok(limiter.reserve(bytes).map_err(|_| EtcdError::TimedOut)?.attach_to_response(unary(message)?))
+            let mut share = share.unwrap_or_else(|| Share::new(limiter));
+            share.rewind(0);
+            share.add_buffer(bytes).map_err(|_| EtcdError::TimedOut)?;
+            let reservation = limiter.reserve(bytes).map_err(|_| EtcdError::TimedOut)?;
+            Ok(reservation.with_share(share).attach_to_response(unary(message)?))
         }
     }
 }
@@ -367,8 +374,8 @@ mod tests {
         let frames = Vec::from_iter(bytes.iter().map(|byte| Frame::data(Bytes::from(vec![*byte]))));
         let body = respond(stream::iter(frames)).into_body();
         let request = Request::post("/").header("grpc-encoding", encoding).body(body).unwrap();
-        let limiter =
-            crate::limits::Limiters::new(&Default::default()).of(crate::limits::Caller::User("u".into()));
+        let limiter = crate::limits::Limiters::new(&Default::default(), u64::MAX)
+            .of(crate::limits::Caller::User("u".into()));
         RequestReader::new(&limiter, None, request.into(), 100).unary().await.map_err(|status| status.code())
     }
 

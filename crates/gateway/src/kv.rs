@@ -16,3 +16,5 @@ mod txn_plan;
 mod txn_replay;
 mod txn_validation;
 mod write;
+
+pub(crate) use range::split_page;

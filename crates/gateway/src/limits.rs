@@ -3,12 +3,14 @@
 //!
 //! Each caller has one [`CallerLimiter`] for all its connections and threads. [`fair_scheduling`]
 //! divides the gateway's time, and [`memory_quota`] its memory. [`request_size`] bounds single
-//! requests, and [`login_rate_limit`] slows password guessing.
+//! requests, and [`login_rate_limit`] slows password guessing. The [`response_budget`] bounds the
+//! responses of all callers together.
 
 mod fair_scheduling;
 pub(crate) mod login_rate_limit;
 pub(crate) mod memory_quota;
 pub(crate) mod request_size;
+pub(crate) mod response_budget;
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -23,6 +25,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::util::lock;
+use response_budget::{CallerUsage, ResponseBudget};
 
 /// How long a caller's authorization for large requests is cached.
 const AUTHORIZATION_TTL: Duration = Duration::from_secs(10);
@@ -31,6 +34,9 @@ const MAX_OVERDRAFTS: usize = 4;
 /// A caller may fetch one batch of the history at once for each so many bytes of its quota. A batch
 /// has about a quarter of them.
 const QUOTA_BYTES_PER_FETCH: usize = 8 << 20;
+/// For each so many bytes of memory, a process runs one history fetch and one offloaded job at
+/// once.
+const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
 
 /// The unit of fair scheduling and of the memory quota.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,6 +53,11 @@ pub(crate) struct Limiters {
     callers: Mutex<HashMap<Caller, Weak<CallerLimiter>>>,
     /// The memory quota of each caller: the tuning key `held_bytes`.
     quota_bytes: usize,
+    responses: ResponseBudget,
+    /// Permits to fetch a batch of the history, for all callers together.
+    history_fetches: Semaphore,
+    /// Permits for jobs on other threads, each of which has a stack and a copy of its message.
+    offloaded_jobs: Arc<Semaphore>,
 }
 
 /// The limits of one caller, across all its connections.
@@ -62,6 +73,7 @@ pub(crate) struct CallerLimiter {
     list_bytes: AtomicUsize,
     /// The caller's memory in use.
     reserved_bytes: AtomicUsize,
+    responses: CallerUsage,
     /// Permits for responses that exceed the memory quota.
     overdrafts: Arc<Semaphore>,
     /// Permits for watch events that exceed the memory quota.
@@ -81,9 +93,18 @@ pub(crate) struct CallerLimiter {
 }
 
 impl Limiters {
-    pub(crate) fn new(tuning: &Tuning) -> Arc<Limiters> {
+    /// The limiters of a process with this memory limit.
+    pub(crate) fn new(tuning: &Tuning, memory_bytes: u64) -> Arc<Limiters> {
         let quota_bytes = usize::try_from(tuning.held_bytes).unwrap_or(usize::MAX);
-        Arc::new(Limiters { quantum_bytes: quantum_bytes(tuning), callers: Mutex::default(), quota_bytes })
+        let max_jobs = (memory_bytes / MEMORY_BYTES_PER_JOB).clamp(2, 1 << 20) as usize;
+        Arc::new(Limiters {
+            quantum_bytes: quantum_bytes(tuning),
+            callers: Mutex::default(),
+            quota_bytes,
+            responses: ResponseBudget::new(memory_bytes),
+            history_fetches: Semaphore::new(max_jobs),
+            offloaded_jobs: Semaphore::new(max_jobs).into(),
+        })
     }
 
     /// The limiter of a caller. It lives for as long as a context or a reservation refers to it.
@@ -105,6 +126,7 @@ impl Limiters {
             list_window: Semaphore::new(fair_scheduling::LIST_WINDOW_BYTES),
             list_bytes: 0.into(),
             reserved_bytes: 0.into(),
+            responses: CallerUsage::default(),
             overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
             watch_overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
             history_fetches: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_FETCH).clamp(2, 1 << 20)),
@@ -139,7 +161,7 @@ mod tests {
     use super::*;
 
     fn callers() -> [Arc<CallerLimiter>; 3] {
-        let shared = Limiters::new(&Tuning { held_bytes: 100_000, ..Tuning::default() });
+        let shared = Limiters::new(&Tuning { held_bytes: 100_000, ..Tuning::default() }, u64::MAX);
         [1, 1, 2].map(|last| shared.of(Caller::Address([127, 0, 0, last].into())))
     }
 

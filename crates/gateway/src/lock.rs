@@ -12,6 +12,7 @@ use crate::authentication::identity::Login;
 use crate::context::CallContext;
 use crate::convert::{parse_lease_id, require_key};
 use crate::error::EtcdError;
+use crate::limits::response_budget::Share;
 
 /// The TTL of a lock whose request names no lease.
 const DEFAULT_LEASE_TTL: Duration = Duration::from_secs(60);
@@ -29,7 +30,7 @@ impl CallContext {
     pub(crate) async fn unlock(&self, request: UnlockRequest) -> Result<UnlockResponse, EtcdError> {
         require_key(&request.key)?;
         let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
-        Ok(UnlockResponse { header: self.delete_range(delete).await?.header })
+        Ok(UnlockResponse { header: self.delete_range(delete, &mut Share::new(&self.limiter)).await?.header })
     }
 
     /// Waits until the caller's ticket is first in the queue. From then on the ticket stays, so the

@@ -150,8 +150,13 @@ async fn run(flags: Flags) -> Result<()> {
     }
     check_gateway_credentials(&cluster)?;
 
-    let server =
-        Server::bind_with(&cluster, vec![ListenConfig::new(&cluster, &listen)], flags.settings).await;
+    let server = Server::bind_in_memory_limit(
+        &cluster,
+        vec![ListenConfig::new(&cluster, &listen)],
+        flags.settings,
+        settings.memory_bytes,
+    )
+    .await;
     let server =
         server.with_context(|| format!("cannot listen at {listen}: choose another address with --listen"))?;
 

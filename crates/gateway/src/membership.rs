@@ -108,8 +108,16 @@ fn member(cluster: &Cluster, client_ur_ls: Vec<String>) -> Member {
     Member { id: stable_id(cluster, &name), name, peer_ur_ls, client_ur_ls, is_learner: false }
 }
 
-/// Where clients reach a gateway that listens at `bound`.
-async fn advertised_address(cluster: &Cluster, bound: SocketAddr) -> String {
+/// The port that stands for a gateway in the member list.
+pub(crate) struct FirstPort<'a> {
+    pub(crate) scheme: &'a str,
+    /// Its address as the operator has written it.
+    pub(crate) typed: &'a str,
+    pub(crate) bound: SocketAddr,
+}
+
+/// Where clients reach a gateway that listens at this port.
+async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: &FirstPort<'_>) -> String {
     let is_wildcard = bound.ip().is_unspecified();
     for listed in cluster.gateways.iter().filter(|listed| is_connectable(listed)) {
         for candidate in lookup_host(listed)
@@ -126,7 +134,9 @@ async fn advertised_address(cluster: &Cluster, bound: SocketAddr) -> String {
     }
 
     if !is_wildcard {
-        return bound.to_string();
+        // A certificate has the host's name, and not the address to which that resolves.
+        let name = typed.rsplit_once(':').map(|(name, _)| name).filter(|name| !name.contains(':'));
+        return name.map_or_else(|| bound.to_string(), |name| format!("{name}:{}", bound.port()));
     }
 
     // Use the local address of the route to a learner. Connecting a UDP socket sends nothing.
@@ -142,11 +152,11 @@ async fn advertised_address(cluster: &Cluster, bound: SocketAddr) -> String {
 }
 
 impl Membership {
-    /// The membership of a gateway that listens at `bound`, with this URL scheme.
+    /// The membership of a gateway that listens at `port`, in a process with this memory limit.
     pub(crate) async fn new(
         cluster: &ScopedCluster,
-        scheme: &str,
-        bound: SocketAddr,
+        port: FirstPort<'_>,
+        memory_bytes: u64,
         settings: Settings,
         probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
@@ -154,7 +164,7 @@ impl Membership {
         let mut urls = settings.advertise_client_urls.clone();
         urls.retain(|url| is_connectable(url));
         if urls.is_empty() {
-            urls.push(format!("{scheme}://{}", advertised_address(cluster, bound).await));
+            urls.push(format!("{}://{}", port.scheme, advertised_address(cluster, &port).await));
         }
 
         let host = synod_console::host_check::own_name();
@@ -178,7 +188,7 @@ impl Membership {
             member_id: card.id,
             names,
             poller: ClusterPoller::new(),
-            limiters: Limiters::new(&cluster.tuning),
+            limiters: Limiters::new(&cluster.tuning, memory_bytes),
             card,
             probes,
             registry,
@@ -356,5 +366,17 @@ impl Membership {
                 && Member::decode(card.bytes).is_ok_and(|member| member.id == self.member_id)
         };
         self.leader() == self.member_id && !self.poller.cards().into_iter().any(precedes)
+    }
+}
+
+#[tokio::test]
+async fn an_unlisted_gateway_advertises_the_host_that_was_typed() {
+    for (typed, bound, advertised) in [
+        ("s4.example:2379", "10.0.0.4:2379", "s4.example:2379"),
+        ("localhost:0", "127.0.0.1:77", "localhost:77"),
+        ("::1:77", "[::1]:77", "[::1]:77"),
+    ] {
+        let port = FirstPort { scheme: "http", typed, bound: bound.parse().unwrap() };
+        assert_eq!(advertised_address(&Cluster::example((1, 1, 1), ""), &port).await, advertised);
     }
 }

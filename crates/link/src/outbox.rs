@@ -19,6 +19,8 @@ use crate::stream::Outgoing;
 
 /// Maximum slices in one write.
 const MAX_SLICES: usize = 1024;
+/// A head of this size is worth an allocation. Replies to clients have their values in the head.
+const LARGE_HEAD_BYTES: usize = 256 << 10;
 /// Bytes of written heads that may stay in the buffer before it is compacted.
 const MAX_WRITTEN_HEAD_BYTES: usize = 256 << 10;
 
@@ -71,6 +73,12 @@ impl Outbox {
         self.queued_bytes
     }
 
+    /// Whether the peer runs in this process, and so shares its memory.
+    #[doc(hidden)]
+    pub fn is_in_process(&self) -> bool {
+        self.half.is_pipe()
+    }
+
     /// Adds a message. The next flush writes it.
     pub fn push(&mut self, message: &Message) {
         if let Message::Client(ToClient::Seen(QueryReply { id, slot, sight: QueryResult::Part(page) })) =
@@ -84,7 +92,14 @@ impl Outbox {
                 self.values.push(value.bytes().clone());
             }
         });
-        self.queue_heads(start);
+
+        // Behind a backlog, a large head gets its own buffer. The shared one would double in size,
+        // and keep the bytes that are already written (I14).
+        if start >= LARGE_HEAD_BYTES && self.heads.len() - start >= LARGE_HEAD_BYTES {
+            self.values.insert(0, self.heads.split_off(start).into());
+        } else {
+            self.queue_heads(start);
+        }
         for value in self.values.drain(..) {
             self.queued_bytes += value.len();
             self.segments.push_back(Segment::Value(value));
@@ -355,6 +370,25 @@ mod tests {
         }
         assert_eq!(outbox.queued_bytes(), 7);
         assert_eq!(received, expected[..expected.len() - 7]);
+    }
+
+    #[tokio::test]
+    async fn i14_a_backlog_of_large_heads_does_not_grow_the_shared_buffer() {
+        use synod_protocol::message::{RangeQuery, ToLearner};
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut outbox = Outbox::new(stream::plain(crate::Socket::Tcp(stream)).1);
+        let mut expected = Vec::new();
+        for bytes in [LARGE_HEAD_BYTES, 9].repeat(10) {
+            let message = Message::Learner(ToLearner::Look(RangeQuery::gateways(vec![7; bytes].into())));
+            wire::encode_frame(&message, &mut expected, &mut |_| {});
+            outbox.push(&message);
+        }
+
+        let queued = Vec::from_iter((0..outbox.segments.len()).flat_map(|at| outbox.slice(at).to_vec()));
+        assert!(queued == expected && outbox.queued_bytes() == expected.len());
+        assert!(outbox.heads.capacity() < 5 * LARGE_HEAD_BYTES);
     }
 
     #[tokio::test]

@@ -13,6 +13,7 @@ mod neighbours;
 mod outages;
 mod packed;
 mod receipts;
+mod response_budget;
 pub(crate) mod server;
 mod shared_leases;
 mod shortcuts;

@@ -80,7 +80,8 @@ mod tests {
 
     /// The result, and how often the task yielded.
     fn run(compressed: &[u8], max_bytes: usize, held_bytes: u64) -> (Result<Vec<u8>, Code>, usize) {
-        let limiter = Limiters::new(&Tuning { held_bytes, ..Tuning::default() }).of(Caller::User("u".into()));
+        let limiter =
+            Limiters::new(&Tuning { held_bytes, ..Tuning::default() }, u64::MAX).of(Caller::User("u".into()));
         let mut work = std::pin::pin!(decompress(compressed, max_bytes, &limiter, None));
         let (yields, result) =
             (0..).find_map(|yields| Some((yields, work.as_mut().now_or_never()?))).unwrap();

@@ -20,6 +20,7 @@ use crate::error::EtcdError;
 use crate::kv::range_options::{
     is_filtered, is_key_order, limits_before_sorting, matches_filters, read_consistency,
 };
+use crate::limits::response_budget::Share;
 use crate::list_keeper::ListKeeper;
 use crate::membership::Membership;
 
@@ -65,6 +66,8 @@ pub(crate) struct RangeCursor {
     remaining: u64,
     /// The maximum number of keys in the next page, if pages are the messages of a stream.
     chunk_keys: Option<usize>,
+    /// The most data that one reply of a learner brings.
+    reply_bytes: usize,
 }
 
 impl RangeCursor {
@@ -92,6 +95,7 @@ impl RangeCursor {
             total: None,
             remaining,
             chunk_keys: None,
+            reply_bytes: ctx.streamed_list_bytes() / 2,
         }
     }
 
@@ -199,19 +203,33 @@ impl KeyOrderPager {
     }
 
     /// The next page. Don't call it again after the page with a header.
-    pub(crate) async fn next(&mut self) -> Result<RangeResponse, EtcdError> {
-        if self.cursor.request.serializable && self.cursor.last.is_none() {
-            return Box::pin(self.first_local_page()).await;
+    ///
+    /// The first page charges `share` for itself and for the buffers of all later pages, so those
+    /// never fail for lack of memory.
+    pub(crate) async fn next(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
+        if self.cursor.last.is_some() {
+            return self.read_page(None).await;
         }
-        self.read_page().await
+
+        let page = if self.cursor.request.serializable {
+            Box::pin(self.first_local_page(share.as_deref_mut())).await?
+        } else {
+            self.read_page(share.as_deref_mut()).await?
+        };
+        if let Some(share) = share
+            && page.header.is_none()
+        {
+            share.add_buffer(self.cursor.reply_bytes)?;
+        }
+        Ok(page)
     }
 
     /// The first page of a serializable read, from a learner that has reached the high-water mark.
-    async fn first_local_page(&mut self) -> Result<RangeResponse, EtcdError> {
+    async fn first_local_page(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         let start = self.cursor.clone();
         loop {
             let mark = start.membership.poller().high_water().get();
-            let page = self.read_page().await;
+            let page = self.read_page(share.as_deref_mut()).await;
             let is_behind = match (parse_revision(start.request.revision), &page) {
                 (None, Ok(_)) => self.cursor.request.revision < etcd_revision(mark),
                 // etcd's STM reads at the revision that another member has just reported.
@@ -243,7 +261,7 @@ impl KeyOrderPager {
         Ok(None)
     }
 
-    async fn read_page(&mut self) -> Result<RangeResponse, EtcdError> {
+    async fn read_page(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         let mut page = RangeResponse::default();
         let mut bytes = 0;
         if self.cursor.request.count_only {
@@ -251,6 +269,10 @@ impl KeyOrderPager {
         }
 
         while let Some(kv) = self.next_match().await? {
+            if let Some(share) = &mut share {
+                share.add_buffer(memory_bytes(&kv))?;
+            }
+
             let cursor = &mut self.cursor;
             let is_full = bytes >= PAGE_BYTES.get() || Some(page.kvs.len()) == cursor.chunk_keys;
             if is_full && cursor.remaining > 0 {

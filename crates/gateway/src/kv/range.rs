@@ -20,8 +20,9 @@ use crate::kv::pagination::{KEY_OVERHEAD_BYTES, KeyOrderPager, PAGE_BYTES, Range
 use crate::kv::range_options::{
     build_range_response, is_filtered, is_key_order, read_consistency, validate_range,
 };
-use crate::kv::sorted_range::SortedPager;
+use crate::kv::sorted_range::{PASS_BYTES, SortedPager};
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use crate::limits::response_budget::Share;
 
 /// Maximum bytes of keys and values in a response that is collected in memory.
 const MAX_BYTES: usize = 512 << 20;
@@ -51,12 +52,22 @@ impl RangePager {
         }
     }
 
-    /// The next page. Don't call it again after the page with a header.
-    pub(crate) async fn next(&mut self) -> Result<RangeResponse, EtcdError> {
+    /// The next page, as in [`KeyOrderPager::next`].
+    pub(crate) async fn next(&mut self, share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         match self {
-            RangePager::KeyOrderPager(rest) => rest.next().await,
-            RangePager::SortedPager(rest) => rest.next().await,
+            RangePager::KeyOrderPager(rest) => rest.next(share).await,
+            RangePager::SortedPager(rest) => rest.next(share).await,
         }
+    }
+
+    /// The next page of a range that is collected in memory.
+    pub(crate) async fn next_result(&mut self, share: &mut Share) -> Result<RangeResponse, EtcdError> {
+        let page = self.next(Some(share)).await?;
+        if page.header.is_some() {
+            share.rewind(share.result_bytes());
+        }
+        share.add_result(page.kvs.iter().map(memory_bytes).sum())?;
+        Ok(page)
     }
 
     /// A second pager over the same remaining pages.
@@ -73,7 +84,7 @@ impl RangePager {
         let keeper = self.in_key_order().map(KeyOrderPager::keeper);
         stream::try_unfold(Some((self, keeper)), |rest| async {
             let Some((mut pager, keeper)) = rest else { return Ok(None) };
-            let page = pager.next().await?;
+            let page = pager.next(None).await?;
             if let Some((keeper, pager)) = keeper.as_ref().zip(pager.in_key_order()) {
                 keeper.follow(pager.list());
             }
@@ -92,7 +103,11 @@ impl RangePager {
 
 impl CallContext {
     /// Reads a range into one response in memory.
-    pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, EtcdError> {
+    pub(crate) async fn range(
+        &self,
+        request: RangeRequest,
+        share: &mut Share,
+    ) -> Result<RangeResponse, EtcdError> {
         validate_range(&request)?;
         if request.range_end.is_empty() && parse_revision(request.revision).is_none() {
             let key = request.key.clone();
@@ -103,28 +118,33 @@ impl CallContext {
             if mark.is_none_or(|mark| revision >= mark) {
                 let found = record.map(|record| KeyValue { key, record });
                 let mut response = build_range_response(&request, found.into_iter().map(key_value).collect());
+                share.add_result(response.kvs.iter().map(memory_bytes).sum())?;
                 response.header = self.header(revision);
                 return Ok(response);
             }
         }
-        Box::pin(self.collect_range(&request)).await
+        Box::pin(self.collect_range(&request, share)).await
     }
 
     /// Reads a range and its header together, so that they share a quorum read.
-    async fn collect_range(&self, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
+    async fn collect_range(
+        &self,
+        request: &RangeRequest,
+        share: &mut Share,
+    ) -> Result<RangeResponse, EtcdError> {
         let pager = RangePager::new(RangeCursor::new(self, request.clone(), ResponseHeader::default()));
-        let (header, response) = join(self.range_header(request), Self::collect_pages(pager)).await;
+        let (header, response) = join(self.range_header(request), Self::collect_pages(pager, share)).await;
         let (mut header, response) = (header?, response?);
         header.revision = header.revision.max(response.header.unwrap_or_default().revision);
         Ok(RangeResponse { header: Some(header), ..response })
     }
 
     /// Collects all pages, as a transaction needs them.
-    async fn collect_pages(mut pager: RangePager) -> Result<RangeResponse, EtcdError> {
+    async fn collect_pages(mut pager: RangePager, share: &mut Share) -> Result<RangeResponse, EtcdError> {
         let mut kvs = Vec::new();
         let mut bytes = 0;
         loop {
-            let page = pager.next().await?;
+            let page = pager.next_result(share).await?;
             bytes += page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
             kvs.extend(page.kvs);
             if page.header.is_some() {
@@ -144,15 +164,19 @@ impl CallContext {
 
     /// Starts a paginated read, and returns its first page too. At an older revision, that shares a
     /// quorum read with the header.
-    async fn first_page(&self, request: RangeRequest) -> Result<(RangeResponse, RangePager), EtcdError> {
+    async fn first_page(
+        &self,
+        request: RangeRequest,
+        share: &mut Share,
+    ) -> Result<(RangeResponse, RangePager), EtcdError> {
         if request.revision <= 0 || request.serializable || !is_key_order(&request) {
             let mut pager = self.pager(request).await?;
-            return Ok((pager.next().await?, pager));
+            return Ok((pager.next(Some(share)).await?, pager));
         }
 
         validate_range(&request)?;
         let mut pager = Box::new(RangeCursor::new(self, request.clone(), ResponseHeader::default()).pager());
-        let (header, first) = join(self.range_header(&request), pager.next()).await;
+        let (header, first) = join(self.range_header(&request), pager.next(Some(share))).await;
         let (header, mut first) = (header?, first?);
         pager.set_header(header, &mut first);
         Ok((first, RangePager::KeyOrderPager(pager)))
@@ -180,10 +204,11 @@ impl CallContext {
     }
 
     /// Returns a short response whole, or the start of a long one and a pager for its rest. The
-    /// reservation covers what is buffered.
+    /// reservation and `share` cover what is buffered.
     pub(crate) async fn begin_range(
         &self,
         request: RangeRequest,
+        share: &mut Share,
     ) -> Result<(RangeResponse, Option<RangePager>, Reservation), EtcdError> {
         let mut reservation = self.limiter.empty_reservation();
         // Sorting allocates its memory before the first page.
@@ -192,13 +217,19 @@ impl CallContext {
         let mut restarts = 0..MAX_RESTARTS;
 
         loop {
+            share.rewind(0);
             if needs_overdraft {
                 needs_overdraft = false;
+                share.trim();
                 reservation.wait_for_overdraft().await?;
             }
-            match self.buffer_range(request.clone(), &mut reservation).await {
+            match self.buffer_range(request.clone(), &mut reservation, share).await {
                 Ok(Some((first, rest))) => return Ok((first, rest, reservation)),
                 Ok(None) => needs_overdraft = true,
+                Err(EtcdError::OverBudget) => {
+                    reservation.release_bytes();
+                    share.wait_to_retry(0).await?;
+                }
                 // A compaction has overtaken the revision at which the first page was read.
                 Err(EtcdError::Compacted) if request.revision <= 0 && restarts.next().is_some() => {
                     reservation.release_bytes();
@@ -213,46 +244,70 @@ impl CallContext {
         &self,
         request: RangeRequest,
         reservation: &mut Reservation,
+        share: &mut Share,
     ) -> Result<Option<(RangeResponse, Option<RangePager>)>, EtcdError> {
         let mut try_reserve = |page: &RangeResponse| {
             reservation.grow_or_overdraw(2 * page.encoded_len() + KEY_OVERHEAD_BYTES * page.kvs.len())
         };
         if request.range_end.is_empty() {
-            return Ok(Some((self.range(request).await?, None)).filter(|(all, _)| try_reserve(all)));
+            return Ok(Some((self.range(request, share).await?, None)).filter(|(all, _)| try_reserve(all)));
         }
 
         let mut permit = self.limiter.begin_list().await;
-        let (first, mut pager) = self.first_page(request).await?;
+        let (first, mut pager) = self.first_page(request, share).await?;
         let mut first = Some(first);
         let mut kvs = Vec::new();
         for _ in 0..BUFFERED_PAGES.get() {
-            let page = if let Some(first) = first.take() { first } else { pager.next().await? };
+            let page = match first.take() {
+                Some(first) => first,
+                None if share.add_optional_buffer(self.max_page_bytes()) => pager.next(None).await?,
+                None => break,
+            };
             permit.add(page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
             if !try_reserve(&page) {
                 return Ok(None);
             }
             kvs.extend(page.kvs);
             if page.header.is_some() {
+                share.rewind(0);
+                share.add_buffer(kvs.iter().map(memory_bytes).sum())?;
                 return Ok(Some((RangeResponse { kvs, ..page }, None)));
             }
         }
         Ok(Some((RangeResponse { kvs, ..RangeResponse::default() }, Some(pager))))
     }
 
+    /// A page may exceed its size by one value.
+    fn max_page_bytes(&self) -> usize {
+        PAGE_BYTES.get() + self.value_limit() as usize
+    }
+
     /// Serves Range, whose response is one message.
     pub(crate) async fn range_unary(&self, request: RangeRequest) -> Result<Response<Body>, Status> {
+        let mut share = Share::new(&self.limiter);
         if request.range_end.is_empty() {
-            let response = self.range(request.clone()).await?;
-            let bytes @ SMALL_MESSAGE_BYTES.. = response.encoded_len() else { return grpc::unary(&response) };
-            let mut reservation = self.limiter.empty_reservation();
-            if reservation.grow_or_overdraw(bytes) {
-                return Ok(reservation.attach_to_response(grpc::unary(&response)?));
+            match self.range(request.clone(), &mut share).await {
+                Ok(response) => {
+                    let bytes @ SMALL_MESSAGE_BYTES.. = response.encoded_len() else {
+                        return grpc::unary(&response);
+                    };
+                    let mut reservation = self.limiter.empty_reservation();
+                    if reservation.grow_or_overdraw(bytes) {
+                        return Ok(reservation.with_share(share).attach_to_response(grpc::unary(&response)?));
+                    }
+                }
+                Err(EtcdError::OverBudget) => share.wait_to_retry(0).await?,
+                Err(error) => return Err(error.into()),
             }
         }
+
         Box::pin(async {
-            let (first, rest, reservation) = self.begin_range(request).await?;
-            let Some(rest) = rest else { return Ok(reservation.attach_to_response(grpc::unary(&first)?)) };
-            self.long_response(first, rest, reservation).await
+            let (first, rest, mut reservation) = self.begin_range(request, &mut share).await?;
+            let response = match rest {
+                Some(rest) => self.long_response(first, rest, &mut reservation, &mut share).await?,
+                None => grpc::unary(&first)?,
+            };
+            Ok(reservation.with_share(share).attach_to_response(response))
         })
         .await
     }
@@ -263,11 +318,15 @@ impl CallContext {
         &self,
         mut buffered: RangeResponse,
         mut rest: RangePager,
-        mut reservation: Reservation,
+        reservation: &mut Reservation,
+        share: &mut Share,
     ) -> Result<Response<Body>, Status> {
         for _ in 0..OPTIONAL_PAGES.get() {
+            if !share.add_optional_buffer(self.max_page_bytes()) {
+                break;
+            }
             self.limiter.take_turn(PAGE_BYTES.get()).await;
-            let mut page = rest.next().await?;
+            let mut page = rest.next(None).await?;
             // The first pages were charged twice, which covers the one that doesn't fit.
             let fits = reservation.grow_refetchable(page.kvs.iter().map(memory_bytes).sum());
             buffered.kvs.append(&mut page.kvs);
@@ -290,9 +349,11 @@ impl CallContext {
 
         let prefix = grpc::encode_frame(&(), length)?;
         let pages = stream::iter([Ok(buffered)]).chain(second_pass);
-        let parts = pages.map_ok(|page| stream::iter(encode_in_parts(page).map(Ok))).try_flatten();
+        let parts = pages
+            .map_ok(|page| stream::iter(split_page(page).map(|part| Ok(Bytes::from(part.encode_to_vec())))))
+            .try_flatten();
         let frames = stream::iter([Ok(prefix)]).chain(parts).boxed();
-        Ok(reservation.attach_to_response(grpc::streaming_frames(frames)))
+        Ok(grpc::streaming_frames(frames))
     }
 
     /// Serves RangeStream, with one message per page. The reservation covers its buffers.
@@ -314,6 +375,9 @@ impl CallContext {
         if is_sorted || !reservation.grow_or_overdraw(self.streamed_list_bytes()) {
             reservation.wait_for_overdraft().await?;
         }
+        let heap_bytes = if is_sorted { PASS_BYTES.get() / 2 } else { 0 };
+        let share = Share::for_stream(&self.limiter, self.streamed_list_bytes() + heap_bytes).await?;
+        let reservation = reservation.with_share(share);
 
         let mut cursor = self.cursor(request).await?;
         if !is_sorted {
@@ -324,8 +388,8 @@ impl CallContext {
     }
 }
 
-/// Encodes a page in parts that concatenate to it, each when it is asked for.
-fn encode_in_parts(mut page: RangeResponse) -> impl Iterator<Item = Bytes> {
+/// Splits a page into parts that concatenate to it, so that each is encoded only when it is sent.
+pub(crate) fn split_page(mut page: RangeResponse) -> impl Iterator<Item = RangeResponse> {
     let mut kvs = std::mem::take(&mut page.kvs).into_iter();
     std::iter::from_fn(move || {
         let mut part = RangeResponse::default();
@@ -339,6 +403,6 @@ fn encode_in_parts(mut page: RangeResponse) -> impl Iterator<Item = Bytes> {
         if kvs.len() == 0 {
             part = RangeResponse { kvs: part.kvs, ..std::mem::take(&mut page) };
         }
-        Some(Bytes::from(part.encode_to_vec())).filter(|part| !part.is_empty())
+        (part != RangeResponse::default()).then_some(part)
     })
 }

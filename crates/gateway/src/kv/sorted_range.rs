@@ -20,10 +20,11 @@ use crate::api::etcdserverpb::{KeyValue, RangeResponse};
 use crate::error::EtcdError;
 use crate::kv::pagination::{KeyOrderPager, PAGE_BYTES, RangeCursor, memory_bytes};
 use crate::kv::range_options::{SortSpec, max_keys};
+use crate::limits::response_budget::Share;
 use crate::list_keeper::ListKeeper;
 
 /// The memory that one pass may use.
-const PASS_BYTES: Cap<usize> = Cap::size(16 << 20, 100..=400);
+pub(crate) const PASS_BYTES: Cap<usize> = Cap::size(16 << 20, 100..=400);
 /// Maximum number of keys in a page whose values must be fetched.
 const MAX_FETCHED_KEYS: Cap<usize> = Cap::size(256, 1..=3);
 
@@ -50,9 +51,16 @@ struct Scan {
 }
 
 impl Scan {
-    async fn begin(start: RangeCursor) -> Result<Scan, EtcdError> {
+    async fn begin(start: RangeCursor, mut share: Option<&mut Share>) -> Result<Scan, EtcdError> {
         let mut rest = start.pager();
-        let first = rest.next().await?;
+        let first = rest.next(share.as_deref_mut()).await?;
+        if let Some(share) = share
+            && first.header.is_none()
+        {
+            // The budget assumes an encoded copy, which the heap doesn't have.
+            share.add_buffer(PASS_BYTES.get() / 2)?;
+        }
+
         let keeper = first.header.is_none().then(|| rest.keeper());
         Ok(Scan { first, rest, keeper })
     }
@@ -102,11 +110,11 @@ impl SortedPager {
         }
     }
 
-    /// The next page. Don't call it again after the page with a header.
-    pub(crate) async fn next(&mut self) -> Result<RangeResponse, EtcdError> {
+    /// The next page, as in [`KeyOrderPager::next`].
+    pub(crate) async fn next(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         let kvs = loop {
             if self.buffered.len() == 0 {
-                self.pass().await?;
+                self.pass(share.take()).await?;
             }
             let kvs = self.take_page();
             if !self.lacks_values {
@@ -149,13 +157,13 @@ impl SortedPager {
     }
 
     /// Scans the range, and buffers the next entries in sort order.
-    async fn pass(&mut self) -> Result<(), EtcdError> {
+    async fn pass(&mut self, share: Option<&mut Share>) -> Result<(), EtcdError> {
         let order = SortSpec::of(self.start.request());
         let first = self.next.take();
         self.buffered = Default::default();
         let scan = match &self.scan {
             Some(scan) => Arc::clone(scan),
-            None => Arc::clone(self.scan.insert(Scan::begin(self.start.clone()).await?.into())),
+            None => Arc::clone(self.scan.insert(Scan::begin(self.start.clone(), share).await?.into())),
         };
         self.start.pin_revision_of(scan.rest.cursor());
 
@@ -201,7 +209,7 @@ impl SortedPager {
             if self.lacks_values {
                 pager = pager.without_values();
             }
-            self.summary = pager.next().await?;
+            self.summary = pager.next(None).await?;
         }
 
         self.remaining -= best.len();

@@ -28,6 +28,7 @@ use crate::kv::txn_gets::only_gets;
 use crate::kv::txn_plan::{Operation, Plan, ResponseBuilder};
 use crate::kv::txn_replay::TxnOutcome;
 use crate::kv::txn_validation::validate_txn;
+use crate::limits::response_budget::Share;
 
 /// Maximum number of attempts of a transaction whose keys other clients keep changing.
 const MAX_ATTEMPTS: usize = 1_000;
@@ -53,11 +54,12 @@ struct Guards {
 }
 
 impl CallContext {
-    pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
+    /// Runs a transaction. Afterwards, `share` covers its results.
+    pub(crate) async fn txn(&self, request: TxnRequest, share: &mut Share) -> Result<TxnResponse, EtcdError> {
         validate_txn(&request, self.membership.settings().max_txn_ops)?;
 
         if let Some(gets) = only_gets(&request)
-            && let Some(response) = Box::pin(self.txn_by_gets(gets)).await?
+            && let Some(response) = Box::pin(self.txn_by_gets(gets, share)).await?
         {
             return Ok(response);
         }
@@ -69,16 +71,34 @@ impl CallContext {
         if let Some(consistency) = as_reads {
             Box::pin(self.check_read_rights(&request, consistency)).await?;
         }
+
+        loop {
+            match self.run_txn(&request, as_reads, share).await {
+                Err(EtcdError::OverBudget) => {}
+                result => return result,
+            }
+            share.wait_to_retry(0).await?;
+        }
+    }
+
+    /// Plans and runs a valid transaction. After [`EtcdError::OverBudget`], it has had no effect.
+    async fn run_txn(
+        &self,
+        request: &TxnRequest,
+        as_reads: Option<Consistency>,
+        share: &mut Share,
+    ) -> Result<TxnResponse, EtcdError> {
         let is_serializable = as_reads == Some(Consistency::Stale);
         let mut was_denied = false;
 
         for attempt in 0..MAX_ATTEMPTS {
+            share.rewind(0);
             let (prefetched, Guards { unchanged: mut guards, mut leases }) =
-                self.prefetch(&request, is_serializable).await?;
+                self.prefetch(request, is_serializable, share).await?;
             if was_denied {
                 guards.append(&mut leases);
             }
-            let mut plan = plan(&request, &mut prefetched.into_iter())?;
+            let mut plan = plan(request, &mut prefetched.into_iter())?;
             let is_guarded = !guards.is_empty();
             if is_guarded {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
@@ -86,8 +106,8 @@ impl CallContext {
 
             // In the log, a transaction needs no history, which a compaction may have removed.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
-                Some(consistency) => Box::pin(self.evaluate(&plan, consistency)).await?,
-                None => match self.commit(&plan, attempt >= UNEXPLAINED_REFUSALS).await {
+                Some(consistency) => Box::pin(self.evaluate(&plan, consistency, share)).await?,
+                None => match self.commit(&plan, attempt >= UNEXPLAINED_REFUSALS, share).await {
                     Err(EtcdError::Denied) if !leases.is_empty() => {
                         was_denied = true;
                         None
@@ -113,7 +133,12 @@ impl CallContext {
     }
 
     /// Runs a plan in the cluster. `None` if it has had no effect, and must run again.
-    async fn commit(&self, plan: &Plan, is_last: bool) -> Result<Option<TxnOutcome>, EtcdError> {
+    async fn commit(
+        &self,
+        plan: &Plan,
+        is_last: bool,
+        share: &mut Share,
+    ) -> Result<Option<TxnOutcome>, EtcdError> {
         match self.client.txn(plan.to_txn()).await {
             Err(CallError::Failed(Failure::Refused(Refusal::NoLease))) if !plan.has_refused_put() => {
                 Err(EtcdError::no_lease())
@@ -130,7 +155,7 @@ impl CallContext {
                     None => Ok(None),
                 }
             }
-            committed => self.outcome(plan, committed?.value).await,
+            committed => self.outcome(plan, committed?.value, share).await,
         }
     }
 
@@ -181,6 +206,7 @@ impl CallContext {
         &self,
         request: &TxnRequest,
         serializable: bool,
+        share: &mut Share,
     ) -> Result<(Vec<Prefetched>, Guards), EtcdError> {
         let mut prefetched = Vec::new();
         let mut guards = Guards::default();
@@ -190,17 +216,20 @@ impl CallContext {
         for operation in operations(request) {
             match operation {
                 Request::RequestRange(range) if parse_revision(range.revision).is_some() => {
-                    prefetched.push(match self.range(RangeRequest { serializable, ..range.clone() }).await {
-                        Ok(response) => Prefetched::Historical(response),
-                        Err(error @ (EtcdError::Compacted | EtcdError::Future)) => Prefetched::Refused(
-                            error,
-                            changed.get_or_insert_with(|| changed_key(request)).clone(),
-                        ),
-                        Err(error) => return Err(error),
-                    });
+                    prefetched.push(
+                        match self.range(RangeRequest { serializable, ..range.clone() }, share).await {
+                            Ok(response) => Prefetched::Historical(response),
+                            Err(error @ (EtcdError::Compacted | EtcdError::Future)) => Prefetched::Refused(
+                                error,
+                                changed.get_or_insert_with(|| changed_key(request)).clone(),
+                            ),
+                            Err(error) => return Err(error),
+                        },
+                    );
                 }
                 Request::RequestPut(put) if put.ignore_value || put.ignore_lease => {
                     let found = self.client.record(put.key.clone(), Consistency::Linearizable).await?;
+                    share.add_result(found.value.record.as_ref().map_or(0, |record| record.value.len()))?;
                     let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
                     let test = Predicate::Modified(Comparison::Equal, modified.unwrap_or_default());
                     guards.unchanged.push(Condition { keys: KeyRange::one(put.key.clone()), test });

@@ -15,6 +15,7 @@ use crate::api::etcdserverpb::{
 use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::kv::range_options::is_filtered;
+use crate::limits::response_budget::Share;
 
 /// Maximum number of gets. Their values can be charged only once they have arrived.
 const MAX_GETS: usize = 16;
@@ -39,14 +40,16 @@ impl CallContext {
     pub(crate) async fn txn_by_gets(
         &self,
         gets: Vec<&RangeRequest>,
+        share: &mut Share,
     ) -> Result<Option<TxnResponse>, EtcdError> {
         let serializable = gets.iter().all(|get| get.serializable);
         let read = |get: RangeRequest| async move {
-            let range = self.range(RangeRequest { serializable, ..get }).await?;
+            let mut share = Share::new(&self.limiter);
+            let range = self.range(RangeRequest { serializable, ..get }, &mut share).await?;
             let mut reservation = self.limiter.empty_reservation();
             // The response is a second copy.
             let fits = reservation.grow_for_response(2 * range.encoded_len());
-            if fits { Ok((range, reservation)) } else { Err(EtcdError::Busy) }
+            if fits { Ok((range, (reservation, share))) } else { Err(EtcdError::Busy) }
         };
 
         let replies = match try_join_all(gets.into_iter().cloned().map(read)).await {
@@ -65,6 +68,7 @@ impl CallContext {
         let responses = replies.into_iter().map(|(range, _)| ResponseOp {
             response: Some(Response::ResponseRange(RangeResponse { header: nested, ..range })),
         });
-        Ok(Some(TxnResponse { header, succeeded: true, responses: responses.collect() }))
+        let response = TxnResponse { header, succeeded: true, responses: responses.collect() };
+        Ok(share.add_result(response.encoded_len()).ok().map(|()| response))
     }
 }

@@ -18,11 +18,12 @@ use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse};
 use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, etcd_revision, key_range, to_i64};
 use crate::error::EtcdError;
-use crate::kv::pagination::{RangeCursor, memory_bytes};
+use crate::kv::pagination::{KEY_OVERHEAD_BYTES, RangeCursor, memory_bytes};
 use crate::kv::range::RangePager;
 use crate::kv::range_options::{build_range_response, candidates_request};
 use crate::kv::txn_plan::{Executed, Operation, Plan};
 use crate::limits::memory_quota::TxnReservation;
+use crate::limits::response_budget::Share;
 
 /// The complete outcome of a transaction.
 pub(crate) struct TxnOutcome {
@@ -41,17 +42,29 @@ impl CallContext {
         &self,
         plan: &Plan,
         Committed { held: succeeded, revision, seen }: Committed,
+        share: &mut Share,
     ) -> Result<Option<TxnOutcome>, EtcdError> {
-        if let Some(results) = seen {
+        // Results that don't fit the budget are dropped, and read again like lost ones.
+        let prefetched_bytes = share.result_bytes();
+        if let Some(results) = seen.filter(|results| share.add_result(read_bytes(&results.steps)).is_ok()) {
             let after = results.revision;
             let before = Revision(after.0 - u64::from(revision.is_some()));
             let steps = results.steps.into_iter().map(Executed::Step).collect();
             return Ok(Some(TxnOutcome { succeeded, before, after, steps }));
         }
+
+        // They are probably large, so not even their first page is requested without memory for it.
+        share.rewind(prefetched_bytes);
+        if share.add_buffer(self.streamed_list_bytes()).is_err() {
+            // After a timeout the replay still runs, since small results need no budget.
+            let _ = share.wait_to_retry(prefetched_bytes).await;
+        }
+
+        share.rewind(prefetched_bytes);
         match revision {
-            Some(revision) => Box::pin(self.reconstruct(plan, succeeded, revision)).await.map(Some),
+            Some(revision) => Box::pin(self.reconstruct(plan, succeeded, revision, share)).await.map(Some),
             // If the plan would still change nothing, reading is enough.
-            None => Box::pin(self.evaluate(plan, Consistency::Linearizable)).await,
+            None => Box::pin(self.evaluate(plan, Consistency::Linearizable, share)).await,
         }
     }
 
@@ -61,14 +74,30 @@ impl CallContext {
         plan: &Plan,
         succeeded: bool,
         revision: Revision,
+        share: &mut Share,
     ) -> Result<TxnOutcome, EtcdError> {
+        let prefetched_bytes = share.result_bytes();
         loop {
+            share.rewind(prefetched_bytes);
             // Use the gateway's own rights: a user may delete keys that it can't read.
-            let replay =
-                Replay::new(self, &self.admin_client, Revision(revision.0 - 1), Consistency::Linearizable);
+            let replay = Replay::new(
+                self,
+                &self.admin_client,
+                Revision(revision.0 - 1),
+                Consistency::Linearizable,
+                share,
+            );
             match replay.run(plan, Some(succeeded)).await {
                 // The history lacks the keys of a large delete until they are counted.
                 Err(EtcdError::Busy) => {}
+                Err(EtcdError::OverBudget) => {
+                    let waited = share.wait_to_retry(prefetched_bytes).await;
+                    waited
+                        .map_err(|_| has_taken_effect(revision, "need memory that other responses hold"))?;
+                }
+                Err(EtcdError::ResponseTooLarge { .. }) => {
+                    return Err(has_taken_effect(revision, "are too large for this server's memory"));
+                }
                 // Clients would repeat a call that has timed out, and write again each time.
                 Err(EtcdError::MemoryQuota) => {
                     return Err(has_taken_effect(revision, "are too large for held_bytes"));
@@ -92,17 +121,30 @@ impl CallContext {
         &self,
         plan: &Plan,
         consistency: Consistency,
+        share: &mut Share,
     ) -> Result<Option<TxnOutcome>, EtcdError> {
         let current = self.revision(consistency).await?;
-        match Replay::new(self, &self.client, current, consistency).run(plan, None).await {
+        match Replay::new(self, &self.client, current, consistency, share).run(plan, None).await {
             Ok(outcome) => Ok(Some(outcome).filter(|outcome| outcome.after == current)),
-            Err(error @ (EtcdError::MemoryQuota | EtcdError::Internal(_))) => Err(error),
+            Err(
+                error @ (EtcdError::MemoryQuota
+                | EtcdError::OverBudget
+                | EtcdError::ResponseTooLarge { .. }
+                | EtcdError::Internal(_)),
+            ) => Err(error),
             Err(EtcdError::Compacted | EtcdError::Future) => Ok(None),
             Err(error) if consistency == Consistency::Stale => Err(error),
             // The next attempt reports an error that lasts.
             Err(_) => Ok(None),
         }
     }
+}
+
+/// The memory of the records that these steps have read.
+fn read_bytes(steps: &[StepResult]) -> usize {
+    let reads =
+        steps.iter().filter_map(|step| if let StepResult::Read(found) = step { Some(found) } else { None });
+    reads.flatten().map(|found| KEY_OVERHEAD_BYTES + found.key.len() + found.record.value.len()).sum()
 }
 
 /// The error of a transaction that has written, and whose results can't be given for this reason.
@@ -125,14 +167,21 @@ struct Replay<'a> {
     deleted: Vec<&'a KeyRange>,
     /// Charges the read results to the caller's memory quota.
     reservation: TxnReservation,
+    share: &'a mut Share,
 }
 
 impl<'a> Replay<'a> {
-    fn new(ctx: &'a CallContext, client: &'a Client, before: Revision, consistency: Consistency) -> Self {
+    fn new(
+        ctx: &'a CallContext,
+        client: &'a Client,
+        before: Revision,
+        consistency: Consistency,
+        share: &'a mut Share,
+    ) -> Self {
         let put = BTreeMap::new();
         let deleted = Vec::new();
         let reservation = ctx.limiter.txn_reservation();
-        Replay { ctx, client, before, consistency, put, deleted, reservation }
+        Replay { ctx, client, before, consistency, put, deleted, reservation, share }
     }
 
     async fn run(mut self, plan: &'a Plan, succeeded: Option<bool>) -> Result<TxnOutcome, EtcdError> {
@@ -221,14 +270,16 @@ impl<'a> Replay<'a> {
             ..candidates_request(request, kvs.len())
         };
         if !request.count_only && !request.keys_only {
-            self.reservation.grow(kvs.iter().map(memory_bytes).sum()).await?;
+            let bytes = kvs.iter().map(memory_bytes).sum();
+            self.share.add_result(bytes)?;
+            self.reservation.grow(bytes).await?;
         }
 
         for part in without(keys, &self.deleted) {
             let cursor = RangeCursor::of_keys(self.ctx, self.client, part, candidates.clone());
             let mut pager = RangePager::new(cursor);
             loop {
-                let page = pager.next().await?;
+                let page = pager.next_result(self.share).await?;
                 self.reservation.grow(page.kvs.iter().map(memory_bytes).sum()).await?;
                 kvs.extend(page.kvs.into_iter().filter(|kv| !self.put.contains_key(&kv.key)));
                 if page.header.is_some() {

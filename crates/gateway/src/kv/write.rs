@@ -13,16 +13,17 @@ use crate::api::etcdserverpb::{
 use crate::context::CallContext;
 use crate::convert::{parse_lease_id, parse_revision};
 use crate::error::EtcdError;
+use crate::limits::response_budget::Share;
 
 impl CallContext {
-    pub(crate) async fn put(&self, request: PutRequest) -> Result<PutResponse, EtcdError> {
+    pub(crate) async fn put(&self, request: PutRequest, share: &mut Share) -> Result<PutResponse, EtcdError> {
         let is_plain = !(request.prev_kv || request.ignore_value || request.ignore_lease);
         if is_plain && request.lease == 0 && !request.key.is_empty() {
             let revision = self.client.put(request.key, request.value).await?.value;
             return Ok(PutResponse { header: self.header(revision), prev_kv: None });
         }
         let lease_id = parse_lease_id(request.lease);
-        let result = Box::pin(self.single_op_txn(Request::RequestPut(request))).await;
+        let result = Box::pin(self.single_op_txn(Request::RequestPut(request), share)).await;
         // etcd checks the lease first for a single put, but the key first in a transaction.
         if let (Err(EtcdError::KeyNotFound), Some(id)) = (&result, lease_id) {
             self.client.granted(id).await?.ok_or_else(EtcdError::no_lease)?;
@@ -36,18 +37,23 @@ impl CallContext {
     pub(crate) async fn delete_range(
         &self,
         request: DeleteRangeRequest,
+        share: &mut Share,
     ) -> Result<DeleteRangeResponse, EtcdError> {
-        match self.single_op_txn(Request::RequestDeleteRange(request)).await? {
+        match self.single_op_txn(Request::RequestDeleteRange(request), share).await? {
             (header, Response::ResponseDeleteRange(deleted)) => Ok(DeleteRangeResponse { header, ..deleted }),
             _ => Err(EtcdError::internal("a delete has another kind of response")),
         }
     }
 
     /// Runs one operation as a transaction.
-    async fn single_op_txn(&self, request: Request) -> Result<(Option<ResponseHeader>, Response), EtcdError> {
+    async fn single_op_txn(
+        &self,
+        request: Request,
+        share: &mut Share,
+    ) -> Result<(Option<ResponseHeader>, Response), EtcdError> {
         let success = vec![RequestOp { request: Some(request) }];
         let TxnResponse { header, responses, .. } =
-            self.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+            self.txn(TxnRequest { success, ..TxnRequest::default() }, share).await?;
         let response = responses.into_iter().next().and_then(|op| op.response);
         Ok((header, response.ok_or_else(|| EtcdError::internal("an operation has no response"))?))
     }

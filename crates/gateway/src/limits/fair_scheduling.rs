@@ -183,9 +183,10 @@ impl CallerLimiter {
             return Ok(work());
         }
         let permit = Arc::clone(&self.jobs).acquire_owned().await;
+        let shared_permit = Arc::clone(&self.shared.offloaded_jobs).acquire_owned().await;
         let job = host::spawn_blocking(move || {
-            // The job continues if the call is cancelled, so the thread holds the permit.
-            let _permit = permit;
+            // The job continues if the call is cancelled, so the thread holds the permits.
+            let _permits = [permit, shared_permit];
             work()
         });
         job.await.map_err(|_| EtcdError::internal("a job on another thread has panicked"))

@@ -229,7 +229,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a8_wrong_passwords_slow_only_their_address_and_user() {
-        let (entries, rate_limiter) = (Limiters::new(&Default::default()), LoginRateLimiter::default());
+        let (entries, rate_limiter) =
+            (Limiters::new(&Default::default(), u64::MAX), LoginRateLimiter::default());
         let [attacker, other] = [1, 2].map(|last| entries.of(Caller::Address([127, 0, 0, last].into())));
         let queue = rate_limiter.queue((attacker.caller.clone(), "root".into()));
         for (password, failures) in [(1, 1), (2, 2), (1, 2), (0, 0), (3, 1)] {
@@ -254,7 +255,7 @@ mod tests {
     /// Twelve workers try wrong passwords. Returns how many were checked in ten minutes, and how
     /// many logins of 5 s the right one then takes.
     async fn beside_workers(are_guessing: bool) -> (u32, u32) {
-        let limiter = Limiters::new(&Default::default()).of(Caller::Address([127, 0, 0, 1].into()));
+        let limiter = Limiters::new(&Default::default(), u64::MAX).of(Caller::Address([127, 0, 0, 1].into()));
         let (rate_limiter, checks) = (LoginRateLimiter::default(), Cell::new(0));
         let log_in = async |password: (u32, u32)| {
             let verify = async {

@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::body::Body;
 
 use super::CallerLimiter;
+use super::response_budget::Share;
 use crate::error::EtcdError;
 
 /// The memory charged for each call and each watch. Messages up to this size aren't charged
@@ -32,6 +33,8 @@ pub(crate) struct Reservation {
     limiter: Arc<CallerLimiter>,
     bytes: usize,
     overdraft: Option<OwnedSemaphorePermit>,
+    /// A large response also counts against the budget of the process.
+    share: Option<Box<Share>>,
 }
 
 /// The memory of one transaction's read results. They count twice, since the response is a second
@@ -94,9 +97,14 @@ impl<H> AsRef<[u8]> for ReservedBytes<H> {
     }
 }
 
+/// Keeps `reservation` until these bytes are dropped.
+pub(crate) fn keep_with(bytes: Bytes, reservation: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(ReservedBytes { bytes, _reservation: reservation })
+}
+
 impl CallerLimiter {
     pub(crate) fn empty_reservation(self: &Arc<Self>) -> Reservation {
-        Reservation { limiter: Arc::clone(self), bytes: 0, overdraft: None }
+        Reservation { limiter: Arc::clone(self), bytes: 0, overdraft: None, share: None }
     }
 
     pub(crate) fn txn_reservation(self: &Arc<Self>) -> TxnReservation {
@@ -113,8 +121,8 @@ impl CallerLimiter {
     }
 
     /// Waits until a watcher that lags may fetch its next events.
-    pub(crate) async fn begin_history_fetch(&self) -> Option<SemaphorePermit<'_>> {
-        self.history_fetches.acquire().await.ok()
+    pub(crate) async fn begin_history_fetch(&self) -> Option<[SemaphorePermit<'_>; 2]> {
+        Some([self.history_fetches.acquire().await.ok()?, self.shared.history_fetches.acquire().await.ok()?])
     }
 
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, EtcdError> {
@@ -192,9 +200,16 @@ impl Reservation {
         Ok(())
     }
 
+    /// Keeps what is needed of `share` for as long as this reservation.
+    pub(crate) fn with_share(mut self, mut share: Share) -> Reservation {
+        share.trim();
+        self.share = Some(Box::new(share));
+        self
+    }
+
     /// Keeps the reservation until these bytes are dropped.
     pub(crate) fn attach_to_bytes(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(ReservedBytes { bytes, _reservation: self })
+        keep_with(bytes, self)
     }
 
     /// Keeps the reservation until the first frame of the response is written.
@@ -219,9 +234,7 @@ impl Reservation {
                     if bytes > SMALL_MESSAGE_BYTES {
                         reservation.limiter.take_turn(bytes).await;
                     }
-                    Ok(frame.map_data(|bytes| {
-                        Bytes::from_owner(ReservedBytes { bytes, _reservation: reservation })
-                    }))
+                    Ok(frame.map_data(|bytes| keep_with(bytes, reservation)))
                 }
             })))
         })

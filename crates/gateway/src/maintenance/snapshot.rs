@@ -36,6 +36,7 @@ use crate::context::CallContext;
 use crate::convert::{etcd_revision, key_value};
 use crate::error::EtcdError;
 use crate::limits::memory_quota::DownloadReservation;
+use crate::limits::response_budget::Share;
 use crate::list_keeper::ListKeeper;
 use crate::maintenance::bbolt::{PageWriter, TreeWriter};
 use crate::membership::poller::POLL_INTERVAL;
@@ -188,6 +189,7 @@ struct Sender {
     remaining_bytes: u64,
     /// Covers all buffers of the download.
     _reservation: DownloadReservation,
+    _share: Share,
 }
 
 impl Sender {
@@ -195,11 +197,15 @@ impl Sender {
     async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Sender, EtcdError> {
         let mut reservation = ctx.limiter.download_reservation();
         // Beside a list's two pages, one is read ahead. One batch is made while another is hashed.
-        reservation.grow(ctx.streamed_list_bytes() / 2 * 3 + 2 * BATCH_BYTES.get()).await?;
+        let buffer_bytes = ctx.streamed_list_bytes() / 2 * 3 + 2 * BATCH_BYTES.get();
+        reservation.grow(buffer_bytes).await?;
+        // These sizes include the encoded copies, which the budget adds by itself.
+        let mut share = Share::for_stream(&ctx.limiter, buffer_bytes / 2).await?;
 
         let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;
         let second_list = list.fork();
         let contents = Contents::of(&ctx, state, consistency);
+        share.add_buffer(contents.memory_bytes() / 2)?;
         reservation.grow(contents.memory_bytes()).await?;
 
         // Meanwhile the keeper stays where the second pass will begin.
@@ -216,6 +222,7 @@ impl Sender {
             checksum: Some(Checksum::new()),
             remaining_bytes: layout.pages.file_bytes(),
             _reservation: reservation,
+            _share: share,
         })
     }
 

@@ -22,7 +22,7 @@ pub async fn serve_bare<F: Future<Output = Response<Body>> + Send + 'static>(
     socket.set_nodelay(true)?;
     let tuning = Tuning::default();
     let rules = PortRules::default();
-    let limiter = Limiters::new(&tuning).of(Caller::Address(socket.peer_addr()?.ip()));
+    let limiter = Limiters::new(&tuning, u64::MAX).of(Caller::Address(socket.peer_addr()?.ip()));
     let (_never_stops, stopping) = watch::channel(());
 
     let (reader, writer) = socket.into_split();

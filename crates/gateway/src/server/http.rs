@@ -23,7 +23,7 @@ pub(crate) fn paced_response(body: Body) -> Response<Body> {
     response
 }
 
-fn respond(code: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+pub(crate) fn respond(code: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = code;
     *response.headers_mut() = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);

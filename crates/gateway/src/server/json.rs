@@ -5,6 +5,7 @@
 
 pub(super) mod metadata;
 mod request;
+mod response;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,23 +18,24 @@ use hyper::body::Frame;
 use hyper::header::WWW_AUTHENTICATE;
 use hyper::{Method, Request, Response, StatusCode};
 use prost::Message as _;
-use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::MessageDescriptor;
 use serde_json::{Value, json};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::api::DESCRIPTORS;
-use crate::api::etcdserverpb::RangeResponse;
 use crate::context::CallContext;
-use crate::error::EtcdError;
 use crate::grpc::{self, RequestReader};
+use crate::kv::split_page;
 use crate::limits::CallerLimiter;
-use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
+use crate::limits::memory_quota::{SMALL_MESSAGE_BYTES, keep_with};
+use crate::limits::response_budget::Share;
 use crate::metrics::RpcRecorder;
 use crate::origin::Origin;
-use crate::server::http::{not_found, paced_response, text_response};
+use crate::server::http::{not_found, paced_response, respond, text_response};
 use crate::server::router;
 use metadata::Deadline;
+use response::{JsonParts, PART_BYTES, append_json};
 
 /// Maximum size of a JSON request.
 const MAX_BYTES: usize = 16 << 20;
@@ -166,11 +168,27 @@ pub(crate) async fn transcode_call(
         return Err(status);
     }
 
-    let mut bytes = BytesMut::from(&body.to_bytes()[..]);
-    let message = grpc::take_frame(&mut bytes).ok_or_else(|| Status::internal("there is no answer"))?;
-    let reservation = ctx.limiter.reserve(message.len()).map_err(|_| EtcdError::TimedOut)?;
-    Ok(reservation
-        .attach_to_response(ok_response(to_json_offloaded(&ctx.limiter, method.output(), message).await?)))
+    // The body is one frame, which isn't copied here, and still holds the call's reservations.
+    let frame = body.to_bytes();
+    if frame.len() < grpc::PREFIX_BYTES {
+        return Err(Status::internal("there is no answer"));
+    }
+    let response = unary_response(method.output(), frame.slice(grpc::PREFIX_BYTES..))?;
+    Ok(ctx.limiter.empty_reservation().attach_to_response(response))
+}
+
+/// Responds with one message, which is kept until all of its text is written.
+fn unary_response(descriptor: MessageDescriptor, message: Bytes) -> Result<Response<Body>, Status> {
+    if message.len() <= PART_BYTES.get() {
+        let mut text = Vec::new();
+        append_json(&descriptor, message.clone(), &mut text)?;
+        let body = Body::new(Full::new(keep_with(text.into(), message)));
+        return Ok(respond(StatusCode::OK, "application/json", body));
+    }
+
+    let parts = stream::iter(JsonParts::new(descriptor, message.clone()));
+    let frames = parts.map_ok(move |part| Frame::data(keep_with(part, message.clone())));
+    Ok(paced_response(Body::new(StreamBody::new(frames))))
 }
 
 /// Streams a long range as one JSON object while it is read. If a read fails, the connection ends
@@ -182,53 +200,44 @@ async fn transcode_range(
 ) -> Result<Response<Body>, Status> {
     ctx.needs_leader(request.headers())?;
     let _call = ctx.limiter.reserve(SMALL_MESSAGE_BYTES)?;
-    let (first, rest, reservation) = ctx
-        .begin_range(RequestReader::new(&ctx.limiter, None, request.into(), MAX_BYTES).unary().await?)
-        .await?;
+    let request = RequestReader::new(&ctx.limiter, None, request.into(), MAX_BYTES).unary().await?;
+    let mut share = Share::new(&ctx.limiter);
+    let (first, rest, reservation) = ctx.begin_range(request, &mut share).await?;
+    let reservation = reservation.with_share(share);
     let Some(rest) = rest else {
-        return Ok(reservation.attach_to_response(ok_response(
-            to_json_offloaded(&ctx.limiter, descriptor, first.encode_to_vec().into()).await?,
-        )));
+        return Ok(reservation.attach_to_response(unary_response(descriptor, first.encode_to_vec().into())?));
     };
 
     let key =
         DESCRIPTORS.get_message_by_name("etcdserverpb.KeyValue").expect("the descriptors have this name");
     let mut separator = "{\"kvs\":[";
-    let chunks = stream::iter([Ok(first)]).chain(rest.stream()).map(move |page| {
-        let (mut page, mut text): (RangeResponse, _) = (page?, String::new());
-        for kv in page.kvs.drain(..) {
-            text.extend([std::mem::replace(&mut separator, ","), &to_json(&key, kv.encode_to_vec().into())?]);
+    let pages = stream::iter([Ok(first)]).chain(rest.stream());
+    let parts = pages.map_ok(|page| stream::iter(split_page(page).map(Ok::<_, Status>))).try_flatten();
+    let chunks = parts.map(move |part| {
+        let mut part = part?;
+        let mut text = Vec::new();
+        for kv in part.kvs.drain(..) {
+            text.extend(std::mem::replace(&mut separator, ",").bytes());
+            append_json(&key, kv.encode_to_vec().into(), &mut text)?;
         }
-        if page.header.is_some() {
-            // The last page's other fields close the array of keys, and continue the same object.
-            text += &to_json(&descriptor, page.encode_to_vec().into())?.replacen('{', "],", 1);
+        if part.header.is_some() {
+            // The last part's other fields close the array of keys, and continue the same object.
+            text.push(b']');
+            let brace = text.len();
+            append_json(&descriptor, part.encode_to_vec().into(), &mut text)?;
+            text[brace] = b',';
         }
         Ok::<_, Status>(Frame::data(Bytes::from(text)))
     });
     Ok(reservation.attach_to_response(paced_response(Body::new(StreamBody::new(chunks)))))
 }
 
-/// Transcodes a message to JSON. Its fields keep etcd's order, because scripts search the text.
-fn to_json(descriptor: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
-    // Base64 takes a third more. A buffer that had to grow would leave its copies to the allocator.
-    let capacity = message.len() / 2 * 3;
-    let message = DynamicMessage::decode(descriptor.clone(), message);
-    let message = message.map_err(|error| Status::internal(error.to_string()))?;
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    let mut json = serde_json::Serializer::new(Vec::with_capacity(capacity));
-    message
-        .serialize_with_options(&mut json, &options)
-        .map_err(|error| Status::internal(error.to_string()))?;
-    Ok(String::from_utf8(json.into_inner()).expect("JSON is text"))
-}
-
-/// Like [`to_json`], on another thread if the message is large.
-async fn to_json_offloaded(
-    limiter: &Arc<CallerLimiter>,
-    descriptor: MessageDescriptor,
-    message: Bytes,
-) -> Result<String, Status> {
-    limiter.offload(message.len(), move || to_json(&descriptor, message)).await?
+/// Transcodes one message of a stream.
+fn result_line(descriptor: &MessageDescriptor, message: Bytes) -> Result<Bytes, Status> {
+    let mut line = br#"{"result":"#.to_vec();
+    append_json(descriptor, message, &mut line)?;
+    line.extend(b"}\n");
+    Ok(line.into())
 }
 
 /// Transcodes a response stream into one line of JSON per message.
@@ -251,8 +260,9 @@ fn transcode_stream(
                     // An empty buffer would keep the memory of the largest message.
                     bytes = BytesMut::new();
                 }
-                let json = to_json_offloaded(&limiter, descriptor.clone(), message).await;
-                let json = json.map(|result| [r#"{"result":"#, &result, "}\n"].concat().into());
+                let own = descriptor.clone();
+                let json = limiter.offload(message.len(), move || result_line(&own, message)).await;
+                let json = json.unwrap_or_else(|error| Err(error.into()));
                 return Some((json, Some((limiter, body, bytes, descriptor, final_status))));
             }
 
@@ -324,8 +334,4 @@ fn http_code(code: Code) -> StatusCode {
             StatusCode::INTERNAL_SERVER_ERROR
         }
     }
-}
-
-fn ok_response(json: String) -> Response<Body> {
-    text_response(StatusCode::OK, "application/json", json)
 }

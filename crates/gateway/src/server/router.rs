@@ -16,6 +16,7 @@ use crate::grpc::{self, Framed, RequestReader};
 use crate::lease;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::limits::request_size::max_message_bytes;
+use crate::limits::response_budget::Share;
 use crate::maintenance::snapshot;
 use crate::metrics::activity;
 use crate::origin::Origin;
@@ -151,10 +152,23 @@ fn route<'a>(
 ) -> ResponseFuture<'a> {
     match reader.path() {
         "/etcdserverpb.KV/Range" => async move { ctx.range_unary(reader.unary().await?).await }.boxed(),
+        "/etcdserverpb.KV/Put" => async move {
+            let mut share = Share::new(&ctx.limiter);
+            let response = ctx.put(reader.unary().await?, &mut share).await?;
+            grpc::unary_charged(&ctx.limiter, &response, Some(share))
+        }
+        .boxed(),
+        "/etcdserverpb.KV/DeleteRange" => async move {
+            let mut share = Share::new(&ctx.limiter);
+            let response = ctx.delete_range(reader.unary().await?, &mut share).await?;
+            grpc::unary_charged(&ctx.limiter, &response, Some(share))
+        }
+        .boxed(),
         "/etcdserverpb.KV/Txn" => async move {
-            let response = ctx.txn(reader.unary().await?).await?;
+            let mut share = Share::new(&ctx.limiter);
+            let response = ctx.txn(reader.unary().await?, &mut share).await?;
             activity::count_operations(&response);
-            grpc::unary_charged(&ctx.limiter, &response)
+            grpc::unary_charged(&ctx.limiter, &response, Some(share))
         }
         .boxed(),
         "/etcdserverpb.KV/RangeStream" => async move {
@@ -180,11 +194,11 @@ fn route<'a>(
         }
         .boxed(),
         "/v3lockpb.Lock/Lock" => async move {
-            grpc::unary_charged(&ctx.limiter, &ctx.lock(reader.unary().await?, guards.login).await?)
+            grpc::unary_charged(&ctx.limiter, &ctx.lock(reader.unary().await?, guards.login).await?, None)
         }
         .boxed(),
         "/v3electionpb.Election/Campaign" => async move {
-            grpc::unary_charged(&ctx.limiter, &ctx.campaign(reader.unary().await?, guards.login).await?)
+            grpc::unary_charged(&ctx.limiter, &ctx.campaign(reader.unary().await?, guards.login).await?, None)
         }
         .boxed(),
         "/etcdserverpb.Maintenance/Snapshot" => async move {
@@ -219,14 +233,12 @@ fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'
     macro_rules! calls {
         ($($path:literal => $call:ident,)*) => {
             match reader.path() {
-                $($path => async move { grpc::unary_charged(&ctx.limiter, &ctx.$call(reader.unary().await?).await?) }.boxed(),)*
+                $($path => async move { grpc::unary_charged(&ctx.limiter, &ctx.$call(reader.unary().await?).await?, None) }.boxed(),)*
                 _ => unimplemented("this call isn't served here"),
             }
         };
     }
     calls! {
-        "/etcdserverpb.KV/Put" => put,
-        "/etcdserverpb.KV/DeleteRange" => delete_range,
         "/etcdserverpb.KV/Compact" => compact,
         "/etcdserverpb.Lease/LeaseGrant" => lease_grant,
         "/etcdserverpb.Lease/LeaseRevoke" => lease_revoke,

@@ -20,6 +20,7 @@ use crate::api::etcdserverpb::WatchResponse;
 use crate::grpc::{JOINED_BYTES, WithTail};
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::Reservation;
+use crate::limits::response_budget::Share;
 use crate::read_progress::ReadProgress;
 use crate::util::lock;
 
@@ -52,6 +53,7 @@ pub(super) enum Charge {
     },
     Overdraft {
         _held: Overdraft,
+        _share: Share,
     },
 }
 
@@ -164,14 +166,16 @@ impl ResponseSender {
         Overdraft { _of_stream: of_stream, _of_caller: of_caller }
     }
 
-    /// Completes if the client has stopped reading, and its caller's other streams may wait for the
-    /// memory that it holds.
+    /// Completes if the client has stopped reading, and other responses may wait for the memory
+    /// that it holds.
     pub(super) async fn stalled(&self, progress: Option<&ReadProgress>) {
         loop {
             sleep(MAX_STALL / 2).await;
             let is_stalled = lock(&self.writing_since).is_some_and(|since| since.elapsed() >= MAX_STALL)
                 && progress.is_none_or(|progress| progress.idle_time() >= MAX_STALL);
-            if is_stalled && self.limiter.watch_overdrafts().available_permits() == 0 {
+            let is_needed = self.limiter.watch_overdrafts().available_permits() == 0
+                || Share::is_contested(&self.limiter);
+            if is_stalled && is_needed {
                 return;
             }
         }

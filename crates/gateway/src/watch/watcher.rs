@@ -18,6 +18,7 @@ use crate::convert::{etcd_revision, parse_revision};
 use crate::error::EtcdError;
 use crate::grpc::WithTail;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
+use crate::limits::response_budget::Share;
 use crate::metrics::activity::{Counted, OPEN_WATCHES, SENT_EVENTS, SLOW_WATCHES};
 use crate::origin::Origin;
 use crate::shared_watch::{Changes, Events, SharedWatch};
@@ -166,7 +167,9 @@ impl Watcher {
         let _slow = (self.fetched < now).then(|| SLOW_WATCHES.enter());
         for _ in 0..CATCH_UP_BATCHES.get() {
             let mut reservation = self.ctx.limiter.empty_reservation();
-            if self.fetched < now && reservation.grow_refetchable(memory_bytes(&self.events)) {
+            let mut share = Share::new(&self.ctx.limiter);
+            let bytes = memory_bytes(&self.events);
+            if self.fetched < now && reservation.grow_refetchable(bytes) && share.add_buffer(bytes).is_ok() {
                 self.fetch_batch().await?;
             }
         }
@@ -228,6 +231,11 @@ impl Watcher {
         }
         let tail = encoded_events(changes, self.request.prev_kv)?;
         let mut reservation = self.ctx.limiter.empty_reservation();
+        if tail.len() > SMALL_MESSAGE_BYTES {
+            let mut share = Share::new(&self.ctx.limiter);
+            share.add_buffer(tail.len()).ok()?;
+            reservation = reservation.with_share(share);
+        }
         let fits = reservation.grow_for_response(RESPONSE_OVERHEAD_BYTES + tail.len());
         fits.then_some((tail, Charge::Reservation { _held: reservation }))
     }
@@ -318,34 +326,49 @@ impl Watcher {
         Ok(())
     }
 
-    /// Reserves memory for the buffered events until they are written. Beyond the quota, a watcher
-    /// without an overdraft drops its events, waits for one, and fetches them again.
+    /// Reserves memory for the buffered events until they are written. A watcher that gets none
+    /// drops its events, waits for an overdraft and for the response budget, and fetches them
+    /// again.
     async fn reserve_events(&mut self, up_to: Revision) -> Result<Charge, Closed> {
         let Some(first) = self.events.first().filter(|first| first.revision <= up_to) else {
             return Ok(Charge::None);
         };
 
-        let mut reservation = self.ctx.limiter.empty_reservation();
         let bytes = memory_bytes(&self.events);
         let charge = if bytes <= SMALL_MESSAGE_BYTES {
             Charge::None
-        } else if reservation.grow_for_response(bytes) {
-            Charge::Reservation { _held: reservation }
-        } else if let Some(overdraft) = self.sender.try_overdraft() {
-            Charge::Overdraft { _held: overdraft }
+        } else if let Some(charge) = self.try_charge(bytes) {
+            charge
         } else {
             (self.fetched, self.events) = (Revision(first.revision.0 - 1), Vec::new());
             self.changes.rewind(self.fetched);
             let _slow = SLOW_WATCHES.enter();
             let overdraft = Box::pin(self.sender.overdraft()).await;
+            // Unlike a request, a watch waits for as long as it takes.
+            let share = loop {
+                if let Ok(share) = Box::pin(Share::for_stream(&self.ctx.limiter, bytes)).await {
+                    break share;
+                }
+            };
             while self.fetched < up_to {
                 Box::pin(self.fetch_batch()).await?;
             }
-            Charge::Overdraft { _held: overdraft }
+            Charge::Overdraft { _held: overdraft, _share: share }
         };
 
         self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;
         Ok(charge)
+    }
+
+    fn try_charge(&self, bytes: usize) -> Option<Charge> {
+        let mut share = Share::new(&self.ctx.limiter);
+        share.add_buffer(bytes).ok()?;
+
+        let mut reservation = self.ctx.limiter.empty_reservation();
+        if reservation.grow_for_response(bytes) {
+            return Some(Charge::Reservation { _held: reservation.with_share(share) });
+        }
+        Some(Charge::Overdraft { _held: self.sender.try_overdraft()?, _share: share })
     }
 
     /// Sends the buffered events up to this revision.

@@ -254,10 +254,13 @@ impl Scheduler {
     }
 
     /// Maximum bytes of a transaction's read results. A chosen transaction can't be deferred, so it
-    /// gets twice the usual reply memory.
+    /// gets twice the usual reply memory. A gateway's shared connection gets a quarter of the
+    /// usual: there is one for each thread, and a gateway reads missing results from the history.
     pub(super) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
         let reserved = self.reply_bytes.get(&self.memory_owner(client)).copied().unwrap_or(0);
-        if reserved / 2 < self.max_bytes { u64::MAX } else { SMALL_TXN_BYTES }
+        let is_shared = || self.callers.get(&client) == Some(&CallerId::Several);
+        let fits = reserved < self.max_bytes / 4 || (reserved / 2 < self.max_bytes && !is_shared());
+        if fits { u64::MAX } else { SMALL_TXN_BYTES }
     }
 
     /// A transaction of the client that `attached` finds has done `bytes` of work. The estimate for
@@ -309,4 +312,17 @@ impl Scheduler {
         let (counted, assigned) = (self.connections.values().sum::<u64>(), self.callers.len() as u64);
         assert!(counted == assigned, "A8: quotas count {counted} connections, but {assigned} are assigned");
     }
+}
+
+#[test]
+fn i14_a_shared_connection_gets_less_memory_for_the_results_of_transactions() {
+    let mut scheduler = Scheduler::new(&Tuning::default());
+    let limits = [(1, CallerId::Several), (2, CallerId::Address(7))].map(|(id, caller)| {
+        scheduler.assign(ClientId(id), caller);
+        [1 << 20, 8 << 20].map(|bytes| {
+            scheduler.reserve_reply_memory(ClientId(id), bytes);
+            scheduler.max_txn_result_bytes(ClientId(id))
+        })
+    });
+    assert_eq!(limits, [[u64::MAX, SMALL_TXN_BYTES], [u64::MAX; 2]]);
 }

@@ -359,7 +359,8 @@ impl<R: FnMut(&str)> Wait<'_, R> {
         if slots > 0 && learners.is_empty() {
             self.check_acceptors().await?;
         } else if stalled > self.timeout && !any_answers(self.current, self.next, &learners).await {
-            // A running learner has no timeout, because a checkpoint's duration grows with the state.
+            // A running learner has no timeout, because a checkpoint's duration grows with the
+            // state.
             return Err(ReconfigurationError::Stuck(self.timeout, message));
         }
 

@@ -19,6 +19,7 @@ pub(crate) struct Gateway {
     pub(crate) host: ClientId,
     hosts: Rc<VirtualCluster>,
     client: JsonClient,
+    memory_bytes: Option<u64>,
 }
 
 impl Gateway {
@@ -27,9 +28,14 @@ impl Gateway {
     }
 
     pub(crate) async fn start_with(daemons: &Daemons, flags: &[&str]) -> Gateway {
+        Gateway::launch(daemons, flags, None).await
+    }
+
+    pub(crate) async fn launch(daemons: &Daemons, flags: &[&str], memory_bytes: Option<u64>) -> Gateway {
         let (host, hosts) = (new_host(), Rc::clone(&daemons.hosts));
         // The gateway's certificate names this address.
-        let gateway = Gateway { host, hosts, client: JsonClient::new(format!("127.0.0.1:{}", host.0)) };
+        let gateway =
+            Gateway { host, hosts, client: JsonClient::new(format!("127.0.0.1:{}", host.0)), memory_bytes };
         gateway.run(flags).await;
         gateway
     }
@@ -39,9 +45,10 @@ impl Gateway {
         let (cluster, settings) =
             (self.hosts.config().clone(), Settings::parse_from([&[""], flags].concat()));
         let ports = vec![ListenConfig::new(&cluster, self.address())];
+        let memory_bytes = self.memory_bytes;
         let (listens, listening) = oneshot::channel();
         self.hosts.spawn_on(self.host, async move {
-            let server = Server::bind_with(&cluster, ports, settings).await.unwrap();
+            let server = Server::bind_in_memory_limit(&cluster, ports, settings, memory_bytes).await.unwrap();
             listens.send(()).unwrap();
             server.serve().await
         });
