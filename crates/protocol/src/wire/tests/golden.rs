@@ -214,7 +214,7 @@ fn controls() -> Vec<Control> {
         Control::Backfill(crate::BackfillNote::TryPeer),
         Control::Defragment(Slot(5)),
         Control::Defragmentation(crate::Defragmentation::NoRoom),
-        Control::WritesStalled(crate::Ballot::NONE, Slot(5)),
+        Control::WritesStalled(Ballot::NONE, Slot(5)),
     ]
 }
 
