@@ -153,8 +153,9 @@ impl FileServer {
         let acceptor = self.plan.roles.iter().find(|role| matches!(role.node, NodeId::Acceptor(_)))?.node;
         let address = addresses.get(&acceptor)?;
 
-        // If only the acceptor was replaced, the other roles still answer from this server. They have
-        // gone with it if they share its port, or if all of them changed or kept their addresses together.
+        // If only the acceptor was replaced, the other roles still answer from this server. They
+        // have gone with it if they share its port, or if all of them changed or kept their
+        // addresses together.
         let has_moved =
             |node: NodeId| self.plan.cluster.address(node) != addresses.get(&node).map(String::as_str);
         let is_with_acceptor = |node: NodeId, at: &String| {

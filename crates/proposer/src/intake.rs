@@ -11,27 +11,31 @@ use crate::fair_queue::{Admission, FairQueue};
 use crate::leader::phase2::Pipeline;
 use crate::renewals::DelayedRenewals;
 use crate::timer::Out;
+use crate::write_stall::WriteStall;
 
 /// The proposals that aren't in the pipeline yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Intake {
     pub(crate) fair_queue: FairQueue,
     renewals: DelayedRenewals,
+    pub(crate) write_stall: WriteStall,
 }
 
 impl Intake {
     pub(crate) fn new(tuning: &Tuning) -> Intake {
-        Intake { fair_queue: FairQueue::new(tuning), renewals: DelayedRenewals::default() }
+        Intake {
+            fair_queue: FairQueue::new(tuning),
+            renewals: DelayedRenewals::default(),
+            write_stall: WriteStall::default(),
+        }
     }
 
-    /// Queues a proposal's commands for a slot, or says why not. While the leader
-    /// `awaits_retries` of unknown renewals, all expiries are dropped.
+    /// Queues a proposal's commands for a slot, or says why not.
     #[inline]
     pub(crate) fn enqueue(
         &mut self,
         from: NodeId,
         propose: &Propose,
-        awaits_retries: impl FnOnce() -> bool,
         pipeline: &mut Pipeline,
         tuning: &Tuning,
     ) -> Result<(), ProposeRefusal> {
@@ -39,7 +43,7 @@ impl Intake {
         let mut propose = propose;
         let rest;
         let is_from_learner = matches!(from, NodeId::Learner(_));
-        let drops_all = is_from_learner && awaits_retries();
+        let drops_all = is_from_learner && self.write_stall.awaits_retries(tuning.times);
         if (drops_all || is_from_learner && !self.renewals.is_empty())
             && let Some(commands) = self.renewals.without_expiries(&propose.commands, drops_all)
         {
@@ -96,6 +100,7 @@ impl Intake {
     /// Refuses all proposals of which no command has a slot.
     pub(crate) fn refuse_all(&mut self, pipeline: &mut Pipeline, reason: ProposeRefusal, effects: &mut Out) {
         self.renewals = DelayedRenewals::default();
+        self.write_stall = WriteStall::default();
         for (from, tag) in pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
             refuse(from, tag, reason, effects);
         }

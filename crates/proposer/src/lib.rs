@@ -14,8 +14,7 @@
 //! | `progress` | the leader's record of each acceptor | S12, M1 |
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
 //! | `truncation` | log truncation | S11, M9 |
-//! | `intake`, `fair_queue`, `renewals` | which proposals wait, or are refused | A8, I14, D24 |
-//! | `write_stall` | when time must not count against leases | D24 |
+//! | `intake`, `fair_queue`, `renewals`, `write_stall` | which proposals must wait | A8, I14, D24 |
 //! | [`subscribers`], `cluster_version` | what learners want and allow | S7 |
 
 mod backpressure;
@@ -77,7 +76,6 @@ use phases::{Phase, is_full};
 use subscribers::Subscribers;
 use suspension::Suspension;
 use timer::Out;
-use write_stall::WriteStall;
 
 /// A proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -89,7 +87,6 @@ pub struct Proposer {
     subscribers: Subscribers,
     version: HeaderVersion,
     intake: Intake,
-    write_stall: WriteStall,
     /// During a pre-vote: the leadership that may still resume.
     suspension: Option<Suspension>,
     reports: LearnerReports,
@@ -112,7 +109,6 @@ impl Proposer {
             subscribers: Subscribers::default(),
             version: HeaderVersion::default(),
             intake: Intake::new(&config.tuning),
-            write_stall: WriteStall::default(),
             suspension: None,
             reports: LearnerReports::default(),
             rosters: Rosters::default(),
@@ -276,7 +272,6 @@ impl Proposer {
 
     fn lead(&mut self, leader: Box<Leader>, effects: &mut Out) {
         self.phase = Phase::Leading(leader);
-        self.write_stall = WriteStall::default();
         let times = self.config.tuning.times;
         effects.cancel_timer(Timer::PrepareTimeout);
         effects.set_timer(Timer::Resend, Delay::exactly(times.resend_ms));
@@ -386,8 +381,7 @@ impl Proposer {
         if is_full(leader, &self.subscribers) {
             return Err(busy(tuning));
         }
-        let awaits_retries = || self.write_stall.awaits_retries(tuning.times);
-        self.intake.enqueue(from, propose, awaits_retries, &mut leader.pipeline, tuning)
+        self.intake.enqueue(from, propose, &mut leader.pipeline, tuning)
     }
 
     /// A reader waits for `slot`, on which some acceptor voted under an earlier leader.
@@ -483,7 +477,7 @@ impl Proposer {
     fn on_check_timer(&mut self, effects: &mut Out) {
         let Phase::Leading(leader) = &mut self.phase else { return };
         leader.tick_reconfig(&self.config.tuning, effects);
-        self.write_stall.on_check(leader, &self.subscribers, self.config.tuning.times, effects);
+        self.intake.write_stall.on_check(leader, &self.subscribers, self.config.tuning.times, effects);
         // Without a learner it leads on, until a fitter proposer can take over.
         if let Err(reason) = leader.check_quorum(true, &self.config.tuning, effects) {
             info!(ballot = %leader.ballot, chosen = %leader.pipeline.chosen(), ?reason, "steps down");

@@ -5,8 +5,9 @@
 //! dial it there only while it is silent at its listed URL, and only if it shows the key that they
 //! have confirmed at a listed one. Its roles then pass the same checks as anywhere (S12).
 //!
-//! A copy of a stopped member's directory passes these checks too, and its first vote makes the real
-//! directory unusable. So the others accept a new URL only after they have lacked a quorum for a while.
+//! A copy of a stopped member's directory passes these checks too, and its first vote makes the
+//! real directory unusable. So the others accept a new URL only after they have lacked a quorum
+//! for a while.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
