@@ -1,5 +1,7 @@
 //! The way of a proposal into the leader's pipeline: past backpressure, and through the fair queue.
 
+mod write_stall;
+
 use synod_protocol::NodeId;
 use synod_protocol::command;
 use synod_protocol::message::{Propose, ProposeRefusal};
@@ -11,7 +13,7 @@ use crate::fair_queue::{Admission, FairQueue};
 use crate::leader::phase2::Pipeline;
 use crate::renewals::DelayedRenewals;
 use crate::timer::Out;
-use crate::write_stall::WriteStall;
+use write_stall::WriteStall;
 
 /// The proposals that aren't in the pipeline yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -14,7 +14,7 @@
 //! | `progress` | the leader's record of each acceptor | S12, M1 |
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
 //! | `truncation` | log truncation | S11, M9 |
-//! | `intake`, `fair_queue`, `renewals`, `write_stall` | which proposals must wait | A8, I14, D24 |
+//! | `intake`, `fair_queue`, `renewals` | which proposals wait, or are refused | A8, I14, D24 |
 //! | [`subscribers`], `cluster_version` | what learners want and allow | S7 |
 
 mod backpressure;
@@ -34,7 +34,6 @@ pub mod subscribers;
 mod suspension;
 mod timer;
 mod truncation;
-mod write_stall;
 
 use std::sync::Arc;
 
