@@ -107,6 +107,8 @@ pub struct Network {
     times: Timeouts,
     /// The nodes to which this process keeps a connection.
     dials: BTreeMap<NodeId, Dial>,
+    /// Whether another process with this one's id answers at its listed address.
+    is_yielding: bool,
     handshakes: Handshakes,
     callbacks: Callbacks,
     version: KnownVersion,
@@ -151,6 +153,7 @@ impl Network {
             sync_times: SyncTimes::new(Duration::from_millis(times.slow_sync_ms())),
             times,
             dials: BTreeMap::new(),
+            is_yielding: false,
             handshakes: Handshakes::new(seed),
             callbacks: Callbacks::default(),
             version: KnownVersion::default(),
@@ -618,6 +621,9 @@ impl Network {
         let round = self.membership.start_discovery_round(now);
         self.wake_by(self.membership.discovery_due_at());
         let Some(is_suspected_stale) = round else { return };
+        if self.is_yielding {
+            self.send_self_check(now);
+        }
 
         let asked: Vec<NodeId> = if is_suspected_stale || self.is_isolated() {
             self.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.node).collect()

@@ -53,7 +53,7 @@ impl Network {
     }
 
     fn on_hello(&mut self, now: Duration, caller: Caller) {
-        // This process was looking for a successor, and has reached itself.
+        // This process was looking for a duplicate, and has reached itself.
         if caller.hello.from == self.node && self.handshakes.has_dialed(caller.hello.call, self.node) {
             return self.close(caller.connection);
         }
@@ -103,7 +103,7 @@ impl Network {
         let needs_cluster = !matches!(self.node, NodeId::Acceptor(_)) && !matches!(from, NodeId::Client(_));
         if !is_served {
             Err(HandshakeRefusal::NotServed { refused_by, from })
-        } else if needs_cluster && self.adoption.adopted().is_none() {
+        } else if needs_cluster && (self.adoption.adopted().is_none() || self.is_yielding) {
             Err(HandshakeRefusal::NotReady { refused_by })
         } else if self.is_listed(from) {
             // The connection limit doesn't apply to members: they are few, and needed.

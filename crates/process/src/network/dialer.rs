@@ -21,8 +21,7 @@ use synod_protocol::transport::handshake::{
     self, Greeting, HandshakeRefusal, Hello, NodeIdentity, StopOrder,
 };
 use synod_protocol::{
-    Backoff, ClusterId, ClusterName, DiskPositions, HaltCause, Introduction, Layout, NodeId, Profile,
-    Rosters, Starts,
+    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Rosters, Starts,
 };
 use tracing::{Level, debug, error, info, warn};
 
@@ -176,7 +175,7 @@ impl Network {
                 return self.try_adopt(now, self.chosen_cluster());
             }
             Purpose::Stop => self.back_off(now, to),
-            Purpose::SelfCheck => self.on_self_check_reply(&address, &reply),
+            Purpose::SelfCheck => self.on_self_check_reply(now, &address, &reply),
             Purpose::Members => {
                 self.on_members_reply(now, to, address, reply, now.saturating_sub(started_at))
             }
@@ -237,7 +236,9 @@ impl Network {
             let may_dial = matches!(to, NodeId::Acceptor(_)) || self.adoption.adopted().is_some();
             match self.dials[&to].state {
                 State::BackingOff { until } if now < until => self.wake_by(until),
-                State::BackingOff { .. } | State::Due if may_dial => self.send_hello(now, to, positions),
+                State::BackingOff { .. } | State::Due if may_dial && !self.is_yielding => {
+                    self.send_hello(now, to, positions)
+                }
                 _ => {}
             }
         }
@@ -449,7 +450,7 @@ impl Network {
 
         self.open(now, to, connection);
         self.membership.on_reached(to, &self.dials[&to].address);
-        self.check_for_successor(now, to);
+        self.check_for_duplicate(now, to);
         let dial = self.dial_of(to);
         info!(peer = %to, address = %dial.address, "connected");
         dial.state = State::Open { since: now };
@@ -527,41 +528,64 @@ impl Network {
     }
 }
 
-/// Noticing that this proposer or learner was replaced (M10). Its successor has the same id, so no
-/// roster tells it to stop, and each of the two would keep replacing the other's connections.
+/// Yielding to another process with this one's id (M10). The proposer and learner of a replaced
+/// host have the ids of their successors, and each pair would keep replacing the other's
+/// connections. So the one that isn't at the roster's address stays disconnected from all members.
+/// It doesn't stop, because it may be the successor, and about to be listed.
 impl Network {
-    /// A link to `peer` has opened. If the roster gives this process another address than its file
-    /// does, it sends a hello there. It doesn't answer its own hello, so another spelling of its
-    /// address does no harm.
-    fn check_for_successor(&mut self, now: Duration, peer: NodeId) {
-        let addresses = &self.membership.rosters().now.addresses;
-        let Some(listed) = addresses.get(&self.node).cloned() else { return };
-
+    /// A link to `peer` has opened, which may have replaced that of the listed process.
+    fn check_for_duplicate(&mut self, now: Duration, peer: NodeId) {
         // A copy of a whole cluster reaches its acceptors at other addresses than the roster's, and
         // doesn't compete with the original.
         let dialed = &self.dials[&peer].address;
-        let competes = matches!(peer, NodeId::Acceptor(_))
-            && addresses.get(&peer) == Some(dialed)
-            && self.is_introduced_member(peer, dialed);
-
-        if competes && self.file.address(self.node) != Some(&listed) {
-            let hello = self.outbound_hello(self.node);
-            self.greet(now, self.node, listed, Greeting::Hello(hello), Purpose::SelfCheck);
+        if matches!(peer, NodeId::Acceptor(_))
+            && self.membership.rosters().now.addresses.get(&peer) == Some(dialed)
+            && self.is_introduced_member(peer, dialed)
+        {
+            self.send_self_check(now);
         }
     }
 
-    fn on_self_check_reply(&mut self, address: &str, reply: &Reply) {
-        let node = self.node;
-        let has_same_id = matches!(reply, Ok(Greeting::Refused(HandshakeRefusal::NotServed { refused_by, .. })) if *refused_by == node);
+    /// Sends a hello to this process's listed address, if its file gives it another one. It doesn't
+    /// answer its own hello, so another spelling of its address does no harm.
+    pub(super) fn send_self_check(&mut self, now: Duration) {
+        let in_file = self.file.address(self.node);
+        let Some(listed) = self.cluster().address(self.node).filter(|listed| Some(*listed) != in_file) else {
+            return self.stop_yielding(now);
+        };
 
-        if has_same_id
-            && self.cluster().address(node) == Some(address)
-            && self.is_introduced_member(node, address)
-        {
-            self.notifications.push_back(Notification::Halt(HaltCause::Removed.because(format!(
-                "M10: the cluster lists {node} at {address}, and another process runs as {node} there; if this \
-                 host was replaced, don't start this process again; otherwise give it its own id"
-            ))));
+        let listed = listed.to_string();
+        let hello = self.outbound_hello(self.node);
+        self.greet(now, self.node, listed, Greeting::Hello(hello), Purpose::SelfCheck);
+    }
+
+    fn on_self_check_reply(&mut self, now: Duration, address: &str, reply: &Reply) {
+        let node = self.node;
+        let refusal = HandshakeRefusal::NotServed { refused_by: node, from: node };
+        let has_same_id = matches!(reply, Ok(Greeting::Refused(why)) if *why == refusal);
+        if !has_same_id || !self.is_introduced_member(node, address) {
+            return self.stop_yielding(now);
+        }
+
+        if !self.is_yielding {
+            error!(
+                "the cluster lists {node} at {address}, and another process runs as {node} there, so this one \
+                 stays disconnected; if this host was replaced, stop this process"
+            );
+        }
+        self.is_yielding = true;
+
+        let members = self.peers.nodes().filter(|peer| !matches!(peer, NodeId::Client(_)));
+        for peer in Vec::from_iter(members) {
+            self.disconnect(now, peer, "another process has this one's id");
+        }
+    }
+
+    fn stop_yielding(&mut self, now: Duration) {
+        if self.is_yielding {
+            info!("no other process runs at this one's listed address; connects again");
+            self.is_yielding = false;
+            self.wake_by(now);
         }
     }
 

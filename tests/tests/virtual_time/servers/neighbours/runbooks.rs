@@ -303,7 +303,7 @@ fn s13_after_any_runbook_running_and_restarted_clients_are_served() {
 }
 
 #[test]
-fn m10_a_replaced_host_that_returns_stops_and_its_successor_keeps_its_connections() {
+fn m10_a_replaced_host_that_returns_leaves_its_successor_connected() {
     for_several_seeds(2, async || {
         let kind = [Kind::Daemons, Kind::Servers][(seed() % 2) as usize];
         let mut world = World::without_callers(Pool::new(kind, false), &[1, 2, 3]).await;
@@ -315,13 +315,23 @@ fn m10_a_replaced_host_that_returns_stops_and_its_successor_keeps_its_connection
         // The old host has its old number and file again, and the successor's is number 4.
         world.pool.swap_hosts(3, 4);
         world.pool.start(&old);
-        until("M10: the old host to stop", async || world.pool.error(3).is_some()).await;
-        sleep(BRIEF).await;
+        if kind == Kind::Servers {
+            until("M10: the old server to stop", async || world.pool.error(3).is_some()).await;
+        }
+        sleep(2 * BRIEF).await;
 
         let losses = || world.pool.log(4).matches("connection lost").count();
         let before = losses();
-        sleep(BOUND).await;
+        sleep(2 * BRIEF).await;
         assert_eq!(losses(), before, "M10: the old host keeps disconnecting its successor");
         assert!(!world.pool.log(4).contains("has stopped"), "M10: the successor has stopped");
+
+        // A daemon can't tell whether it was replaced or is about to replace the other one.
+        if kind == Kind::Daemons {
+            let connections = || world.pool.log(3).matches(": connected").count();
+            let before = connections();
+            world.pool.kill(4);
+            until("the unlisted daemons to connect again", async || connections() > before).await;
+        }
     });
 }
