@@ -33,8 +33,6 @@ use crate::timer::{Out, Timer};
 const TICK_MS: u64 = 250;
 /// Ticks in a row without a leader that make an outage.
 const OUTAGE_TICKS: u8 = 3;
-/// Subscription ticks after which a silent leader is assumed to take no renewals.
-const SILENT_SUBSCRIPTIONS: u8 = 2;
 /// Maximum number of marks that are sent to a peer.
 const MAX_SENT_MARKS: Cap<usize> = Cap::size(1_024, 1..=3);
 
@@ -59,18 +57,17 @@ impl LeaseExpiry {
         self.ages.ticks(lease).saturating_mul(TICK_MS)
     }
 
-    /// The leader was heard with this ballot and chosen prefix. While disks are full or stalled, it
-    /// takes no renewals.
+    /// The leader was heard with this ballot and chosen prefix. While disks are full, it takes no
+    /// renewals.
     #[inline]
     pub(crate) fn on_leader_heard(&mut self, progress: (Ballot, Slot), has_space: bool) {
         self.stalled_at.take_if(|stalled_at| progress > *stalled_at);
-        self.outage.on_leader_heard(has_space && self.stalled_at.is_none());
+        self.outage.on_leader_heard(has_space);
     }
 
     /// The leader gets no votes. No tick counts until it, or a later leader, makes progress.
     pub(crate) fn on_writes_stalled(&mut self, ballot: Ballot, chosen: Slot) {
         self.stalled_at = Some((ballot, chosen));
-        self.outage.silent_subscriptions = SILENT_SUBSCRIPTIONS;
     }
 
     /// The periodic subscription is due, by which the leader's silence is measured.
@@ -90,6 +87,13 @@ impl LeaseExpiry {
         if !self.outage.tick_counts(state.leader().is_some(), disk_delay_ms, &mut self.ages) {
             return;
         }
+
+        // A stall only pauses the count. If it restarted the count, as an outage does, frequent
+        // stalls would keep abandoned leases alive.
+        if self.stalled_at.is_some() {
+            return;
+        }
+
         let expired = self.ages.count_tick(state.machine.applied(), state.machine.leases().iter_after(None));
         let commands = expired.into_iter().map(|(lease, renewed)| Command::Lapse { lease, renewed });
         forwarder.propose(&commands.collect::<Vec<_>>(), state, effects);
@@ -185,7 +189,7 @@ impl Outage {
 
     /// Whether a leader takes renewals now.
     fn is_over(&self, has_leader: bool) -> bool {
-        has_leader && self.silent_subscriptions < SILENT_SUBSCRIPTIONS
+        has_leader && self.silent_subscriptions < 2
     }
 
     /// Whether the next tick may find that the pause before it was an outage.
