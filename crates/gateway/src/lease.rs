@@ -28,6 +28,7 @@ use crate::convert::{etcd_lease_id, parse_lease_id};
 use crate::error::EtcdError;
 use crate::grpc::Requests;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use crate::limits::response_budget::Share;
 use crate::metrics::activity::RENEWALS;
 use crate::settings::RETRY_PAUSE;
 
@@ -104,8 +105,10 @@ impl CallContext {
     async fn keys_of_lease(&self, lease: LeaseId) -> Result<Vec<Bytes>, EtcdError> {
         let mut keys = Vec::new();
         let mut reservation = self.limiter.txn_reservation();
+        let mut share = Share::new(&self.limiter);
         let mut attached = self.client.list(KeyRange::all()).attached_to(lease);
         while let Some(found) = attached.next().await? {
+            share.add_result(size_of::<Bytes>() + found.key.len())?;
             reservation.grow(size_of::<Bytes>() + found.key.len()).await?;
             keys.push(found.key);
         }

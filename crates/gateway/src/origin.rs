@@ -96,11 +96,8 @@ impl Origin {
     }
 
     /// Closes the connection of a client that has stopped reading.
-    pub(crate) fn evict(&self) {
-        warn!(
-            "closes a connection from {}: it reads no watch events, and its caller's held_bytes are used up",
-            self.peer.address
-        );
+    pub(crate) fn evict(&self, why: &str) {
+        warn!("closes a connection from {}: {why}", self.peer.address);
         self.peer.eviction.notify_one();
     }
 }

@@ -1,4 +1,4 @@
-//! Tells a client that reads a watch stream slowly from one that has stopped.
+//! Tells a client that reads a response slowly from one that has stopped.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -16,6 +16,13 @@ use crate::util::lock;
 
 /// Reading this much of a large response counts as progress.
 const SLICE_BYTES: usize = 128 << 10;
+/// How long a client may read nothing while other responses need the memory that it holds.
+pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
+
+/// Removes the next slice from `rest`.
+pub(crate) fn take_slice(rest: &mut Bytes) -> Bytes {
+    if rest.len() > SLICE_BYTES { rest.split_to(SLICE_BYTES) } else { std::mem::take(rest) }
+}
 
 /// When a connection has last taken a part of one call's response.
 #[derive(Clone, Debug)]
@@ -45,9 +52,7 @@ impl ReadProgress {
                 }
             }
             self.note();
-            let slice =
-                if rest.len() > SLICE_BYTES { rest.split_to(SLICE_BYTES) } else { std::mem::take(&mut rest) };
-            Poll::Ready(Some(Ok(Frame::data(slice))))
+            Poll::Ready(Some(Ok(Frame::data(take_slice(&mut rest)))))
         })))
     }
 }

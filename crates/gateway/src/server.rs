@@ -18,6 +18,7 @@ mod origin;
 mod port;
 mod router;
 pub(crate) mod rules;
+mod stalled_reader;
 pub(crate) mod starting;
 mod unread;
 mod write_buffer;

@@ -110,7 +110,9 @@ pub(crate) fn watch(
         tokio::select! {
             biased;
             () = sender.closed() => {}
-            () = sender.stalled(origin.progress()) => origin.evict(),
+            () = sender.stalled(origin.progress()) => {
+                origin.evict("it reads no watch events, and its caller's held_bytes are used up, or other requests wait for memory");
+            }
             () = serve => {}
         }
     });

@@ -151,8 +151,9 @@ fn read_bytes(steps: &[StepResult]) -> usize {
 fn has_taken_effect(revision: Revision, reason: &str) -> EtcdError {
     EtcdError::Other(Status::failed_precondition(format!(
         "the transaction has taken effect at revision {}, but its results {reason}: don't repeat it, and read \
-         the keys outside a transaction",
-        etcd_revision(revision)
+         the keys outside a transaction (their previous values are at revision {})",
+        etcd_revision(revision),
+        etcd_revision(revision) - 1
     )))
 }
 

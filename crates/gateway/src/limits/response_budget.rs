@@ -30,7 +30,7 @@ const EXEMPT_BYTES: usize = 4 << 10;
 /// A share grows by this much more than it needs, so that a list doesn't take the lock for each
 /// key.
 const SLACK_BYTES: usize = 16 << 10;
-/// How long a request waits for memory. Clients may never read the responses that hold it.
+/// How long a request waits for memory. Its holders may read very slowly.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -95,9 +95,15 @@ impl Share {
         Ok(share)
     }
 
+    /// Whether this caller holds any part of the budget.
+    #[inline]
+    pub(crate) fn is_held_by(limiter: &CallerLimiter) -> bool {
+        limiter.responses.bytes.load(Relaxed) > 0
+    }
+
     /// Whether this caller holds memory while some request waits for it.
     pub(crate) fn is_contested(limiter: &CallerLimiter) -> bool {
-        limiter.responses.bytes.load(Relaxed) > 0 && Arc::strong_count(&limiter.shared.responses.freed) > 1
+        Share::is_held_by(limiter) && Arc::strong_count(&limiter.shared.responses.freed) > 1
     }
 
     /// Counts results. After [`EtcdError::OverBudget`], drop them and [wait](Share::wait_to_retry).

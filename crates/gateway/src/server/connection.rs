@@ -22,6 +22,7 @@ use crate::authentication::identity::claimed_user;
 use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::grpc::Paced;
+use crate::limits::response_budget::Share;
 use crate::metrics::{Exporter, RpcRecorder};
 use crate::origin::{Origin, Peer};
 use crate::server::authority::AuthorityFilter;
@@ -36,6 +37,7 @@ use crate::server::origin;
 use crate::server::port::Socket;
 use crate::server::router::{self, RefusedToken};
 use crate::server::rules::{PortPlan, SubjectCounts};
+use crate::server::stalled_reader;
 use crate::server::write_buffer::{WriteBuffer, write_batched};
 
 /// How long the TLS handshake may take.
@@ -274,6 +276,9 @@ impl Connection {
         };
         let method = json_method.unwrap_or(request.uri().path().trim_start_matches('/'));
         let is_watch = method == "etcdserverpb.Watch/Watch";
+        // Clients of JSON streams expect each message in one chunk, so it can't be sliced.
+        let is_json_stream =
+            !is_grpc && ["/Observe", "/RangeStream", "/Snapshot"].iter().any(|end| method.ends_with(end));
         let recorder = RpcRecorder::start(method, request.headers());
         let origin = Origin::new(&self.peer, recorder.method());
 
@@ -313,6 +318,7 @@ impl Connection {
         }
 
         let version = request.version();
+        let limiter = Arc::clone(&ctx.limiter);
         let mut response = match json_method {
             None => recorder.observe(router::dispatch(ctx, request, &origin).await),
             Some(method) => {
@@ -328,6 +334,9 @@ impl Connection {
             }
             Some(progress) if response.extensions().get::<Paced>().is_some() => {
                 response.map(|body| progress.clone().track(body))
+            }
+            None if Share::is_held_by(&limiter) => {
+                response.map(|body| stalled_reader::supervise(body, !is_json_stream, limiter, origin))
             }
             Some(_) | None => response,
         }

@@ -6,7 +6,6 @@
 
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, stream};
@@ -21,15 +20,13 @@ use crate::grpc::{JOINED_BYTES, WithTail};
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::Reservation;
 use crate::limits::response_budget::Share;
-use crate::read_progress::ReadProgress;
+use crate::read_progress::{MAX_STALL, ReadProgress};
 use crate::util::lock;
 
 /// The capacity of a queue. A larger response is queued alone.
 const QUEUE_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
 /// Memory that a response takes beside its encoded fields.
 pub(super) const RESPONSE_OVERHEAD_BYTES: usize = 512;
-/// How long a client may read nothing while its caller has no memory left for events.
-const MAX_STALL: Duration = Duration::from_secs(10);
 
 /// Responses that must not be interleaved with others, or the stream's error.
 type Fragments = Result<Vec<WithTail<WatchResponse>>, Status>;
