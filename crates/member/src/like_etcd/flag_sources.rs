@@ -286,6 +286,9 @@ fn check_unknown(name: &str, Setting { text, written }: &Setting) -> Result<()> 
     let usual = usual_spelling(name);
     if is_security_flag(&usual, text) {
         let advice = match current_name(name) {
+            Some(flag) if flag == "peer-client-cert-auth" => {
+                "set `client-cert-auth` and `trusted-ca-file` in `peer-transport-security`, or use --peer-client-cert-auth with --peer-trusted-ca-file".into()
+            }
             Some(flag) => format!("use the setting for --{flag} instead"),
             None => "see --help".into(),
         };
@@ -295,6 +298,7 @@ fn check_unknown(name: &str, Setting { text, written }: &Setting) -> Result<()> 
     }
 
     // A mistyped check must not start the member.
+    let usual = if usual == CHECK_CONFIG.replace('-', "") { CHECK_CONFIG.into() } else { usual };
     let must_be_exact = MEMBER_LISTS.contains(&&*usual) || usual == CHECK_CONFIG;
     ensure!(!must_be_exact || is_off(text), "{written} is misspelled: the flag is --{usual}");
     ensure!(

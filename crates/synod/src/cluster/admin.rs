@@ -294,6 +294,15 @@ impl Admin {
                 let placement = sites::known_placement(invocation, &present.cluster).await;
                 let mut cluster = invocation.cluster.with_rosters(&present.rosters, None).to_cluster();
                 cluster.gateways = membership::current_gateways(&invocation.cluster, &cluster).await;
+                for entry in
+                    cluster.gateways.iter().filter(|entry| !invocation.cluster.gateways.contains(entry))
+                {
+                    eprintln!(
+                        "note: {entry} is new in `gateways`, so a synod-server on that host will listen there; if it \
+                         is a separate gateway or a proxy, start that server with --gateway"
+                    );
+                }
+
                 let file = membership::cluster_file_with(&text, &cluster, &placement)?;
                 output::print(format!("{file}\n").as_bytes());
                 Ok(Exit::Ok)
