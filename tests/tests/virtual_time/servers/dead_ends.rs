@@ -156,6 +156,25 @@ fn s12_a_copy_at_another_url_gets_no_vote_while_the_others_have_a_quorum() {
 }
 
 #[test]
+fn s12_even_without_a_quorum_a_copy_does_not_displace_a_member_that_runs() {
+    for_seeds(async || {
+        let all = hosts::<5>();
+        let [first, second, .., other] = &all;
+        found(&all[..4], "").await;
+        sleep(2 * SECOND).await;
+        all[2..4].iter().for_each(Etcd::kill);
+
+        copy(&second.directory(), &other.directory());
+        other.restart("");
+        sleep(15 * SECOND).await;
+        assert!(
+            !first.log().contains("reached at the URLs of their flags"),
+            "a copy has displaced a member that runs"
+        );
+    });
+}
+
+#[test]
 fn two_of_three_members_can_move_before_they_are_updated() {
     for_seeds(async || {
         let all = hosts::<3>();
