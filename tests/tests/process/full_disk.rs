@@ -200,7 +200,10 @@ async fn i14_with_a_full_disk_the_disk_engine_serves_reads_and_puts_are_busy() {
         if l2(&daemons).await.is_some_and(|status| status.bytes >= 8 << 20) {
             break;
         }
-        patient.put(format!("k{number}"), vec![1; VALUE_BYTES]).await.unwrap();
+        // Values that compress would fit on the disk.
+        let mut value = vec![0_u8; VALUE_BYTES];
+        rand::fill(&mut value[..]);
+        patient.put(format!("k{number}"), value).await.unwrap();
     }
     let is_busy = async |_: &Daemons| {
         (hasty.put("more", "").await == Err(CallError::Failed(Failure::Busy))).then_some(())
