@@ -82,7 +82,11 @@ pub(crate) async fn serve(
     stopping: watch::Receiver<()>,
 ) -> Result<(), ConnectionError> {
     let socket = match socket {
-        Socket::Tcp(tcp) => Either::Left(synod_link::Socket::Tcp(TcpStream::from_std(tcp)?)),
+        Socket::Tcp(tcp) => {
+            #[cfg(target_os = "linux")]
+            stalled_reader::limit_unsent_bytes(&tcp);
+            Either::Left(synod_link::Socket::Tcp(TcpStream::from_std(tcp)?))
+        }
         Socket::Memory(socket) => Either::Left(synod_link::Socket::Memory(socket)),
         Socket::Unix(unix) => Either::Right(unix),
     };

@@ -27,6 +27,16 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Smaller frames aren't worth a check.
 const MIN_FRAME_BYTES: usize = 4 << 10;
 
+/// Keeps the kernel from queueing megabytes for a client, which would make a slow reader look
+/// stalled. This doesn't limit the bytes in flight.
+#[cfg(target_os = "linux")]
+pub(super) fn limit_unsent_bytes(socket: &std::net::TcpStream) {
+    const MAX_UNSENT_BYTES: u32 = 256 << 10;
+
+    // The connection also works on a kernel that lacks this option.
+    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
+}
+
 /// Returns the same body, and evicts its client if that stalls.
 pub(super) fn supervise(body: Body, may_slice: bool, limiter: Arc<CallerLimiter>, origin: Origin) -> Body {
     Body::new(Supervised { body, may_slice, rest: Bytes::new(), unwritten: Weak::new(), limiter, origin })
