@@ -1,10 +1,6 @@
 #!/usr/bin/env bash
 # Cargo runs programs through this (.cargo/config.toml). A program of tests gets limits of time and memory, so that a
 # test which fails can't run for ever or stop the machine. SYNOD_TEST_MINUTES sets another time; 0 is no limit.
-if [[ -n ${SYNOD_WITHOUT_PROCESSES:-} && $1 == */deps/process-* ]]; then
-    echo "SYNOD_WITHOUT_PROCESSES is set: the tests of real processes are left for a run of their own" >&2
-    exit 0
-fi
 case $1 in
 */deps/process-* | */deps/virtual_time-* | */deps/synod_model-* | */deps/simulation-* | */deps/synod_view-*) minutes=20 gibibytes=8 ;;
 */deps/*) minutes=5 gibibytes=4 ;;

@@ -37,6 +37,8 @@ fn built() -> &'static str {
 fn build(folder: &Path) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
+    // `synod-mutants` sets this for the test harness. Cargo would rebuild most dependencies.
+    command.env_remove("RUSTC_BOOTSTRAP");
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml");
     command.args(["build", "--quiet", "--offline", "--manifest-path"]).arg(manifest);
     command.arg("--message-format=json-render-diagnostics");

@@ -8,9 +8,11 @@
 mod bugs;
 mod catch;
 mod find;
+mod queue;
 mod random;
 mod results;
 mod simulate;
+mod suite;
 mod switch;
 mod trial;
 mod workshop;
@@ -22,10 +24,6 @@ use anyhow::{Result, bail, ensure};
 use clap::Parser;
 
 use workshop::{Built, Workshop};
-
-/// Makes `scripts/bounded.sh` leave out the tests of real processes. Cargo can select a program of
-/// tests, but not exclude one.
-const WITHOUT_PROCESSES: &str = "SYNOD_WITHOUT_PROCESSES";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -47,7 +45,7 @@ struct Flags {
     /// Run `cargo test` in the copy with the bugs of bugs.toml, all switched off
     #[arg(long, conflicts_with = "random")]
     test: bool,
-    /// With --test: run only this part of the tests [default: both, one after the other]
+    /// With --test: run only this part of the tests [default: all, one after the other]
     #[arg(long, value_enum, requires = "test")]
     part: Option<Part>,
     #[command(flatten)]
@@ -62,6 +60,8 @@ struct Flags {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
+    /// No test: only the build of the copy
+    Build,
     /// The tests whose outcome no load can change; the catchers run beside them
     Others,
     /// The tests of real processes; nothing runs beside them
@@ -108,22 +108,26 @@ fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
         }
         return Ok(bugs.iter().all(|(name, bug)| bug.first_seed().is_none() || found.contains_key(name)));
     }
+
     let runs = |part| flags.test && flags.part.is_none_or(|only| only == part);
-    let cargo_test = |targets: &[&str]| {
-        let mut cargo = workshop.cargo_test();
-        cargo.args(["--workspace", "--no-fail-fast"]).args(targets).arg("--").args(&flags.arguments);
-        cargo
-    };
-    // Cargo runs one program of tests at a time. The catchers use the cores that this leaves idle.
-    let others =
-        runs(Part::Others).then(|| cargo_test(&[]).env(WITHOUT_PROCESSES, "1").spawn()).transpose()?;
-    let missed = flags.bugs.is_some().then(|| catch::missed(&bugs, &programs));
-    let others = others.map(|mut tests| tests.wait()).transpose()?;
-    let processes = runs(Part::Processes).then(|| cargo_test(&["--test", "process"]).status()).transpose()?;
-    let passed = others.into_iter().chain(processes).all(|status| status.success());
-    let Some(missed) = missed.transpose()? else { return Ok(passed) };
-    missed.iter().for_each(|line| println!("MISSED {line}"));
-    let catchers: usize = bugs.values().map(|bug| bug.caught.len()).sum();
-    println!("{} bugs: {} of {catchers} catchers noticed theirs", bugs.len(), catchers - missed.len());
-    Ok(passed && missed.is_empty())
+    let mut jobs = catch::jobs(&bugs, &programs)?;
+    let catchers = jobs.len();
+    if runs(Part::Others) {
+        // The short catchers come last, unless an earlier run has timed the jobs.
+        jobs.splice(..0, suite::jobs(workshop, &programs, &flags.arguments)?);
+    }
+
+    let mut failures = Vec::new();
+    if !jobs.is_empty() {
+        let tests = jobs.len() - catchers;
+        failures = queue::run(jobs, &workshop.folder.join("test.times"))?;
+        println!("{tests} tests, and {catchers} catchers of {} bugs: {} failed", bugs.len(), failures.len());
+    }
+    if runs(Part::Processes) {
+        let record = workshop.folder.join("processes.times");
+        failures.extend(suite::run_processes(workshop, &programs, &flags.arguments, &record)?);
+    }
+
+    failures.iter().for_each(|failure| println!("FAILED {failure}"));
+    Ok(failures.is_empty())
 }

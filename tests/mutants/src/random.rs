@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::find::{self, Mistake};
 use crate::results::Results;
-use crate::trial::{self, Program};
+use crate::trial::{self, Priority, Program};
 use crate::workshop::{Built, Workshop};
 
 /// Tests that aren't tried: they take minutes, or compile programs.
@@ -159,7 +159,7 @@ fn tests<'a>(programs: &'a [Program], flags: &Flags) -> Result<Vec<Test<'a>>> {
             tests.push(Test { name, program, arguments, usual: OnceLock::new() });
         };
         if program.is_test {
-            program.tests()?.iter().for_each(|name| add(name, [name, "--exact"]));
+            program.tests(&[])?.iter().for_each(|name| add(name, [name, "--exact"]));
         } else if program.name == "synod-sim" {
             let seeds = format!("--seeds={}", flags.simulations);
             add(&seeds, ["--threads=1", &seeds]);
@@ -215,7 +215,7 @@ impl Test<'_> {
     /// How long it takes to pass, or its error output, which has its seed.
     fn run(&self, on: &str, timeout: Duration) -> Result<Result<Duration, String>> {
         let began = Instant::now();
-        let mut command = self.program.command(Some(on));
+        let mut command = self.program.command(Some(on), Priority::Low);
         command.args(&self.arguments).env("RUST_TEST_NOCAPTURE", "1");
         Ok(match trial::run(&mut command, timeout)? {
             Some((true, _)) => Ok(began.elapsed()),

@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::bugs::Bugs;
-use crate::trial::{self, Program};
+use crate::trial::{self, Priority, Program};
 
 /// A run takes less than a second. One that doesn't end has found nothing.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -129,7 +129,7 @@ impl Search<'_> {
     }
 
     fn play(&self, seed: u64, switches: &str) -> Result<Run> {
-        let mut command = self.simulator.command(Some(switches));
+        let mut command = self.simulator.command(Some(switches), Priority::Low);
         command.args(["no_seed_breaks_a_promise", "--nocapture"]);
         command.env("SYNOD_SEARCH_SEEDS", "0").env("SYNOD_SEARCH_FIRST", seed.to_string());
         Ok(match trial::run(&mut command, TIMEOUT)? {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::switch;
@@ -31,16 +31,33 @@ pub(crate) struct Program {
     pub(crate) is_test: bool,
 }
 
+/// The share of the CPU that a program gets.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Priority {
+    Normal,
+    /// Other work goes first, unless the program starts real processes, which have deadlines.
+    Low,
+}
+
 impl Program {
-    /// The whole names of its tests.
-    pub(crate) fn tests(&self) -> Result<Vec<String>> {
-        let listed = String::from_utf8(self.command(None).arg("--list").output()?.stdout)?;
+    /// The whole names of the tests that these arguments select.
+    pub(crate) fn tests(&self, arguments: &[String]) -> Result<Vec<String>> {
+        let output = self.command(None, Priority::Normal).arg("--list").args(arguments).output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "can't list the tests of {}: {errors}", self.name);
+
+        let listed = String::from_utf8(output.stdout)?;
         Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
     }
 
-    /// Its command, with this switch on. Other work goes first, but real processes have deadlines.
-    pub(crate) fn command(&self, on: Option<&str>) -> Command {
-        let (mut shell, nice) = (Command::new("sh"), if self.name == "process" { "0" } else { "19" });
+    pub(crate) fn starts_processes(&self) -> bool {
+        self.name == "process"
+    }
+
+    /// Its command, with this switch on.
+    pub(crate) fn command(&self, on: Option<&str>, priority: Priority) -> Command {
+        let nice = if priority == Priority::Low && !self.starts_processes() { "19" } else { "0" };
+        let mut shell = Command::new("sh");
         shell.args(["-c", "ulimit -d \"$0\"; exec nice -n \"$@\"", MEMORY, nice]).arg(&self.path);
         shell.current_dir(&self.folder).env(switch::VARIABLE, on.unwrap_or_default());
         shell.env("RUST_BACKTRACE", "0").env("SYNOD_BUILT", "1");

@@ -23,11 +23,15 @@ pub(crate) const ORIGINAL: &str = "SYNOD_ORIGINAL";
 /// Tests within our libraries take a minute to optimize and a second to run: they aren't optimized.
 /// Full optimization of the simulator takes a minute more, and saves 40 % of each seed's time. That
 /// pays only here, where thousands of seeds run. The same goes for the model and its long proofs.
+/// Optimized code is never compiled incrementally, because that turns off inlining across crates.
 const WRAPPER: &str = r#"#!/usr/bin/env bash
 case " $* " in
 *" synod_simulator "* | *" synod_model "*) set -- "${@/#opt-level=s/opt-level=3}" ;;
 *" synod_checker "*) ;;
 *"/src/lib.rs "*" --test "*) set -- "${@/#opt-level=*/opt-level=0}" ;;
+esac
+case " $* " in
+*" opt-level="[123s]" "*) set -- "${@/#incremental=*/debuginfo=0}" ;;
 esac
 exec "$@" --cap-lints=allow
 "#;
@@ -66,17 +70,34 @@ impl Workshop {
         self.cargo("test")
     }
 
+    /// Starts a test program with the environment and limits that cargo would give it. All its
+    /// output goes to stderr.
+    pub(crate) fn test_command(&self, program: &Program) -> Command {
+        let mut shell = self.command("sh");
+        shell.args(["-c", "exec \"$0\" \"$@\" >&2"]).arg(self.copy.join("scripts/bounded.sh"));
+        shell.arg(&program.path).current_dir(&program.folder);
+        shell.env("CARGO_MANIFEST_DIR", &program.folder).env("SYNOD_BUILT", "1");
+        shell
+    }
+
     fn cargo(&self, verb: &str) -> Command {
-        let mut cargo = Command::new("cargo");
+        let mut cargo = self.command("cargo");
+        cargo.args([verb, "--locked"]);
+        cargo
+    }
+
+    /// A command in the copy. Any cargo that it starts shares the copy's build.
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
         // `cargo run` sets these. Some build scripts run again whenever they change.
         for (name, _) in env::vars_os() {
             if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|own| name.to_string_lossy().starts_with(own)) {
-                cargo.env_remove(name);
+                command.env_remove(name);
             }
         }
-        cargo.env("CARGO_TARGET_DIR", &self.target).env("RUSTC_WORKSPACE_WRAPPER", &self.wrapper);
-        cargo.env(ORIGINAL, &self.project).current_dir(&self.copy).args([verb, "--locked"]);
-        cargo
+        command.env("CARGO_TARGET_DIR", &self.target).env("RUSTC_WORKSPACE_WRAPPER", &self.wrapper);
+        command.env(ORIGINAL, &self.project).current_dir(&self.copy);
+        command
     }
 
     /// Renews the copy, and builds all programs, the tests of the whole stack, and those of
