@@ -161,7 +161,11 @@ page() {
 # Runs tests in one build for all: a copy of the code, with the planted bugs behind switches. Many tests wait, so more run at
 # once than there are cores.
 in_copy() {
-    cargo run --locked --bin synod-mutants -- "$@" --test -- --include-ignored --skip not_in_ci_ \
+    local skipped=()
+    # .ci/run sets this variable when test.sh has passed.
+    [ -z "${SYNOD_TEST_SH_SECONDS:-}" ] || read -ra skipped < <(sed -n 's/^proofs=(\(.*\))$/\1/p' scripts/test.sh)
+    skipped+=(not_in_ci_)
+    cargo run --locked --bin synod-mutants -- "$@" --test -- --include-ignored "${skipped[@]/#/--skip=}" \
         --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
 }
 
@@ -170,12 +174,40 @@ finish() {
     [ -z "$1" ] || wait "$1" || true
 }
 
+# The CPU time of all commands that have ended, in seconds.
+cpu_seconds() {
+    awk -v ticks="$(getconf CLK_TCK)" '{ print int(($16 + $17) / ticks) }' "/proc/$$/stat" 2>/dev/null || echo 0
+}
+
+# The cells of the final table, and the files in which this run's tests left their times.
+table=(step seconds "CPU seconds")
+[ -z "${SYNOD_TEST_SH_SECONDS:-}" ] || table+=(test.sh "$SYNOD_TEST_SH_SECONDS" -)
+timed=()
+
+report() {
+    printf '%-12s %8s %12s\n' "${table[@]}" total $((SECONDS + ${SYNOD_TEST_SH_SECONDS:-0})) -
+    if [ ${#timed[@]} -gt 0 ]; then
+        echo "the slowest tests, in seconds (several run at once):"
+        LC_ALL=C sort -rn "${timed[@]}" | sed -n '1,10s/^/  /p'
+    fi
+}
+
 step() {
-    local name=$1
+    local name=$1 began=$SECONDS cpu code times
     shift
-    local began=$SECONDS
+    cpu=$(cpu_seconds)
     say "$name: $*"
-    "$@" || fail "$name (after $((SECONDS - began)) s): $*"
+    "$@"
+    code=$?
+
+    table+=("$name" $((SECONDS - began)) $(($(cpu_seconds) - cpu)))
+    if [ $code != 0 ]; then
+        report
+        fail "$name (after $((SECONDS - began)) s): $*"
+    fi
+
+    times=${CARGO_TARGET_DIR:-target}/bugs/$name.times
+    [ ! -f "$times" ] || timed+=("$times")
     say "$name passed in $((SECONDS - began)) s"
 }
 
@@ -193,6 +225,7 @@ run() {
     clippy) step clippy cargo clippy --locked --workspace --all-targets -- -D warnings ;;
     doc) RUSTDOCFLAGS="-D warnings" step doc cargo doc --locked --workspace --no-deps ;;
     test)
+        step build in_copy --part build
         # The copy's tests, with the long proofs and no bug. Beside them, each bug is switched on for its catchers.
         finish "${installing:-}"
         SYNOD_SIMULATION_SEEDS=1000 step test in_copy --bugs --part others
@@ -226,4 +259,5 @@ fi
 for name in "${steps[@]}"; do
     run "$name"
 done
+report
 say "all passed in $SECONDS s: $*"

@@ -10,7 +10,7 @@ old=$(git -c core.quotePath=false ls-tree -r --name-only "$commit")
 shell=() go=() python=() typed=()
 while IFS= read -r file; do
     [[ -f $file && ! -L $file ]] || continue
-    first=$(head -c 100 "$file" | tr -d '\0' | sed -n 1p)
+    LC_ALL=C read -r -n 100 first <"$file" || true
     if [[ $file == *.sh || $file == *.bash || $first =~ ^#!.*[/\ ](ba|da)?sh( |$) ]]; then
         shell+=("$file")
     elif [[ $file == *.go ]]; then

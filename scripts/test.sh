@@ -19,6 +19,8 @@ cd "$root"
 
 # Every call of cargo names the same packages, so that all share one build.
 packages=(--locked --profile first --package=synod-{protocol,acceptor,proposer,learner,client,model,simulator,kills})
+# check.sh reads the next line, so that CI doesn't repeat these proofs.
+proofs=(worlds::s1_to_s6_agreement worlds::s2_ worlds::s10_)
 log=$CARGO_TARGET_DIR/first/tests.log
 # Variables for a cluster or for other tests would change what is tested. Those that repeat a failure stay.
 for name in "${!SYNOD_@}"; do
@@ -50,6 +52,6 @@ run "unit tests of protocol, acceptor, proposer, learner and client" --lib -- --
 run "real daemons, killed under load" --test=process --
 run "the simulator, with seeds 1 to $SYNOD_SIMULATION_SEEDS" --test=simulation -- s1_to_s12_
 run "the model checker: agreement in 2.9 million states, crashes and reads; about a minute" \
-    --lib -- --include-ignored worlds::s1_to_s6_agreement worlds::s2_ worlds::s10_
+    --lib -- --include-ignored "${proofs[@]}"
 echo "$verdict: $(total 4) tests passed, $(total 6) failed, $(total 8) skipped, in $SECONDS s; all the others: cargo test --workspace"
 [ $verdict = ok ]
