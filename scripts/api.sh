@@ -31,7 +31,9 @@ document() {
     mv "$work/output/libraries" "$folder"
 }
 
-released=$work/$(git -C "$root" rev-parse --short "$release^{commit}")-$(rustc --version | tr -cs '[:alnum:].' -)json
+# The release is documented once for each compiler and each version of this script.
+method=$(rustc --version | cat - "$root/scripts/api.sh" | git hash-object --stdin)
+released=$work/$(git -C "$root" rev-parse --short "$release^{commit}")-${method:0:12}-json
 if [ ! -d "$released" ]; then
     rm -rf "$work/source"
     mkdir "$work/source"

@@ -1,0 +1,50 @@
+#!/usr/bin/env bash
+# Prunes the target directory that .ci/run keeps between clones.
+#   scripts/build-cache.sh DIRECTORY
+#
+# Cargo judges our sources by their timestamps, and never removes the program of a deleted target. So nothing that it built
+# from our sources may stay. What stays is identified by its contents: dependencies (by their locked version), the compiler's
+# incremental state (by hashes), and the API of the last release (by its commit).
+set -euo pipefail
+shopt -s nullglob
+
+cache=${1:?which directory?}
+max_gib=${SYNOD_CACHE_GIB:-20}
+if [[ ! $max_gib =~ ^(0|[1-9][0-9]{0,5})$ ]]; then
+    echo "SYNOD_CACHE_GIB is '$max_gib'; set it to a whole number of GiB, or to 0 to keep nothing" >&2
+    exit 2
+fi
+
+# Cargo doesn't notice a new C compiler, and keeps the output of earlier Rust compilers forever.
+compilers=$(rustc -vV 2>&1 || true; "${CC:-cc}" --version 2>&1 || true)
+
+mkdir -p "$cache"
+cd "$cache"
+if [[ ! -e compilers && -n $(ls -A) ]]; then
+    echo "$cache isn't a build cache of Synod, so it is left alone; move or remove it" >&2
+    exit 1
+fi
+
+# Removes everything in the directory $1, except for the entries that match the other arguments.
+keep_only() {
+    local kept=() name
+    for name in "${@:2}"; do
+        kept+=(! -name "$name")
+    done
+    [ ! -d "$1" ] || find "$1" -mindepth 1 -maxdepth 1 "${kept[@]}" -exec rm -rf {} +
+}
+
+keep_only . compilers CACHEDIR.TAG debug first old-tokio api bugs
+keep_only api '*-json'
+keep_only bugs '*.times'
+keep_only old-tokio target
+for profile in debug first old-tokio/target/debug; do
+    keep_only "$profile" .fingerprint build deps incremental
+    keep_only "$profile/deps" '*.rlib' '*.rmeta' '*.so' '*.dylib' '*.d'
+    rm -rf "$profile"/{.fingerprint,build}/{synod,old-tokio}-* "$profile"/deps/{lib,}synod[-_]*
+done
+
+if [[ $(cat compilers 2>/dev/null) != "$compilers" ]] || (($(du -sk . | cut -f1) > max_gib << 20)); then
+    keep_only . compilers
+    echo "$compilers" >compilers
+fi
