@@ -40,8 +40,9 @@ pub(super) fn read(
     input: &str,
     from: Option<Source>,
     take: impl FnMut(Entry) -> anyhow::Result<()>,
-) -> anyhow::Result<BTreeSet<&'static str>> {
-    let mut reader = Reader { from, take, notes: BTreeSet::new(), doubts: Doubts::default() };
+) -> anyhow::Result<Vec<String>> {
+    let mut reader =
+        Reader { from, take, notes: BTreeSet::new(), leased: BTreeSet::new(), doubts: Doubts::default() };
     let mut stream = Deserializer::from_str(input).into_iter::<Value>();
     loop {
         let start = input.len() - input[stream.byte_offset()..].trim_start().len();
@@ -59,13 +60,24 @@ pub(super) fn read(
     if from.is_none() {
         reader.doubts.check()?;
     }
-    Ok(reader.notes)
+
+    let mut notes = Vec::from_iter(reader.notes.into_iter().map(String::from));
+    if let Some(example) = reader.leased.first() {
+        notes.push(format!(
+            "some keys have leases, which aren't copied: here those keys never expire ({} in total, such as {})",
+            reader.leased.len(),
+            name(example)
+        ));
+    }
+    Ok(notes)
 }
 
 struct Reader<F> {
     from: Option<Source>,
     take: F,
     notes: BTreeSet<&'static str>,
+    /// The keys that had a lease when they were exported.
+    leased: BTreeSet<Vec<u8>>,
     doubts: Doubts,
 }
 
@@ -209,11 +221,15 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             self.notes.insert("some keys have Consul's flags, which aren't copied");
         }
         if source == Source::Etcd {
-            if is_set(&object["lease"]) {
-                self.notes.insert("some keys have leases, which aren't copied: here those keys never expire");
-            }
             self.doubts.etcd_keys += 1;
             self.doubts.etcd_values += usize::from(has_any(object, &["value"]));
+        }
+
+        // If a key occurs twice, its later entry counts.
+        if is_set(&object["lease"]) {
+            self.leased.insert(key.clone());
+        } else {
+            self.leased.remove(&key);
         }
         (self.take)(Entry { key, value })
     }
@@ -269,7 +285,7 @@ mod tests {
             Ok(())
         });
         match notes {
-            Ok(notes) => words.iter().map(String::as_str).chain(notes).collect::<Vec<_>>().join(" "),
+            Ok(notes) => [words, notes].concat().join(" "),
             Err(error) => format!("{error:#}"),
         }
     }
