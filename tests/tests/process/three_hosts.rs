@@ -62,8 +62,17 @@ fn the_page_leads_from_an_archive_to_a_cluster_that_survives_a_host() {
 #[test]
 fn its_table_leads_to_separate_daemons() {
     let (_, section) = THREE_HOSTS.split_once("\n## With separate daemons").unwrap();
+
+    // The page links to the runbooks for the directories, which are given there for host 2.
+    let directories = RUNBOOKS.lines().find(|line| line.starts_with("| Acceptor's directory")).unwrap();
+    let directories = directories.replace('2', "$n");
+
     let mut commands = commands();
-    for row in section.lines().filter(|line| line.starts_with('|') && line.contains('`')) {
+    for row in section
+        .lines()
+        .chain([directories.as_str()])
+        .filter(|line| line.starts_with('|') && line.contains('`'))
+    {
         let cells = Vec::from_iter(row.split('`'));
         commands = commands.replace(cells[1], cells[3]);
     }
