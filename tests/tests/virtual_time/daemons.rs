@@ -13,11 +13,13 @@ use std::time::SystemTime;
 use synod::backup::{self, Target};
 use synod::membership::MemberAddress;
 use synod_client::Protection;
+use synod_gateway::composition::Engine;
 use synod_protocol::{ClientId, Cluster, LearnerId, NodeId};
 use synod_test_cluster::{Builder, VirtualCluster};
 use synod_tests::{DEADLINE, status};
 use tokio::time::timeout;
 
+use crate::parameters::Engines;
 use crate::seeds;
 
 pub(crate) struct Daemons {
@@ -46,14 +48,17 @@ pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
+/// Sets the engines of all learners, including those that a test adds later.
+pub(crate) fn set_engines(builder: Builder, engines: Engines) -> Builder {
+    let on_disk = (1..100).filter(|id| engines.of(*id) == Engine::Disk);
+    on_disk.map(LearnerId).fold(builder, Builder::disk_engine)
+}
+
 impl Daemons {
-    /// Lays out so many acceptors, proposers and learners, with `rest` in their cluster file. With
-    /// an even seed, the last learner has the disk engine. Starts nothing.
+    /// Lays out so many acceptors, proposers and learners, with `rest` in their cluster file. The
+    /// test runs once with each engine. Starts nothing.
     pub(crate) fn prepare(name: &str, sizes: (u16, u16, u16), rest: &str) -> Daemons {
-        let has_disk_engine = seeds::seed().is_multiple_of(2);
-        Daemons::prepare_with(name, sizes, rest, |builder| {
-            if has_disk_engine { builder.disk_engine(LearnerId(sizes.2)) } else { builder }
-        })
+        Daemons::prepare_with(name, sizes, rest, |builder| set_engines(builder, Engines::in_turn()))
     }
 
     /// The same, with the engines that `change` chooses.

@@ -29,6 +29,8 @@ use synod_recovery::{RecoveryError, Rescue, examine};
 use synod_test_cluster::VirtualCluster;
 use tokio::time::{sleep, timeout};
 
+use crate::daemons::set_engines;
+use crate::parameters::{Engines, each_of};
 use crate::rollback::Scene;
 use crate::seeds;
 use ledger::{Keys, Ledger, PREFIX};
@@ -100,15 +102,13 @@ impl World {
     async fn start(mut random: StdRng) -> World {
         let version = random.random_range(2..=ClusterVersion::NEWEST.number());
         let checkpoint_bytes = [2_000, 20_000, 1 << 28][random.random_range(0..3)];
-        let mut builder =
+        let builder =
             VirtualCluster::builder().members(3, 1, 2).directory(seeds::folder()).settings(&format!(
                 "[settings]\ninitial_cluster_version = {version}\n\
              [tuning]\nsegment_bytes = 65536\nchunk_bytes = 1000\ncheckpoint_bytes = {checkpoint_bytes}"
             ));
-        if random.random_bool(0.2) {
-            builder = builder.disk_engine(LearnerId(2));
-        }
-        let hosts = builder.start().await;
+        let engines = each_of("ENGINE", &[Engines::Memory, Engines::Mixed, Engines::Disk]);
+        let hosts = set_engines(builder, engines).start().await;
         for (client, member) in
             [WRITERS, OPERATOR].into_iter().flat_map(|it| hosts.members().map(move |to| (it, to)))
         {

@@ -2,7 +2,7 @@
 //! library, operator commands and gateways run on one thread, over a network in memory.
 //!
 //! Each test takes seeds, and a seed's run repeats exactly, whatever else loads the machine.
-//! [`seeds`] says how to run one seed again, or many.
+//! [`seeds`] says how to run one seed again, or many, and [`parameters`] how to select an engine.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
@@ -53,6 +53,7 @@ mod moving;
 #[path = "../shared/observer.rs"]
 mod observer;
 mod operator;
+mod parameters;
 mod rollback;
 mod seeds;
 mod servers;

@@ -19,7 +19,8 @@ use super::site::{HOSTS, Site};
 use super::visitors::{prepare, visit};
 use super::{times, until};
 use crate::Daemons;
-use crate::seeds::{for_several_seeds, test_name, try_seed};
+use crate::parameters::has_tls;
+use crate::seeds::{for_several_seeds, test_name, try_run};
 
 /// How often something fails in one run.
 const ROUNDS: usize = 5;
@@ -49,19 +50,20 @@ fn i9_d18_a7_library_and_gateway_show_one_history_whatever_fails() {
 
 #[test]
 fn a_seed_repeats_to_the_last_packet() {
-    let [first, again] = [2, 2].map(|seed| try_seed(&test_name(), seed, &|| Box::pin(run())).unwrap());
+    // The second run of a test has the disk engine and no TLS, whose packets vary in length.
+    let [first, again] = [2, 2].map(|seed| try_run(&test_name(), seed, 1, &|| Box::pin(run())).0.unwrap());
     assert_eq!(first, again, "something depends on more than the seed: see crates/link/src/host.rs");
     let quiet = async || Daemons::formed("quiet", (1, 1, 1)).await.hosts.traffic_digest();
-    let [one, other] = [1, 3].map(|seed| try_seed(&test_name(), seed, &|| Box::pin(quiet())).unwrap());
+    let [one, other] = [1, 3].map(|seed| try_run(&test_name(), seed, 0, &|| Box::pin(quiet())).0.unwrap());
     assert_ne!(one, other, "seeds differ");
 }
 
-/// Returns a digest of all traffic, and all changes of keys. Odd seeds have TLS and users.
+/// Returns a digest of all traffic, and all changes of keys. Runs with TLS also have users.
 async fn run() -> (u64, Vec<Change>) {
     let _caps = crate::small_caps();
     let mut random = StdRng::seed_from_u64(crate::seed());
     let mut daemons = prepare("entry-points", &mut random);
-    if crate::seed() % 2 == 1 {
+    if has_tls() {
         daemons.encrypt();
     }
     let mut site = Site::open(daemons).await;

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::server::Gateway;
 use crate::frames::Connection;
+use crate::parameters::each_of;
 use crate::{Daemons, for_seeds};
 
 #[test]
@@ -37,7 +38,7 @@ fn d14_any_number_of_lists_outlast_each_other_and_a_compaction() {
         }
         client.compact(client.put("d", "last").await.unwrap().value).await.unwrap();
         // The lists find their learner again, wherever the session has moved meanwhile.
-        client.attach_to(client.cluster(), LearnerId(1 + daemons.seed as u16 % 2));
+        client.attach_to(client.cluster(), LearnerId(each_of("LEARNER", &[2, 1])));
         for (round, list) in (0..).zip(&mut lists) {
             let mut last = None;
             while let Some(found) =

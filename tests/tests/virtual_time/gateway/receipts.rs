@@ -8,6 +8,7 @@ use synod_protocol::{LearnerId, NodeId};
 use tokio::time::sleep;
 
 use super::server::Gateway;
+use crate::parameters::each_of;
 use crate::{Daemons, for_seeds};
 
 fn revision(answer: &Value) -> u64 {
@@ -46,7 +47,8 @@ fn a_header_has_the_revision_of_its_command_also_after_a_failover() {
             let later = async {
                 sleep(Duration::from_millis(50)).await;
                 client.put("later", "").await.unwrap();
-                daemons.hosts.link(learners[(daemons.seed as usize + number) % 2], gateway.host).mend();
+                let learner = learners[(each_of("LEARNER_OFFSET", &[1, 0]) + number) % 2];
+                daemons.hosts.link(learner, gateway.host).mend();
             };
             let (answer, ()) = tokio::join!(gateway.ask(call, ask), later);
             assert_eq!(revision(&answer), before + changes, "{call}");

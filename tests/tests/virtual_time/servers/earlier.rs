@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use synod_gateway::composition::{self, Engine, RolePlan, ServerPlan};
+use synod_gateway::composition::{self, RolePlan, ServerPlan};
 use synod_protocol::cluster::{Settings, tables};
 use synod_protocol::{Cluster, ClusterVersion, NodeId};
 use tokio::time::sleep;
@@ -45,7 +45,7 @@ fn start_as_before(members: &[Etcd]) -> (Cluster, Vec<Running>) {
                     directory: member.directory().join(node.to_string()),
                 })
                 .collect(),
-            engine: Engine::Memory,
+            engine: member.engine,
             gateway: Some(member.address()),
             gateway_settings: Default::default(),
             is_new_cluster: true,

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use synod_gateway::composition::Engine;
 use synod_gateway::like_etcd::{self, MemberConfig};
 use synod_link::host::Host;
 use synod_protocol::Cluster;
@@ -13,6 +14,7 @@ use tokio::time::timeout;
 
 use super::{Running, pace, page, request, until};
 use crate::json::{request_text, strip};
+use crate::parameters::Engines;
 use crate::seeds::{folder, log_of};
 
 /// How long kubeadm waits for one call.
@@ -27,17 +29,25 @@ pub(super) struct Etcd {
     pub(super) segment_bytes: Cell<u64>,
     /// Further variables of its next starts.
     pub(super) tuning: Cell<&'static [(&'static str, &'static str)]>,
+    pub(super) engine: Engine,
     /// The flags of the last start, beyond its name and addresses.
     flags: RefCell<String>,
     running: RefCell<Option<Running>>,
 }
 
 pub(super) fn hosts<const N: usize>() -> [Etcd; N] {
+    hosts_of(if N == 1 { Engines::in_turn() } else { Engines::side_by_side() })
+}
+
+/// Hosts for a test that needs particular engines. The memory engine is left to the default
+/// setting, with which a learner may move to the disk engine.
+pub(super) fn hosts_of<const N: usize>(engines: Engines) -> [Etcd; N] {
     std::array::from_fn(|index| Etcd {
         name: format!("m{}", index + 1),
         host: Host::add(),
         segment_bytes: SEGMENT_BYTES.into(),
         tuning: Cell::default(),
+        engine: engines.of(index as u16 + 1),
         flags: RefCell::default(),
         running: RefCell::default(),
     })
@@ -101,6 +111,9 @@ impl Etcd {
         arguments.push(self.directory().to_str().unwrap().into());
         let mut variables: BTreeMap<String, String> =
             BTreeMap::from([("SYNOD_SEGMENT_BYTES".into(), self.segment_bytes.get().to_string())]);
+        if self.engine == Engine::Disk {
+            variables.insert("SYNOD_ENGINE".into(), "disk".into());
+        }
         variables.extend(self.tuning.get().iter().map(|(name, value)| (name.to_string(), value.to_string())));
         let config = MemberConfig::read(&arguments, &variables).unwrap();
         let running = Running::start(&self.host, |stop| like_etcd::run(config, stop));

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use synod_client::{Client, Endpoints, Options};
-use synod_gateway::composition::{self, Engine, RolePlan, ServerPlan};
+use synod_gateway::composition::{self, RolePlan, ServerPlan};
 use synod_link::host::Host;
 use synod_operator::membership::{Edit, reconfigure};
 use synod_operator::{certificates, current_leader, rpc};
@@ -13,12 +13,13 @@ use synod_protocol::{AcceptorId, Cluster, LearnerId, ProposerId};
 use tokio::time::sleep;
 
 use super::{Running, page, until};
+use crate::for_seeds;
+use crate::parameters::{Engines, has_tls};
 use crate::seeds::{folder, for_several_seeds, log_of};
-use crate::{for_seeds, seed};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Three hosts. With an even seed they use TLS.
+/// Three hosts, with or without TLS.
 struct Hosts {
     hosts: [Host; 3],
     cluster: Cluster,
@@ -31,7 +32,7 @@ impl Hosts {
         let tables = tables((3, 3, 3), |node| format!("{}:7101", hosts[index(node)].address()));
         let mut cluster =
             Cluster::parse(&format!("name = 'x'\n[tuning]\nsegment_bytes = 65536\n{tables}"), &[]).unwrap();
-        if seed().is_multiple_of(2) {
+        if has_tls() {
             certificates::make(&cluster, &folder().join("keys"), SystemTime::now()).unwrap();
             cluster.protection = Protection::Tls(folder().join("keys"));
         }
@@ -53,7 +54,7 @@ impl Hosts {
             cluster: self.cluster.clone(),
             settings: Default::default(),
             roles: roles.collect(),
-            engine: Engine::Memory,
+            engine: Engines::side_by_side().of(id),
             gateway: Some(self.address(id).replace(":7101", ":2379")),
             gateway_settings: Default::default(),
             is_new_cluster: true,

@@ -1,13 +1,14 @@
 //! A member in etcd's place whose keys outgrow its memory.
 
-use super::etcds::{found, hosts};
+use super::etcds::{found, hosts_of};
 use super::page;
 use crate::for_seeds;
+use crate::parameters::Engines;
 
 #[test]
 fn a_single_member_serves_and_stays_alive_through_its_move_and_a_forced_start() {
     for_seeds(async || {
-        let all = hosts::<1>();
+        let all = hosts_of::<1>(Engines::Memory);
         let [member] = &all;
         member.segment_bytes.set(1 << 20);
         member.tuning.set(&[("SYNOD_MEMORY_BYTES", "17000000")]);

@@ -29,6 +29,7 @@ use synod_protocol::Cluster;
 use tokio::time::{sleep, timeout};
 
 use super::until;
+use crate::parameters::{each_of, has_tls};
 use crate::seed;
 use crate::seeds::{folder, for_several_seeds};
 use applications::Applications;
@@ -488,12 +489,9 @@ impl World {
 #[test]
 fn s13_whatever_shares_the_addresses_a_call_is_answered_by_its_own_cluster() {
     for_several_seeds(6, async || {
-        let kind = [Kind::Daemons, Kind::Servers, Kind::LikeEtcd][(seed() % 3) as usize];
+        let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::LikeEtcd, Kind::Daemons]);
         let founders: &[u16] = if kind != Kind::Daemons && host::random() { &[1] } else { &[1, 2, 3] };
-        // Handshakes cost more than all the rest. Half of the first seeds have TLS, and an eighth
-        // of a long run.
-        let has_tls = seed().is_multiple_of(2) && (1..=12).contains(&(seed() % 48));
-        let mut world = World::new(kind, has_tls, founders).await;
+        let mut world = World::new(kind, has_tls(), founders).await;
         for _ in 0..3 {
             Box::pin(world.step()).await;
         }
@@ -529,7 +527,8 @@ fn s13_endpoints_lead_only_to_the_cluster_that_answers_there() {
 #[test]
 fn s13_a_twin_is_not_formed_or_stops() {
     for_several_seeds(2, async || {
-        let mut world = World::new([Kind::LikeEtcd, Kind::Servers][(seed() % 2) as usize], false, &[1]).await;
+        let mut world =
+            World::new(each_of("DEPLOYMENT", &[Kind::Servers, Kind::LikeEtcd]), false, &[1]).await;
         world.lose_the_founders_disk(false).await;
         world.lose_the_founders_disk(true).await;
     });
@@ -539,7 +538,7 @@ fn s13_a_twin_is_not_formed_or_stops() {
 fn s13_old_members_stop_at_their_successor_and_have_a_way_back() {
     for_several_seeds(2, async || {
         let mut world =
-            World::new([Kind::Daemons, Kind::Servers][(seed() % 2) as usize], false, &[1, 2, 3]).await;
+            World::new(each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons]), false, &[1, 2, 3]).await;
         world.recover(true).await;
         world.recover(false).await;
     });

@@ -8,6 +8,7 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::etcds::Etcd;
+use crate::parameters::{choose, each_of};
 use crate::seed;
 
 #[derive(Clone, Copy, Debug)]
@@ -22,20 +23,37 @@ thread_local! {
     static PACE: Cell<Pace> = const { Cell::new(Pace { election_timeout_ms: None, sync: Duration::ZERO }) };
 }
 
-/// Draws a timeout of 100 ms to 10 s, and syncs of up to 2 s on none, one, most or all of these
-/// hosts. Seed 1 has a long timeout, and seed 2 has only slow disks.
-pub(super) fn draw(all: &[Etcd]) {
-    let mut random = StdRng::seed_from_u64(!seed());
-    let shortest_ms: f64 = if seed() % 8 == 1 { 5_000.0 } else { 100.0 };
-    set_election_timeout((shortest_ms * (10_000.0 / shortest_ms).powf(random.random())) as u64);
+#[derive(Clone, Copy, Debug)]
+enum SlowDisks {
+    None,
+    All,
+    One,
+    Most,
+}
 
-    let count = match seed() % 8 {
-        1 | 3 => 0,
-        4 | 5 => 1,
-        6 | 7 => all.len() / 2 + 1,
-        _ => all.len(),
+/// Draws an election timeout of 100 ms to 10 s.
+pub(super) fn draw_election_timeout() {
+    let share = StdRng::seed_from_u64(!seed()).random();
+    let shortest_ms: f64 = if each_of("LONG_TIMEOUT", &[true, false]) { 5_000.0 } else { 100.0 };
+    set_election_timeout((shortest_ms * (10_000.0 / shortest_ms).powf(share)) as u64);
+}
+
+/// Draws an election timeout, and syncs of up to 2 s on none, one, most or all of these hosts.
+pub(super) fn draw(all: &[Etcd]) {
+    draw_election_timeout();
+
+    let slow_disks =
+        choose("SLOW_DISKS", &[SlowDisks::None, SlowDisks::All], &[SlowDisks::One, SlowDisks::Most]);
+    let count = match slow_disks {
+        SlowDisks::None => 0,
+        SlowDisks::One => 1,
+        SlowDisks::Most => all.len() / 2 + 1,
+        SlowDisks::All => all.len(),
     };
-    let sync_ms = if seed() % 8 == 2 { 2_000 } else { random.random_range(1..=2_000) };
+    let mut random = StdRng::seed_from_u64(seed().rotate_left(32));
+    let sync_ms =
+        if each_of("SLOWEST_SYNC", &[false, true]) { 2_000 } else { random.random_range(1..=2_000) };
+
     let mut slow = Vec::from_iter(all);
     slow.shuffle(&mut random);
     slow_down(slow.into_iter().take(count), Duration::from_millis(sync_ms));

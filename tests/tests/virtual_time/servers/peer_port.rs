@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::etcds::{Etcd, found, hosts};
 use super::until;
+use crate::parameters::has_tls;
 use crate::seeds::for_several_seeds;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -44,7 +45,7 @@ fn a7_logins_hold_at_the_peer_port_and_a_members_key_counts_until_its_removal() 
     for_several_seeds(2, async || {
         let all = hosts::<4>();
         let [first, second, third, new] = &all;
-        let tls = ["", "--peer-auto-tls"][crate::seed() as usize % 2];
+        let tls = if has_tls() { "--peer-auto-tls" } else { "" };
         found(&all[..3], &format!("{tls} --initial-cluster-token t")).await;
         first.put("secret", "hidden").await;
         let outsider = client(bare_file(first));

@@ -76,7 +76,7 @@ async fn stays_healthy(member: &Etcd) {
 fn disks_that_all_turn_slow_now_and_then_cost_no_lead_no_health_and_no_live_lease() {
     for_several_seeds(2, async || {
         let all = hosts::<3>();
-        pace::draw(&[]);
+        pace::draw_election_timeout();
         found(&all, "").await;
         sleep(3 * SECOND).await;
         let before = leader_and_term(&all[0]).await;
@@ -101,11 +101,7 @@ fn disks_that_all_turn_slow_now_and_then_cost_no_lead_no_health_and_no_live_leas
 fn the_lead_moves_on_request_at_any_pace_and_an_unrenewed_lease_ends_meanwhile() {
     for_several_seeds(2, async || {
         let all = hosts::<3>();
-        pace::draw(&[]);
-        pace::slow_down(
-            &all,
-            Duration::from_millis([below(2_000) as u64, 0, 2_000][(crate::seed() % 3) as usize]),
-        );
+        pace::draw(&all);
         found(&all, "").await;
         grant(&all[0], 1).await;
 
@@ -126,7 +122,7 @@ fn the_lead_moves_on_request_at_any_pace_and_an_unrenewed_lease_ends_meanwhile()
 fn a_hung_disk_holds_up_nobody_and_its_member_is_not_healthy() {
     for_several_seeds(2, async || {
         let all = hosts::<3>();
-        pace::draw(&[]);
+        pace::draw_election_timeout();
         found(&all, "").await;
         let index = below(3);
         let hung = &all[index];
@@ -186,25 +182,44 @@ fn each_change_of_members_succeeds_at_any_pace() {
     });
 }
 
+/// Adds the last host with a port at which it doesn't listen, and starts it. Returns its id.
+async fn start_unreachable_joiner(all: &[Etcd; 4]) -> Value {
+    let [first, .., joiner] = all;
+    first.insist("add", json!({"peerURLs": [joiner.peer_url()]})).await;
+    let id = first.id_of(joiner).await;
+    joiner.set_cluster(&all.each_ref(), "existing");
+    let url = joiner.peer_url();
+    joiner.restart(&format!(
+        "--listen-peer-urls {} --initial-advertise-peer-urls {url}",
+        url.replace("2380", "2390")
+    ));
+    until("its name", async || first.members().await[&url]["name"] == "m4").await;
+    id
+}
+
+#[test]
+fn a_joiner_that_nobody_reaches_pauses_so_that_the_leader_drops_its_change() {
+    for_seeds(async || {
+        let all = hosts::<4>();
+        found(&all[..3], "").await;
+        start_unreachable_joiner(&all).await;
+
+        // The leader accepts another change only while it has none under way.
+        sleep(30 * SECOND).await;
+        let log = leader(&all[..3]).await.log();
+        let pauses = log.matches("the next roster is no longer requested").count();
+        assert!(pauses >= 3, "the joiner blocks other changes, with {pauses} pauses:\n{log}");
+    });
+}
+
 #[test]
 fn a_joiner_that_nobody_reaches_blocks_neither_other_changes_nor_its_removal() {
     for_seeds(async || {
         let all = hosts::<4>();
-        let [members @ .., joiner] = &all;
-        let first = &members[0];
+        let first = &all[0];
         pace::draw(&all);
-        found(members, "").await;
-
-        // It is listed at a port at which it doesn't listen.
-        first.insist("add", json!({"peerURLs": [joiner.peer_url()]})).await;
-        let id = first.id_of(joiner).await;
-        joiner.set_cluster(&all.each_ref(), "existing");
-        let url = joiner.peer_url();
-        joiner.restart(&format!(
-            "--listen-peer-urls {} --initial-advertise-peer-urls {url}",
-            url.replace("2380", "2390")
-        ));
-        until("its name", async || first.members().await[&url]["name"] == "m4").await;
+        found(&all[..3], "").await;
+        let id = start_unreachable_joiner(&all).await;
 
         let other = json!({"peerURLs": ["http://127.9.9.9:1"], "isLearner": true});
         for (call, ask) in [("add", other), ("remove", id)] {

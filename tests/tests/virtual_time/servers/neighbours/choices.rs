@@ -11,9 +11,10 @@ use tokio::time::{sleep, timeout};
 use super::applications::{Applications, BOUND, NEWS, endpoints_of, on, watch_news};
 use super::pool::{Kind, PRODUCTION, Pool, Start};
 use super::{BRIEF, Caller, PATIENT, World};
+use crate::for_seeds;
+use crate::parameters::each_of;
 use crate::seeds::{for_several_seeds, log_of};
 use crate::servers::request;
-use crate::{for_seeds, seed};
 
 /// No lock expires during a test.
 const TTL: Duration = Duration::from_secs(600);
@@ -23,7 +24,7 @@ async fn production(kind: Kind) -> World {
 }
 
 fn either_kind_of_server() -> Kind {
-    if seed().is_multiple_of(2) { Kind::Servers } else { Kind::LikeEtcd }
+    each_of("DEPLOYMENT", &[Kind::LikeEtcd, Kind::Servers])
 }
 
 impl World {
@@ -126,7 +127,7 @@ fn s13_a_client_that_chose_a_drill_stays_and_warns_when_production_is_back() {
 
         let host = Host::add();
         let connect = async {
-            let is_by_file = seed().is_multiple_of(2);
+            let is_by_file = each_of("CLUSTER_FILE", &[false, true]);
             let cluster = if is_by_file { file } else { endpoints_of(&file).discover().await.unwrap() };
             Client::connect(cluster, Options::default())
         };
@@ -190,7 +191,7 @@ fn s13_no_client_follows_an_unrelated_etcd_at_all_its_addresses() {
         let mut world = production(Kind::LikeEtcd).await;
         let applications = world.applications().await;
         world.give_all_hosts_to_staging().await;
-        if seed().is_multiple_of(2) {
+        if each_of("RESTORED", &[false, true]) {
             // It was loaded, but not from production.
             let saved = world.save(true).await;
             world.restore_by_etcdutl_on(&[1, 2, 3], &saved).await;

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use super::super::{Running, request};
 use super::keys;
 use crate::json::{request_text, strip};
+use crate::parameters::Engines;
 use crate::seeds::folder;
 
 pub(super) const HOSTS: u16 = 5;
@@ -151,15 +152,16 @@ impl Pool {
             listen: listen.into(),
             directory: unit.directory.join(node.to_string()),
         }));
+        let engine = Engines::side_by_side().of(unit.id);
         let running = Running::start(&self.hosts[&on], |stop| match self.kind {
-            Kind::Daemons => run_daemons(cluster, roles, self.shielded.get(&on).cloned()).boxed(),
-            Kind::LikeEtcd => like_etcd::run(self.etcd_flags(unit), stop),
+            Kind::Daemons => run_daemons(cluster, roles, engine, self.shielded.get(&on).cloned()).boxed(),
+            Kind::LikeEtcd => like_etcd::run(self.etcd_flags(unit, engine), stop),
             Kind::Servers => {
                 let plan = ServerPlan {
                     cluster,
                     settings: Default::default(),
                     roles,
-                    engine: Engine::Memory,
+                    engine,
                     gateway: self.has_gateways().then(|| self.address(on, 2379)),
                     gateway_settings: Default::default(),
                     is_new_cluster: unit.start == Start::Founder,
@@ -170,7 +172,7 @@ impl Pool {
         self.running.borrow_mut().insert(on, running);
     }
 
-    fn etcd_flags(&self, Unit { name, id, hosts, directory, start }: &Unit) -> MemberConfig {
+    fn etcd_flags(&self, Unit { name, id, hosts, directory, start }: &Unit, engine: Engine) -> MemberConfig {
         let all = Vec::from_iter(hosts.iter().map(|id| format!("m{id}={}", self.peer_url(*id))));
         let mut flags = vec![
             format!("--name=m{id}"),
@@ -196,7 +198,12 @@ impl Pool {
                 files.map(|(flag, file)| format!("--peer-{flag}-file={}", folder().join(file).display())),
             );
         }
-        MemberConfig::read(&flags, &[("SYNOD_SEGMENT_BYTES".into(), "65536".into())].into()).unwrap()
+
+        let mut variables = BTreeMap::from([("SYNOD_SEGMENT_BYTES".into(), "65536".into())]);
+        if engine == Engine::Disk {
+            variables.insert("SYNOD_ENGINE".into(), "disk".into());
+        }
+        MemberConfig::read(&flags, &variables).unwrap()
     }
 
     /// Gives two hosts each other's number. Each keeps its addresses and its processes.
@@ -253,7 +260,12 @@ impl Pool {
     }
 }
 
-async fn run_daemons(cluster: Cluster, roles: Vec<RolePlan>, shielded: Option<Host>) -> anyhow::Result<()> {
+async fn run_daemons(
+    cluster: Cluster,
+    roles: Vec<RolePlan>,
+    engine: Engine,
+    shielded: Option<Host>,
+) -> anyhow::Result<()> {
     let run = |RolePlan { node, listen, directory }| {
         let setup = Setup::embedded(node, cluster.clone(), Default::default(), listen);
         let service = match node {
@@ -261,7 +273,7 @@ async fn run_daemons(cluster: Cluster, roles: Vec<RolePlan>, shielded: Option<Ho
             NodeId::Proposer(id) => {
                 Ok(setup.service(Proposer::new(Config::new(id, host::random(), &cluster)), NothingToPersist))
             }
-            _ => synod_learner::daemon::open(setup, &directory, Engine::Memory),
+            _ => synod_learner::daemon::open(setup, &directory, engine),
         };
         let host = match (node, &shielded) {
             (NodeId::Acceptor(_), Some(shielded)) => shielded.clone(),

@@ -19,7 +19,7 @@ use super::super::{page, restored, until};
 use super::applications::{Applications, BOUND, endpoints_of, on, watch_news};
 use super::pool::{Kind, PRODUCTION, Pool, Start, Unit};
 use super::{BRIEF, Caller, PATIENT, World};
-use crate::seed;
+use crate::parameters::{choose, each_of, has_tls};
 use crate::seeds::{folder, for_several_seeds};
 
 /// How long it may take to find a cluster by its endpoints while one member hangs.
@@ -65,11 +65,11 @@ struct Scene {
 }
 
 impl Scene {
-    /// Seeds take the runbooks in turn. The first round has every hardship, and later ones draw.
+    /// By default, each runbook meets every hardship. A long search also draws subsets of them.
     fn draw() -> Scene {
-        let count = RUNBOOKS.len() as u64;
-        let (kind, runbook) = RUNBOOKS[(seed().wrapping_sub(1) % count) as usize];
-        let is_hard = || seed() <= count || host::random();
+        let (kind, runbook) = each_of("RUNBOOK", &RUNBOOKS);
+        let has_all_hardships = choose("ALL_HARDSHIPS", &[true], &[false]);
+        let is_hard = || has_all_hardships || host::random();
 
         // Clients follow a restore only if it has most of their addresses.
         let most_dead = if runbook == Runbook::Recover { 2 } else { 1 };
@@ -80,7 +80,7 @@ impl Scene {
             is_silent: is_hard(),
             has_names: is_hard(),
             has_firewall: kind == Kind::Daemons && is_hard(),
-            has_tls: kind != Kind::LikeEtcd && host::random::<u8>() < 64,
+            has_tls: has_tls() && kind != Kind::LikeEtcd,
         }
     }
 }
@@ -305,7 +305,7 @@ fn s13_after_any_runbook_running_and_restarted_clients_are_served() {
 #[test]
 fn m10_a_replaced_host_that_returns_leaves_its_successor_connected() {
     for_several_seeds(2, async || {
-        let kind = [Kind::Daemons, Kind::Servers][(seed() % 2) as usize];
+        let kind = each_of("DEPLOYMENT", &[Kind::Servers, Kind::Daemons]);
         let mut world = World::without_callers(Pool::new(kind, false), &[1, 2, 3]).await;
         let old = world.members[&3].clone();
         world.pool.kill(3);
