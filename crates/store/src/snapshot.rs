@@ -16,6 +16,7 @@ mod backup;
 mod format;
 mod loader;
 mod reader;
+mod session_merge;
 mod streaming;
 
 use std::ops::{Bound, ControlFlow};

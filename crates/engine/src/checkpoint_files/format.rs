@@ -234,6 +234,12 @@ impl<F: DiskFile> Reader<F> {
         &self.header
     }
 
+    /// Reads the chunk at `offset` again, after the whole file has been read.
+    pub(crate) fn reread(&mut self, offset: u64) -> Result<Bytes, FileError> {
+        self.offset = offset;
+        self.chunk()?.ok_or(FileError::Cut { offset })
+    }
+
     /// The next chunk, or `None` if a correct end mark follows.
     pub(crate) fn chunk(&mut self) -> Result<Option<Bytes>, FileError> {
         let damaged = |offset, what| Err(FileError::Damaged { offset, what });

@@ -6,8 +6,10 @@
 //! learner gets the rest from the log or a peer. Recovery is idempotent, so it may be interrupted
 //! (I16). A failed read moves no file; the caller retries.
 
+use std::io;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::cluster::Limits;
 use synod_protocol::{ClusterId, LearnerId, Slot};
@@ -71,10 +73,12 @@ pub(crate) trait Target {
     fn start(&mut self, files: usize) -> Self::Storage;
 
     /// Gives the next chunk to `loader`. A break stops the loading for good.
+    /// `reread` returns a chunk of an earlier file, by its number since the start.
     fn push(
         &mut self,
         loader: &mut SnapshotLoader<Self::Storage>,
         chunk: &[u8],
+        reread: &mut dyn FnMut(usize) -> Option<Bytes>,
     ) -> Result<ControlFlow<()>, SnapshotError>;
 }
 
@@ -95,6 +99,7 @@ impl Target for IntoMemory {
         &mut self,
         loader: &mut SnapshotLoader<MemoryStorage>,
         chunk: &[u8],
+        _reread: &mut dyn FnMut(usize) -> Option<Bytes>,
     ) -> Result<ControlFlow<()>, SnapshotError> {
         loader.push_chunk(chunk)?;
         let fits = loader.memory_bytes() <= self.max_bytes;
@@ -279,13 +284,14 @@ fn read_latest<D: Disk, T: Target>(
     }
     let mut machine = StateMachine::new(limits, target.start(readers.len()));
     let mut chain: Vec<CheckpointFile> = Vec::new();
+    let mut earlier = LoadedChunks { files: Vec::new(), positions: Vec::new() };
     for mut reader in readers.into_iter().rev() {
         let header = *reader.header();
         if header.base != chain.last().map(|file| file.header.number) {
             return corrupt_file(header.number, BASE_IS_MISSING.into());
         }
         let mut loader = SnapshotLoader::on_top_of(machine);
-        let built = load_chunks(&mut reader, &mut loader, target);
+        let built = load_chunks(&mut reader, &mut earlier, &mut loader, target);
         if matches!(built, Ok(ControlFlow::Break(()))) {
             return Ok(LoadResult::Stopped);
         }
@@ -303,6 +309,7 @@ fn read_latest<D: Disk, T: Target>(
                 }
             };
         chain.push(CheckpointFile { header, bytes: reader.size() });
+        earlier.files.push(reader);
     }
     Ok(LoadResult::Loaded(Box::new(machine), chain))
 }
@@ -329,15 +336,49 @@ fn open_file<D: Disk>(disk: &mut D, number: u64) -> Result<Reader<D::File>, File
     Ok(reader)
 }
 
+/// Where the chunks are that a target has got.
+struct LoadedChunks<F> {
+    /// The files that have been read completely.
+    files: Vec<Reader<F>>,
+    /// For each chunk, the index of its file, and its offset.
+    positions: Vec<(usize, u64)>,
+}
+
+impl<F: DiskFile> LoadedChunks<F> {
+    fn reread(&mut self, number: usize) -> Result<Bytes, FileError> {
+        let (index, offset) = self.positions[number];
+        let file = &mut self.files[index];
+
+        // The error is reported for a later file, which must not be quarantined for it (I12).
+        file.reread(offset).map_err(|error| {
+            if matches!(error, FileError::Unreadable(_)) {
+                return error;
+            }
+            let name = checkpoint_name(file.header().number);
+            FileError::Unreadable(io::Error::other(format!("it builds on {name}, which {error}")))
+        })
+    }
+}
+
 fn load_chunks<F: DiskFile, T: Target>(
     reader: &mut Reader<F>,
+    earlier: &mut LoadedChunks<F>,
     loader: &mut SnapshotLoader<T::Storage>,
     target: &mut T,
 ) -> Result<ControlFlow<()>, LoadError> {
-    while let Some(chunk) = reader.chunk()? {
-        if target.push(loader, &chunk).map_err(|error| LoadError::snapshot(reader, error))?.is_break() {
+    loop {
+        let offset = reader.offset();
+        let Some(chunk) = reader.chunk()? else { return Ok(ControlFlow::Continue(())) };
+        earlier.positions.push((earlier.files.len(), offset));
+
+        let mut failure = None;
+        let mut reread = |number| earlier.reread(number).map_err(|error| failure = Some(error)).ok();
+        let pushed = target.push(loader, &chunk, &mut reread);
+        if let Some(error) = failure {
+            return Err(error.into());
+        }
+        if pushed.map_err(|error| LoadError::snapshot(reader, error))?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
     }
-    Ok(ControlFlow::Continue(()))
 }

@@ -17,6 +17,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use bytes::Bytes;
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_full};
 use synod_journal::{Directory, Disk};
 use synod_protocol::cluster::Limits;
@@ -292,9 +293,10 @@ impl Target for IntoStore {
         &mut self,
         loader: &mut SnapshotLoader<KeyCount>,
         chunk: &[u8],
+        reread: &mut dyn FnMut(usize) -> Option<Bytes>,
     ) -> Result<ControlFlow<()>, SnapshotError> {
         let splitter = self.splitter.as_mut().expect("chunks follow a start");
-        splitter.push(loader, chunk, &mut |part| run(&mut self.load, |load| load.push(part)))?;
+        splitter.push(loader, chunk, reread, &mut |part| run(&mut self.load, |load| load.push(part)))?;
 
         let logged = self.read_bytes / PROGRESS_BYTES;
         self.read_bytes += chunk.len() as u64;

@@ -2,14 +2,13 @@
 //! bulk (I14). The loader checks order and digests. The engine must compare the number of keys at
 //! the end. Sessions and leases are validated when its store is opened.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use synod_protocol::command::{KeyMetadata, Record, SessionId};
+use synod_protocol::command::{KeyMetadata, Record};
 use synod_protocol::{ClusterVersion, Slot};
 
 use super::format::{Decoder, Encoder, Header, Item};
 use super::loader::{SnapshotError, SnapshotLoader};
+use super::session_merge::{Reread, SessionMerge};
 use crate::storage::{KeylessSnapshot, RecordRef, Storage};
 
 /// What the first bytes of a snapshot or a delta say of its state.
@@ -50,13 +49,15 @@ pub enum SplitPart<'a> {
 
 /// Splits a snapshot and its deltas into changes of keys, and the rest of their final state.
 ///
-/// The last delta has all of that rest except for the unchanged sessions. So only the encoded
-/// sessions of its predecessors are held, and nothing at all of a snapshot without deltas.
+/// The last delta has all of that rest except for the unchanged sessions. Those are read again from
+/// its predecessors, a few at a time.
 #[doc(hidden)]
 pub struct SnapshotSplitter {
     /// The number of snapshots and deltas that haven't begun.
     remaining: usize,
-    earlier_sessions: BTreeMap<SessionId, Box<[u8]>>,
+    earlier_sessions: SessionMerge,
+    /// The number of chunks that were pushed.
+    chunks: usize,
     /// Absent once the metadata is complete.
     encoder: Option<Encoder>,
 }
@@ -65,14 +66,23 @@ impl SnapshotSplitter {
     /// For a chain of `length` snapshots and deltas.
     pub fn new(length: usize, metadata_chunk_bytes: u64) -> SnapshotSplitter {
         let encoder = Some(Encoder::new(0, 0, metadata_chunk_bytes));
-        SnapshotSplitter { remaining: length, earlier_sessions: BTreeMap::new(), encoder }
+        SnapshotSplitter {
+            remaining: length,
+            earlier_sessions: SessionMerge::new(length),
+            chunks: 0,
+            encoder,
+        }
     }
 
     /// Has `loader` check the next chunk, and passes its parts to `emit`.
+    ///
+    /// `reread` returns a chunk of an earlier snapshot or delta. Chunks are numbered from zero
+    /// across the chain. If it fails, the caller must discard all parts.
     pub fn push(
         &mut self,
         loader: &mut SnapshotLoader<KeyCount>,
         chunk: &[u8],
+        reread: &mut Reread<'_>,
         emit: &mut dyn FnMut(SplitPart<'_>),
     ) -> Result<(), SnapshotError> {
         if let Some(head) = SnapshotHead::of(chunk) {
@@ -85,14 +95,13 @@ impl SnapshotSplitter {
         }
 
         let (mut decoder, _, _) = Decoder::new(chunk).expect("the loader has decoded it");
+        let mut first_session = None;
         while let Some((item, bytes)) = decoder.item() {
             self.remaining -= usize::from(matches!(item, Item::Header(_)));
             if self.remaining == 0 {
-                self.merge_last(&item, bytes, emit);
-            } else if let Item::Session(id, _) = item {
-                self.earlier_sessions.insert(id, bytes.into());
-            } else if let Item::SessionEnded(id) = item {
-                self.earlier_sessions.remove(&id);
+                self.merge_last(&item, bytes, reread, emit);
+            } else if let Item::Session(id, _) | Item::SessionEnded(id) = item {
+                first_session.get_or_insert(id);
             }
 
             if let Item::Key(key, record) = item {
@@ -101,11 +110,22 @@ impl SnapshotSplitter {
                 emit(SplitPart::Key(key, None));
             }
         }
+
+        if let Some(first) = first_session {
+            self.earlier_sessions.add_chunk(self.chunks, first);
+        }
+        self.chunks += 1;
         Ok(())
     }
 
     /// Adds an item of the chain's last member to the metadata.
-    fn merge_last(&mut self, item: &Item<'_>, bytes: &[u8], emit: &mut dyn FnMut(SplitPart<'_>)) {
+    fn merge_last(
+        &mut self,
+        item: &Item<'_>,
+        bytes: &[u8],
+        reread: &mut Reread<'_>,
+        emit: &mut dyn FnMut(SplitPart<'_>),
+    ) {
         let Some(encoder) = &mut self.encoder else { return };
         let mut write = |add: &dyn Fn(&mut Encoder) -> bool| {
             while !add(encoder) {
@@ -114,18 +134,12 @@ impl SnapshotSplitter {
         };
 
         // The unchanged sessions that sort before this item come first.
-        while let Some(earlier) = self.earlier_sessions.first_entry() {
-            if let Item::Session(id, _) | Item::SessionEnded(id) = item
-                && id <= earlier.key()
-            {
-                self.earlier_sessions.remove(id);
-                break;
+        if !matches!(item, Item::Header(_) | Item::Rights(_) | Item::Quota(_)) {
+            let changed =
+                if let Item::Session(id, _) | Item::SessionEnded(id) = item { Some(*id) } else { None };
+            while let Some(unchanged) = self.earlier_sessions.next_before(changed, reread) {
+                write(&|encoder| encoder.copy(&unchanged));
             }
-            if matches!(item, Item::Header(_) | Item::Rights(_) | Item::Quota(_)) {
-                break;
-            }
-            let unchanged = earlier.remove();
-            write(&|encoder| encoder.copy(&unchanged));
         }
 
         if let Item::Header(header) = item {
@@ -176,7 +190,7 @@ impl Storage for KeyCount {
 #[cfg(test)]
 mod tests {
     use synod_protocol::cluster::Limits;
-    use synod_protocol::command::{BatchBuilder, Call, Command, Operation};
+    use synod_protocol::command::{BatchBuilder, Call, Command, Operation, SessionId};
 
     use super::*;
     use crate::{Cursor, MemoryStorage, StateMachine};
@@ -216,9 +230,10 @@ mod tests {
                 }
             };
             let mut checked = StateMachine::new(limits, KeyCount::default());
-            for chunk in chain {
+            let mut reread = |number: usize| Some(chain[number].bytes.clone());
+            for chunk in &chain {
                 let mut loader = SnapshotLoader::on_top_of(checked);
-                splitter.push(&mut loader, &chunk.bytes, &mut emit).unwrap();
+                splitter.push(&mut loader, &chunk.bytes, &mut reread, &mut emit).unwrap();
                 checked = loader.finish().unwrap();
                 assert_eq!(checked.memory_bytes(), 0, "I14: the sessions were loaded");
             }

@@ -12,7 +12,7 @@ use synod_protocol::{LeaseId, Slot};
 use synod_store::{MemoryStorage, StateMachine};
 
 use super::interrupted::{PREPARE_ONLY, converter};
-use super::{LEARNER, LIMITS, OPTIONS, folder, in_memory, on_disk, save, whole};
+use super::{LEARNER, LIMITS, OPTIONS, folder, in_memory, names, on_disk, save, whole};
 
 type Machine = StateMachine<MemoryStorage>;
 
@@ -98,4 +98,49 @@ fn i14_leases_and_sessions_are_converted_in_less_memory_than_they_take() {
         assert!(whole(&on_disk(&folder, OPTIONS).unwrap().machine) == whole(&memory));
         fs::remove_dir_all(folder).unwrap();
     }
+}
+
+#[test]
+fn s9_the_sessions_of_a_chain_are_converted_without_a_copy_and_still_deduplicate() {
+    let folder = folder("session-chain");
+    let options = checkpoint_files::Options::new(LEARNER, LIMITS, 1);
+    let (mut files, recovered) = CheckpointFiles::open(Directory::open(&folder).unwrap(), options).unwrap();
+    let mut memory = recovered.machine;
+    let puts = |slot, lowest| {
+        let session = SessionId { slot: Slot(slot), position: 0 };
+        let operation = Operation::Put { key: &b"k"[..], value: &b"v"[..] };
+        let mut batch = BatchBuilder::default();
+        for sequence in lowest..lowest + LIMITS.session_window {
+            batch.push(&Command::Call(Call { session, sequence, lowest, operation }));
+        }
+        batch.finish().0
+    };
+
+    // With full windows of replies, even the encoded sessions exceed the converter's memory.
+    (0..LIMITS.sessions).for_each(|nonce| apply(&mut memory, Command::Open { nonce: nonce.into() }));
+    for (step, lowest) in [(1, 1), (20, 11), (30, 21)] {
+        for slot in (1..=LIMITS.sessions).step_by(step) {
+            memory.apply(memory.applied().next(), &puts(slot, lowest));
+        }
+        save(&mut files, &mut memory);
+    }
+    drop(files);
+    assert_eq!(names(&folder).len(), 3);
+
+    let output = converter(&folder).env(PREPARE_ONLY, "").output().unwrap();
+    assert!(output.status.success(), "I14: {output:?}");
+    let mut opened = on_disk(&folder, OPTIONS).unwrap();
+    let disk = &mut opened.machine;
+    assert!(whole(disk) == whole(&memory));
+
+    // Each of the three files has the latest state of one of these sessions.
+    for (slot, lowest) in [(2, 1), (21, 11), (61, 21)] {
+        let before = disk.revision();
+        disk.apply(disk.applied().next(), &puts(slot, lowest));
+        assert_eq!(disk.revision(), before, "S9: a repeated write has taken effect");
+        disk.apply(disk.applied().next(), &puts(slot, 31));
+        assert!(disk.revision() > before, "a new write has had no effect");
+    }
+    drop(opened);
+    fs::remove_dir_all(folder).unwrap();
 }
