@@ -65,6 +65,25 @@ pub(crate) struct CallContext {
 }
 
 impl CallContext {
+    /// Runs a write that the storage quota may refuse. A member that opened its ports without a
+    /// leader may have yet to apply its quota. The refused write, which had no effect, then waits
+    /// for that and runs again.
+    pub(crate) async fn under_current_quota<T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        write: impl Fn() -> F,
+    ) -> Result<T, CallError> {
+        loop {
+            let starting = self.membership.registry().filter(|registry| !registry.is_quota_applied());
+            let registry = match (write().await, starting) {
+                (Err(CallError::Failed(Failure::Refused(Refusal::FULL))), Some(registry)) => registry,
+                (result, _) => return result,
+            };
+
+            let applied = Box::pin(tokio::time::timeout(REQUEST_TIMEOUT, registry.wait_for_quota()));
+            applied.await.map_err(|_| Failure::OUT_OF_TIME)?;
+        }
+    }
+
     /// The header of a response at `revision`. Later reads at this gateway see that revision.
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         let poller = self.membership.poller();

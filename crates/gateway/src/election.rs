@@ -104,7 +104,8 @@ impl CallContext {
             Predicate::Created(Comparison::Equal, parse_revision(leader.rev).unwrap_or_default());
         let txn = Txn::new().when(KeyRange::one(leader.key), created_matches).then(action);
         loop {
-            let Committed { held: succeeded, revision, seen } = self.client.txn(txn.clone()).await?.value;
+            let Committed { held: succeeded, revision, seen } =
+                self.under_current_quota(|| self.client.txn(txn.clone())).await?.value;
             // A transaction that has changed nothing, and whose results are lost, runs again.
             if let Some(revision) = revision.or(seen.map(|results| results.revision)) {
                 return Ok((self.header(revision), succeeded));

@@ -59,7 +59,13 @@ impl CallContext {
             }
         };
 
-        match queue.acquire_checked(id, value, confirm).await {
+        let acquire = || async {
+            match queue.acquire_checked(id, value.clone(), confirm.clone()).await {
+                Err(RecipeError::Call(error)) => Err(error),
+                other => Ok(other),
+            }
+        };
+        match self.under_current_quota(acquire).await.unwrap_or_else(|error| Err(RecipeError::Call(error))) {
             Ok(confirmed) => confirmed.map(|(ticket, revision)| (ticket, id, revision)),
             Err(RecipeError::Call(CallError::Failed(Failure::Refused(Refusal::LeaseExists)))) => {
                 Err(EtcdError::Other(Status::failed_precondition(format!(

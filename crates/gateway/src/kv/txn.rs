@@ -139,7 +139,7 @@ impl CallContext {
         is_last: bool,
         share: &mut Share,
     ) -> Result<Option<TxnOutcome>, EtcdError> {
-        match self.client.txn(plan.to_txn()).await {
+        match self.under_current_quota(|| self.client.txn(plan.to_txn())).await {
             Err(CallError::Failed(Failure::Refused(Refusal::NoLease))) if !plan.has_refused_put() => {
                 Err(EtcdError::no_lease())
             }

@@ -21,7 +21,7 @@ use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{AcceptorId, ClientId, ClusterId, LearnerId, NodeId, ProposerId, Roster, Rosters};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::list::{Entry, MemberList};
@@ -77,6 +77,8 @@ pub struct Registry {
     unlisted_urls: watch::Sender<Vec<String>>,
     /// This member's roles, if they run.
     probes: Option<Probes>,
+    /// A latch without permits. It is closed once this member has applied its storage quota.
+    quota_applied: Semaphore,
 }
 
 impl Registry {
@@ -94,11 +96,29 @@ impl Registry {
             settled,
             unlisted_urls: watch::Sender::default(),
             probes: None,
+            quota_applied: Semaphore::new(0),
         }
     }
 
     pub(crate) fn with_probes(self, probes: Probes) -> Registry {
         Registry { probes: Some(probes), ..self }
+    }
+
+    /// Whether this member has applied the storage quota of its flags, or found that it needn't.
+    #[doc(hidden)]
+    pub fn is_quota_applied(&self) -> bool {
+        self.quota_applied.is_closed()
+    }
+
+    /// Waits until [`Registry::is_quota_applied`] holds.
+    #[doc(hidden)]
+    pub async fn wait_for_quota(&self) {
+        // The error says that the latch is closed.
+        let _ = self.quota_applied.acquire().await;
+    }
+
+    pub(crate) fn mark_quota_applied(&self) {
+        self.quota_applied.close();
     }
 
     /// What slow disks add to a quorum's reply. A joiner has no proposer to ask, and a learner may

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use serde_json::json;
 use synod_operator::membership::{Edit, reconfigure};
 use synod_protocol::LearnerId;
@@ -322,6 +323,39 @@ fn no_write_meets_the_quota_of_a_removed_member() {
 
         let refused = new.call("kv/put", json!({"key": "c", "value": "x".repeat(9_000)})).await;
         assert!(error_of(&refused).contains("space exceeded"), "{refused}");
+    });
+}
+
+#[test]
+fn no_write_meets_the_old_quota_at_a_member_that_has_opened_its_ports_without_a_leader() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let [early, late] = &all;
+        found(&all, "--quota-backend-bytes 9000").await;
+
+        // First the flags stay as they are, and then they change.
+        for flags in ["--quota-backend-bytes 9000", "--quota-backend-bytes 9500"] {
+            sleep(3 * SECOND).await;
+            let lease = early.call("lease/grant", json!({"TTL": 600})).await["ID"].clone();
+            let client = synod_client::Client::connect(early.file(), Default::default());
+            client.limit_total_bytes(1).await.unwrap();
+            all.iter().for_each(Etcd::kill);
+            early.restart(flags);
+            sleep(9 * SECOND).await;
+
+            late.restart(flags);
+            let calls = [
+                ("kv/put", json!({"key": "a"})),
+                ("kv/txn", json!({"success": [{"request_put": {"key": "b"}}]})),
+                ("lock/lock", json!({"name": flags, "lease": lease})),
+            ];
+            for response in join_all(calls.map(|(call, request)| early.call(call, request))).await {
+                assert!(response["header"].is_object(), "{response}");
+            }
+
+            let refused = early.call("kv/put", json!({"key": "c", "value": "x".repeat(9_500)})).await;
+            assert!(error_of(&refused).contains("space exceeded"), "{refused}");
+        }
     });
 }
 
