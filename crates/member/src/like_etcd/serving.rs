@@ -248,11 +248,7 @@ async fn insist(registry: &Registry, wanted: &Change) {
                 // The leader makes one change at a time, and others get their turn meanwhile. An
                 // attempt that has failed sooner has left no request there.
                 if began.elapsed() >= SILENCE_TIMEOUT {
-                    if std::env::var("TMP_BUG").is_ok_and(|it| it == "joiner-asks-again-at-once") {
-                        sleep(JOIN_RETRY / 100).await;
-                    } else {
-                        sleep(JOIN_RETRY).await;
-                    }
+                    sleep(JOIN_RETRY).await;
                 }
                 waiting.pause(Wait::Unadmitted(error.to_string())).await;
             }
