@@ -1,8 +1,8 @@
 //! Tests of the event loop around a role: timers, control messages and the cluster version.
 
 use synod_protocol::role::{Never, NothingToPersist, ProtocolViolation};
-use synod_protocol::transport::handshake::NodeIdentity;
-use synod_protocol::{ClientId, ClusterVersion, LearnerId, Rosters};
+use synod_protocol::transport::handshake::{Greeting, Hello, Members, NodeIdentity};
+use synod_protocol::{AcceptorId, ClientId, ClusterVersion, DiskId, LearnerId, Rosters};
 
 use super::*;
 use crate::network::tests::{A1, OPEN, P1, file, formed};
@@ -142,4 +142,40 @@ fn i27_idle_work_leaves_a_slow_disk_free_most_of_the_time() {
         }
         assert_eq!(disk.0, steps, "I27: steps of {step_ms} ms in a minute");
     }
+}
+
+/// An acceptor reports its slow disk only once, and its link opens only when a quorum has replied.
+#[test]
+fn i27_a_slow_disk_that_is_reported_before_the_link_opens_counts() {
+    let now = Duration::ZERO;
+    let file = file(3, "file");
+    let role = Echo { rosters: formed(&file), ..Echo::default() };
+    let mut node = Process::new(P1, file.clone(), role, 1, now);
+    node.network.learn_members(now, &Members { cluster: OPEN.cluster, rosters: formed(&file) });
+    node.wake_network(now);
+
+    let commands = Vec::from_iter(node.commands());
+    let reply_as = |node: &mut Process<Echo>, id: u16| {
+        let acceptor = NodeId::from(AcceptorId(id));
+        let dialed = commands.iter().find_map(|command| match command {
+            HostCommand::Call { connection, address, .. } if file.address(acceptor) == Some(address) => {
+                Some(*connection)
+            }
+            _ => None,
+        });
+        let connection = dialed.unwrap();
+        let standing = NodeIdentity { disk: Some(DiskId(id.into())), ..OPEN };
+        let hello = Hello { standing, ..Hello::new(acceptor, P1, &file) };
+        node.network.on_reply(now, connection, Ok(Greeting::Hello(hello)));
+        connection
+    };
+
+    let connection = reply_as(&mut node, 1);
+    assert_eq!(node.network.peer_of(connection), None);
+    node.handle_control(now, connection, Control::SyncTime(2_000), &mut Effects::default());
+
+    reply_as(&mut node, 2);
+    assert_eq!(node.network.peer_of(connection), Some(A1));
+    let reported = node.network.reported_syncs().get(&A1);
+    assert_eq!(reported, Some(&Duration::from_secs(2)), "I27: the early report is lost");
 }

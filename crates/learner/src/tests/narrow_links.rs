@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use synod_protocol::message::Fetch;
+use synod_protocol::message::{Attach, Fetch};
 
 use super::*;
 
@@ -77,4 +77,29 @@ fn slots_that_the_delayed_stream_will_bring_are_not_fetched() {
     let (mut driver, (source, _)) = behind();
     progress(&mut driver, ProposerId(2).into(), true);
     assert_eq!(fetches(driver.receive(source, fetched(1, &fillers(1..=200), 300))), []);
+}
+
+#[test]
+fn i26_a_trickling_stream_is_bypassed_only_while_a_client_waits() {
+    let applied = |has_client: bool| {
+        let mut driver = Driver::new();
+        if has_client {
+            driver.receive(C7, ToLearner::Attach(Attach::Nonce(5)));
+        }
+        progress(&mut driver, ProposerId(2).into(), true);
+
+        // The leader stays audible, but delivers none of the ten slots that the acceptors hold.
+        for _ in 0..30 {
+            driver.receive(ProposerId(2), chosen(5, 2, 0, 1, &[]));
+            let sent = driver.run(|learner, effects| learner.on_named_timer(RELAY_TIMER, effects));
+            for (source, Fetch { first, last }) in fetches(sent) {
+                let values = fillers(first.0.max(1)..=last.0.min(10));
+                driver.receive(source, fetched(first.0, &values, 10));
+            }
+        }
+        driver.applied()
+    };
+
+    assert_eq!(applied(true), 10, "I26: the learner waits for the stream");
+    assert_eq!(applied(false), 0, "slots that no client needs are sent twice");
 }

@@ -362,3 +362,30 @@ fn i27_slow_disks_explain_slow_pings_until_a_while_after_their_last_report() {
         assert_eq!(succession.fitness(0, 0).delay_ms, delay_ms, "I27");
     }
 }
+
+#[test]
+fn i26_a_congested_leader_gives_way_only_to_a_candidate_with_far_more_bandwidth() {
+    // One value stays in flight for seconds, so the leader's links carry at most 5 kB/s.
+    let backlog = Backlog {
+        last_opened: synod_protocol::Slot(1),
+        first_bytes: 10_000,
+        bytes: 10_000,
+        awaits_transfer: true,
+        ..Backlog::default()
+    };
+    let advice = |candidate_bytes_per_s| {
+        let mut leader = Succession::default();
+        (0..2 * SLOW_TICKS).find_map(|_| {
+            leader.on_candidate(ProposerId(2), Handicap::None, Fitness::default());
+            leader.on_bandwidth(ProposerId(2), candidate_bytes_per_s);
+            leader.review(Handicap::None, Fitness::default(), backlog, Timeouts::default())
+        })
+    };
+
+    assert_eq!(
+        advice(1_000_000),
+        Some((ProposerId(2), Reason::Bottleneck(5_000))),
+        "I26: the congested leader stays"
+    );
+    assert_eq!(advice(10_000), None, "I26: the successor is congested too");
+}

@@ -87,7 +87,7 @@ fn an_answer_counts_however_many_probes_were_sent_meanwhile() {
     let mut phase1 = Sent::new();
     for (probe, then) in [(1, Timer::Stand), (2, Timer::Resend)] {
         let numbers: BTreeSet<u64> = (0..9).flat_map(|_| probes(&world.timer(Timer::Probe))).collect();
-        assert_eq!(numbers, [probe].into());
+        assert_eq!(numbers, [probe].into(), "a repeated probe has a new number");
         world.message(acceptor(1), reply(probe));
         phase1 = world.message(acceptor(2), reply(probe));
         assert!(world.timers.contains(&then), "probe {probe} is answered late");

@@ -81,6 +81,20 @@ fn m4_a_slot_needs_a_quorum_of_both_until_the_next_roster_is_in_force() {
 }
 
 #[test]
+fn m4_a_slot_is_resent_to_a_new_acceptor_whose_vote_it_needs() {
+    let (mut world, ballot) = in_joint_step();
+    world.message(C7, propose(2, 1));
+    world.message(acceptor(1), accepted(ballot, &[2], 0));
+    world.message(acceptor(3), accepted(ballot, &[2], 0));
+
+    // A slot is due once it has waited for a whole round.
+    world.timer(Timer::Resend);
+    let sent = world.timer(Timer::Resend);
+    assert_eq!(accepts(&sent, acceptor(4)), [2], "M4: the new acceptor isn't asked again");
+    assert!(accepts(&sent, acceptor(1)).is_empty(), "a1 has voted already");
+}
+
+#[test]
 fn m2_a_quorum_of_the_old_members_puts_the_next_roster_in_force_and_it_is_announced() {
     let (mut world, ballot) = in_joint_step();
     assert_eq!(

@@ -53,7 +53,7 @@ pub(super) fn hosts_of<const N: usize>(engines: Engines) -> [Etcd; N] {
     })
 }
 
-fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a Etcd>) -> String {
+pub(super) fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a Etcd>) -> String {
     let all = members.into_iter().map(|member| format!("{}={}", member.name, member.peer_url()));
     format!("--initial-cluster {}", Vec::from_iter(all).join(","))
 }

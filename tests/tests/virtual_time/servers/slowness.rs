@@ -9,7 +9,7 @@ use synod_operator::overview;
 use tokio::time::{sleep, timeout};
 
 use super::condition::leader;
-use super::etcds::{Etcd, error_of, found, hosts};
+use super::etcds::{Etcd, error_of, found, hosts, initial_cluster};
 use super::mishaps::below;
 use super::pace::{self, syncs};
 use super::{page, until};
@@ -201,12 +201,23 @@ async fn start_unreachable_joiner(all: &[Etcd; 4]) -> Value {
 fn a_joiner_that_nobody_reaches_pauses_so_that_the_leader_drops_its_change() {
     for_seeds(async || {
         let all = hosts::<4>();
-        found(&all[..3], "").await;
-        start_unreachable_joiner(&all).await;
+        let [members @ .., joiner] = &all;
+        all.iter().for_each(|member| member.tuning.set(&[("SYNOD_INSECURE", "true")]));
+        found(members, "").await;
+
+        // A joiner asks for admission only if it reaches its own URL, so it alone has the name.
+        let url = "http://joiner.test:2380";
+        joiner.host.add_name("joiner.test");
+        members.iter().for_each(|member| member.host.set_failing_names(["joiner.test".into()].into()));
+        members[0].insist("add", json!({"peerURLs": [url]})).await;
+        joiner.restart(&format!(
+            "{},m4={url} --initial-cluster-state existing --initial-advertise-peer-urls {url}",
+            initial_cluster(members)
+        ));
 
         // The leader accepts another change only while it has none under way.
         sleep(30 * SECOND).await;
-        let log = leader(&all[..3]).await.log();
+        let log = leader(members).await.log();
         let pauses = log.matches("the next roster is no longer requested").count();
         assert!(pauses >= 3, "the joiner blocks other changes, with {pauses} pauses:\n{log}");
     });
