@@ -333,7 +333,7 @@ where
             }
         }
 
-        self.transport.flush();
+        self.flush();
         self.process
             .maintain(now, &mut self.disk)
             .map_err(|error| self.storage_failure("keep its storage in order", &error))?;
@@ -351,10 +351,15 @@ where
         Ok(())
     }
 
+    fn flush(&mut self) {
+        let local_queues = self.transport.flush();
+        self.disk.on_flushed(&mut self.process.role, local_queues);
+    }
+
     /// Runs the chores that wait, and writes to the peers.
     fn run_chores(&mut self, now: Duration) -> Result<(), Halt> {
         std::mem::take(&mut self.chores).into_iter().try_for_each(|chore| self.run_chore(now, chore))?;
-        self.transport.flush();
+        self.flush();
         Ok(())
     }
 

@@ -70,7 +70,7 @@ pub use logging::READY;
 #[doc(hidden)]
 pub use logging::begin_gateway_log;
 #[doc(hidden)]
-pub use memory::{fit_to_memory, memory_gauge};
+pub use memory::{fit_to_memory, memory_gauge, response_budget_bytes};
 #[doc(hidden)]
 pub use probes::Probes;
 #[doc(hidden)]

@@ -20,7 +20,7 @@ use synod_process::{ConnectionId, HostCommand, HostEvent, RateLimitedCounter};
 use synod_protocol::message::Message;
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::wire::Payload;
-use synod_protocol::{Cluster, ClusterVersion, Control, Introduction, NodeId};
+use synod_protocol::{ClientId, Cluster, ClusterVersion, Control, Introduction, NodeId};
 use tokio::time::{Duration, Instant, timeout_at};
 use tracing::{debug, warn};
 
@@ -35,6 +35,8 @@ struct Socket {
     protocol: u32,
     /// Whether its node is in [`Transport::dirty`].
     is_dirty: bool,
+    /// Whether the peer runs in this process.
+    is_in_process: bool,
     _reader: AbortOnDrop,
 }
 
@@ -57,6 +59,8 @@ pub(crate) struct Transport<M> {
     pending: BTreeMap<ConnectionId, Pending>,
     /// The nodes whose outboxes have got messages since the last flush.
     dirty: Vec<NodeId>,
+    /// The result of the last flush, kept for its allocation.
+    local_queues: Vec<(ClientId, u64)>,
     /// Bytes written to sockets.
     sent_bytes: u64,
     /// Messages dropped because the peer reads too slowly.
@@ -77,6 +81,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
             open,
             pending,
             dirty,
+            local_queues: Vec::new(),
             sent_bytes: 0,
             dropped,
             slow_clients: BTreeSet::new(),
@@ -176,12 +181,20 @@ impl<M: Payload + Send + 'static> Transport<M> {
         let from = (hello.from, connection);
         let budget_bytes = self.cluster.tuning.inbound_bytes;
         let protocol = reader.protocol();
+        let is_in_process = outbox.is_in_process();
 
         let _reader =
             AbortOnDrop::spawn(connection::read(from, user, reader, budget_bytes, self.inputs.clone()));
         self.pending.insert(
             connection,
-            Pending::Established(Socket { connection, outbox, protocol, is_dirty: false, _reader }),
+            Pending::Established(Socket {
+                connection,
+                outbox,
+                protocol,
+                is_dirty: false,
+                is_in_process,
+                _reader,
+            }),
         );
     }
 
@@ -219,9 +232,13 @@ impl<M: Payload + Send + 'static> Transport<M> {
             }
             HostCommand::Close { connection } => drop(self.pending.remove(&connection)),
             HostCommand::Open { connection, node } => {
-                let Some(Pending::Established(socket)) = self.pending.remove(&connection) else { return };
+                let Some(Pending::Established(mut socket)) = self.pending.remove(&connection) else { return };
                 if socket.protocol < self.fence.min_protocol(node) {
                     return self.inputs.ended(connection, too_old(node, self.fence));
+                }
+                if socket.is_in_process {
+                    // The next flush reports it to the role.
+                    socket.mark_dirty(node, &mut self.dirty);
                 }
                 self.open.insert(node, socket);
             }
@@ -263,10 +280,19 @@ impl<M: Payload + Send + 'static> Transport<M> {
     }
 
     /// Writes once to each peer that has something to send and whose socket isn't full.
-    pub(crate) fn flush(&mut self) {
+    /// Returns the bytes that stay queued for those that are clients in this process.
+    pub(crate) fn flush(&mut self) -> &[(ClientId, u64)] {
+        self.local_queues.clear();
         for node in self.dirty.drain(..) {
-            self.sent_bytes += self.open.get_mut(&node).map_or(0, |socket| socket.flush(node, &self.inputs));
+            let Some(socket) = self.open.get_mut(&node) else { continue };
+            self.sent_bytes += socket.flush(node, &self.inputs);
+            if let NodeId::Client(client) = node
+                && socket.is_in_process
+            {
+                self.local_queues.push((client, socket.outbox.queued_bytes() as u64));
+            }
         }
+        &self.local_queues
     }
 
     /// Writes what is left in the outboxes, until `deadline`.

@@ -14,6 +14,8 @@
 //! [`Admission::take_turn`]. The work that an admitted request causes is charged here too.
 
 mod fair_scheduling;
+#[cfg_attr(not(feature = "daemon"), allow(dead_code))]
+mod reply_budget;
 mod rights;
 
 use synod_protocol::command::{Refusal, SessionId};
@@ -28,8 +30,9 @@ use synod_store::{Permission, StateMachine, Storage, permission_for_query};
 use crate::query::busy;
 use crate::state::State;
 use crate::timer::Out;
-use fair_scheduling::Scheduler;
 pub(crate) use fair_scheduling::{Job, MemoryOwner};
+use fair_scheduling::{SMALL_READ_BYTES, Scheduler};
+use reply_budget::ReplyBudget;
 use rights::Identities;
 
 /// Milliseconds after which a client retries that has used up its reply memory.
@@ -88,11 +91,38 @@ pub(crate) fn may_serve<S: Storage>(state: &State<S>) -> bool {
 pub(crate) struct Admission {
     identities: Identities,
     scheduler: Scheduler,
+    budget: ReplyBudget,
 }
 
 impl Admission {
     pub(crate) fn new(tuning: &Tuning) -> Admission {
-        Admission { identities: Identities::default(), scheduler: Scheduler::new(tuning) }
+        Admission {
+            identities: Identities::default(),
+            scheduler: Scheduler::new(tuning),
+            budget: ReplyBudget::default(),
+        }
+    }
+
+    #[cfg_attr(not(feature = "daemon"), allow(dead_code))]
+    pub(crate) fn reply_budget(&mut self) -> &mut ReplyBudget {
+        &mut self.budget
+    }
+
+    fn fits_budget(&self, client: ClientId, bytes: u64) -> bool {
+        self.budget.fits(client, bytes, |client| self.scheduler.caller_of(client))
+    }
+
+    /// Charges the value of a get to the reply budget, if it fits. Small values are exempt.
+    #[inline]
+    pub(crate) fn admit_value(&mut self, client: ClientId, bytes: u64) -> Result<(), Rejection> {
+        if bytes <= SMALL_READ_BYTES {
+            return Ok(());
+        }
+        if !self.fits_budget(client, bytes) {
+            return Err(Rejection::Throttled { retry_ms: self.budget.refuse(bytes) });
+        }
+        self.budget.charge(client, bytes);
+        Ok(())
     }
 
     /// Admits a request, or says why not. It is always inlined, so that each caller keeps only the
@@ -111,7 +141,9 @@ impl Admission {
             return Err(request.rejection_while_loading());
         }
         self.check_rights(client, request, &state.machine).map_err(Rejection::Denied)?;
-        if request.needs_reply_memory() && !self.scheduler.has_reply_memory(client) {
+        if request.needs_reply_memory()
+            && !(self.scheduler.has_reply_memory(client) && self.fits_budget(client, 0))
+        {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
         Ok(())
@@ -211,11 +243,18 @@ impl Admission {
     /// Charges the time and the memory of a reply of `bytes`.
     pub(crate) fn charge_reply(&mut self, client: ClientId, bytes: u64) {
         self.scheduler.charge_reply(client, bytes);
+        self.budget.charge(client, bytes);
+    }
+
+    /// The same for gets, whose values [`Admission::admit_value`] has charged to the budget.
+    pub(crate) fn charge_gets(&mut self, client: ClientId, bytes: u64) {
+        self.scheduler.charge_reply(client, bytes);
     }
 
     /// Charges the result of a range query or a watch.
     pub(crate) fn charge_result(&mut self, client: ClientId, result: &QueryResult) {
-        self.scheduler.charge_result(client, result);
+        let bytes = self.scheduler.charge_result(client, result);
+        self.budget.charge(client, bytes);
     }
 
     /// Charges a scan of the history that starts at revision `from`.
@@ -232,11 +271,17 @@ impl Admission {
     /// Charges only the memory of a reply of `bytes`, until the end of the batch.
     pub(crate) fn reserve_reply_memory(&mut self, client: ClientId, bytes: u64) {
         self.scheduler.reserve_reply_memory(client, bytes);
+        self.budget.charge(client, bytes);
     }
 
     /// Maximum bytes of the read results of this client's next transaction.
     pub(crate) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
-        self.scheduler.max_txn_result_bytes(client)
+        // A gateway reads missing results from the history.
+        if self.fits_budget(client, 0) {
+            self.scheduler.max_txn_result_bytes(client)
+        } else {
+            SMALL_READ_BYTES
+        }
     }
 
     /// A transaction has done `bytes` of work. `attached` finds the client of its session.
@@ -274,6 +319,7 @@ impl Admission {
     pub(crate) fn on_disconnect(&mut self, client: ClientId) {
         self.identities.remove(client);
         self.scheduler.on_disconnect(client);
+        self.budget.on_disconnect(client);
     }
 
     #[inline]

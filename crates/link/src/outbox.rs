@@ -73,10 +73,11 @@ impl Outbox {
         self.queued_bytes
     }
 
-    /// Whether the peer runs in this process, and so shares its memory.
+    /// Whether the peer runs in this process, and so shares its memory. It takes a system call.
     #[doc(hidden)]
     pub fn is_in_process(&self) -> bool {
-        self.half.is_pipe()
+        // Links use pipes and Unix sockets only within a process.
+        !self.half.has_ip_address()
     }
 
     /// Adds a message. The next flush writes it.
@@ -335,6 +336,21 @@ mod tests {
     use synod_protocol::message::{KeyValue, Propose, ToProposer};
     use synod_protocol::{LeaseId, Revision, Value};
     use tokio::net::{TcpListener, TcpStream};
+
+    #[tokio::test]
+    async fn i14_pipes_and_socket_pairs_are_in_process_but_loopback_is_not() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (unix, _other) = std::os::unix::net::UnixStream::pair().unwrap();
+        unix.set_nonblocking(true).unwrap();
+
+        let ends = [
+            stream::piped(crate::pipe::Pipe::pair().0),
+            stream::plain(crate::Socket::from_unix(unix).unwrap()),
+            stream::plain(crate::Socket::Tcp(tcp)),
+        ];
+        assert_eq!(ends.map(|(_, half)| Outbox::new(half).is_in_process()), [true, true, false]);
+    }
 
     /// A peer that reads a little at a time, and never everything, still gets every message whole
     /// and in order.

@@ -300,6 +300,11 @@ impl Outgoing {
         matches!(*self.half, WriteHalf::Pipe(_))
     }
 
+    /// Whether it is neither a pipe nor a Unix socket.
+    pub(crate) fn has_ip_address(&self) -> bool {
+        self.half.local_address().is_ok()
+    }
+
     /// The socket, without keeping it open.
     pub(crate) fn socket(&self) -> Weak<WriteHalf> {
         Arc::downgrade(&self.half)

@@ -6,7 +6,7 @@
 use std::fmt::Display;
 
 use synod_protocol::role::{Never, NothingToPersist, Persist, Role};
-use synod_protocol::{ClusterVersion, Defragmentation, MemoryReport, Slot};
+use synod_protocol::{ClientId, ClusterVersion, Defragmentation, MemoryReport, Slot};
 
 /// A disk that makes a role's records durable, and has hooks for background work. A hook may pass
 /// its outcome to the role.
@@ -35,6 +35,11 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
     fn keep_cluster_version(&mut self, _role: &mut R, _version: ClusterVersion) -> Result<bool, Self::Error> {
         Ok(true)
     }
+
+    /// All messages so far are written or queued. `local_queues` has the bytes still queued for
+    /// each client in this process whose connection is new, or whose queue may have changed.
+    #[doc(hidden)]
+    fn on_flushed(&mut self, _role: &mut R, _local_queues: &[(ClientId, u64)]) {}
 
     /// About a second has passed.
     #[doc(hidden)]

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use synod_protocol::NodeId;
 use synod_protocol::message::{Message, QueryReply, QueryResult, ToClient};
-use synod_protocol::txn::StepResult;
 use synod_protocol::wire::{CAP_CLIENT, Payload};
 use tracing::warn;
 
@@ -31,15 +30,6 @@ impl<M: Payload + Send + 'static> Transport<M> {
         let total_bytes = self.slow_clients.iter().map(queued).sum::<u64>();
         let is_crowded = self.slow_clients.len() > 1 && total_bytes / 4 > max_bytes;
         let slowest = if is_crowded { self.slow_clients.iter().copied().max_by_key(queued) } else { None };
-
-        // A server's gateway has a connection for each thread. It reads missing results from the
-        // history once it has memory for them, so they needn't pile up here.
-        if total_bytes > max_bytes / 4
-            && self.open.get(&to).is_some_and(|socket| socket.outbox.is_in_process())
-            && txn_result_bytes(message) > max_bytes / SLOW_DIVISOR
-        {
-            return false;
-        }
 
         // A watcher takes silence for "nothing has changed". So it gets a small Busy reply, and
         // asks again. If even those pile up, it is disconnected.
@@ -69,12 +59,4 @@ impl<M: Payload + Send + 'static> Transport<M> {
         let result = QueryResult::Busy { retry_ms: self.cluster.tuning.times.busy_retry_ms };
         Some(Message::Client(ToClient::Seen(QueryReply { sight: result, ..*shown })))
     }
-}
-
-/// The size of the keys and values that a transaction has read, if this message carries them.
-fn txn_result_bytes(message: &Message) -> u64 {
-    let Message::Client(ToClient::Done { steps, .. }) = message else { return 0 };
-    let reads =
-        steps.iter().filter_map(|step| if let StepResult::Read(found) = step { Some(found) } else { None });
-    reads.flatten().map(|found| (found.key.len() + found.record.value.len()) as u64).sum()
 }

@@ -18,13 +18,6 @@ use super::CallerLimiter;
 use crate::error::EtcdError;
 use crate::util::lock;
 
-/// The memory that a process needs without any responses.
-const BASE_MEMORY_BYTES: u64 = 64 << 20;
-/// Responses may take a third of the rest. The budget counts their data, which is in memory twice
-/// while it is encoded.
-const MEMORY_PER_DATA_BYTE: u64 = 3 * 2;
-/// The smallest budget. The largest value fits into it.
-const MIN_BUDGET_BYTES: u64 = 8 << 20;
 /// A response up to this size takes no lock and never waits. Only its caller's quota counts it.
 const EXEMPT_BYTES: usize = 4 << 10;
 /// A share grows by this much more than it needs, so that a list doesn't take the lock for each
@@ -44,8 +37,7 @@ pub(super) struct ResponseBudget {
 impl ResponseBudget {
     /// The budget of a process with this memory limit.
     pub(super) fn new(memory_bytes: u64) -> ResponseBudget {
-        let total_bytes =
-            (memory_bytes.saturating_sub(BASE_MEMORY_BYTES) / MEMORY_PER_DATA_BYTE).max(MIN_BUDGET_BYTES);
+        let total_bytes = synod_daemon::response_budget_bytes(memory_bytes);
         let total_bytes = usize::try_from(total_bytes).unwrap_or(usize::MAX);
         ResponseBudget { total_bytes, free_bytes: total_bytes.into(), freed: Arc::default() }
     }

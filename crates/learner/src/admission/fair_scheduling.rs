@@ -26,8 +26,8 @@ use synod_store::Storage;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// Bytes that a transaction may always read.
-const SMALL_TXN_BYTES: u64 = 4 << 10;
+/// Bytes that a transaction or a get may always read.
+pub(super) const SMALL_READ_BYTES: u64 = 4 << 10;
 /// Bytes that a record or an event takes in a reply, beside its key and values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 
@@ -209,8 +209,8 @@ impl Scheduler {
         self.charge_work(client, bytes);
     }
 
-    /// Charges the result of a range query or a watch.
-    pub(super) fn charge_result(&mut self, client: ClientId, result: &QueryResult) {
+    /// Charges the result of a range query or a watch, and returns its size in bytes.
+    pub(super) fn charge_result(&mut self, client: ClientId, result: &QueryResult) -> u64 {
         let size = |key: &[u8], record: &Record| RECORD_OVERHEAD_BYTES + key.len() + record.value.len();
         let bytes = match result {
             QueryResult::Part(page) => {
@@ -230,9 +230,10 @@ impl Scheduler {
             QueryResult::Elsewhere { .. }
             | QueryResult::Future
             | QueryResult::Busy { .. }
-            | QueryResult::Refused(_) => return,
+            | QueryResult::Refused(_) => return 0,
         };
         self.charge_reply(client, bytes as u64);
+        bytes as u64
     }
 
     /// Charges a scan over this many revisions. One scan is bounded, and so is its charge.
@@ -260,7 +261,7 @@ impl Scheduler {
         let reserved = self.reply_bytes.get(&self.memory_owner(client)).copied().unwrap_or(0);
         let is_shared = || self.callers.get(&client) == Some(&CallerId::Several);
         let fits = reserved < self.max_bytes / 4 || (reserved / 2 < self.max_bytes && !is_shared());
-        if fits { u64::MAX } else { SMALL_TXN_BYTES }
+        if fits { u64::MAX } else { SMALL_READ_BYTES }
     }
 
     /// A transaction of the client that `attached` finds has done `bytes` of work. The estimate for
@@ -324,5 +325,5 @@ fn i14_a_shared_connection_gets_less_memory_for_the_results_of_transactions() {
             scheduler.max_txn_result_bytes(ClientId(id))
         })
     });
-    assert_eq!(limits, [[u64::MAX, SMALL_TXN_BYTES], [u64::MAX; 2]]);
+    assert_eq!(limits, [[u64::MAX, SMALL_READ_BYTES], [u64::MAX; 2]]);
 }

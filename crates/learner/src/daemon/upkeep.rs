@@ -4,7 +4,7 @@
 use synod_console::memory::{MemoryGauge, Usage};
 use synod_daemon::Maintenance;
 use synod_protocol::role::{Never, Persist};
-use synod_protocol::{ClusterVersion, Defragmentation, MemoryReport, Slot};
+use synod_protocol::{ClientId, ClusterVersion, Defragmentation, MemoryReport, Slot};
 use synod_store::Storage;
 
 use super::checkpoint_thread::CheckpointThread;
@@ -55,6 +55,10 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
                 self.checkpoints.begin_if_due(learner)
             }
         }
+    }
+
+    fn on_flushed(&mut self, learner: &mut Learner<S>, local_queues: &[(ClientId, u64)]) {
+        learner.admission.reply_budget().on_flushed(local_queues);
     }
 
     fn on_tick(&mut self) {

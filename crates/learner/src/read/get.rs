@@ -101,7 +101,7 @@ impl<'a, S: Storage> GetHandler<'a, S> {
             let before = self.outbox.get_replies(client, gets.len()).bytes();
             self.look_up(client, group);
             let bytes = self.outbox.get_replies(client, 0).bytes() - before;
-            self.admission.charge_reply(client, bytes);
+            self.admission.charge_gets(client, bytes);
             let is_small = bytes <= group.len() as u64 * CALL_BYTES;
             (gets, group_len) = (rest, if is_small { METERED_GROUP.get() } else { 1 });
         }
@@ -148,6 +148,11 @@ impl<'a, S: Storage> GetHandler<'a, S> {
             }
             // A key over the limit was truncated, so a record found for it isn't the one asked for.
             let record = record.filter(|_| key.len() as u64 <= state.config.limits.key_bytes);
+            if let Some(record) = record
+                && let Err(rejection) = admission.admit_value(client, record.value.len() as u64)
+            {
+                return replies.push_busy(id, as_of, rejection.retry_ms(state));
+            }
             let leases = state.machine.leases();
             let record = record.map(|record| (record.stamp, record.value, leases.lease_of(key)));
             replies.push_record(id, as_of, record);

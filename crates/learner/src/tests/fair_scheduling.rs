@@ -282,3 +282,33 @@ fn a8_a_user_leaves_connections_for_others() {
     assert_eq!((100..200).take_while(|id| connects(*id, "many")).count(), 12);
     assert!(connects(200, "other"));
 }
+
+#[test]
+fn i14_the_connections_of_a_gateway_in_the_same_process_share_one_budget() {
+    let driver = &mut fixture();
+    let threads = [20, 21, 22, 23].map(ClientId);
+    let budget = driver.learner.admission.reply_budget();
+    budget.resize(1_600_000);
+    budget.on_flushed(&threads.map(|client| (client, 0)));
+    budget.on_flushed(&[(C8, 0)]);
+    let served = |driver: &mut Driver, client, count| answered(&gets(driver, client, count), client).len();
+
+    // One caller gets an eighth of that, however many connections it has.
+    assert_eq!(threads.map(|client| served(driver, client, 4)), [4, 2, 0, 0], "I14: replies pile up");
+    assert_eq!(served(driver, C8, 1), 1, "A8: another user is starved");
+
+    // Queued replies count too, and hold back each kind of read.
+    let [stalled, other, ..] = threads;
+    driver.learner.admission.reply_budget().on_flushed(&[(stalled, 400_000)]);
+    assert_eq!(served(driver, other, 2), 0);
+    assert!(matches!(results(&driver.receive(other, list(1)), other)[..], [QueryResult::Busy { .. }]));
+    assert!(driver.learner.admission.max_txn_result_bytes(other) < VALUE.len() as u64);
+    assert_eq!(driver.learner.admission.admit_value(other, 100), Ok(()));
+    assert_eq!(served(driver, C7, 1), 1, "a client in another process is limited");
+
+    // Once the queue is gone, even a value that exceeds the whole budget is served.
+    driver.learner.admission.on_disconnect(stalled);
+    assert_eq!(driver.learner.admission.admit_value(other, 4 << 20), Ok(()));
+    driver.learner.admission.reply_budget().on_flushed(&[(other, 0)]);
+    assert_eq!(served(driver, other, 2), 2);
+}
