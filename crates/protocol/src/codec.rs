@@ -10,7 +10,7 @@ use bincode::de::{Decode, Decoder};
 pub(crate) use bincode::error::DecodeError;
 use bincode::serde::Compat;
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Deserializer, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
 /// Maximum bytes of a frame before the hello.
@@ -79,6 +79,31 @@ impl<T: DeserializeOwned> Decode<usize> for Bounded<T> {
         decoder.claim_bytes_read(unused)?;
         Compat::decode(decoder).map(|Compat(value)| Bounded(value))
     }
+}
+
+/// Decodes a list in a greeting, which anybody may send. By default, serde would reserve up to
+/// 1 MiB for the length that the list claims (I14).
+pub(crate) fn growing_list<'a, D: Deserializer<'a>, T: Deserialize<'a>>(
+    input: D,
+) -> Result<Vec<T>, D::Error> {
+    struct List<T>(Vec<T>);
+
+    impl<'a, T: Deserialize<'a>> Visitor<'a> for List<T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            out.write_str("a sequence")
+        }
+
+        fn visit_seq<A: SeqAccess<'a>>(mut self, mut items: A) -> Result<Vec<T>, A::Error> {
+            while let Some(item) = items.next_element()? {
+                self.0.push(item);
+            }
+            Ok(self.0)
+        }
+    }
+
+    input.deserialize_seq(List(Vec::new()))
 }
 
 /// xxh3-64 of these parts in order, each with its length.

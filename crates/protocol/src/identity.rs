@@ -75,7 +75,7 @@ pub struct Introduction {
 /// Random ids of the latest starts from one data directory, the running one last; empty if they
 /// aren't recorded. Copies of a directory have one disk id, but differ in these (S12).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Starts(pub Vec<u64>);
+pub struct Starts(#[serde(deserialize_with = "crate::codec::growing_list")] pub Vec<u64>);
 
 impl Starts {
     /// How many are kept.

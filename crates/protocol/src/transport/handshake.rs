@@ -73,7 +73,7 @@ pub enum Greeting {
     /// The callback: asks a node whether it made these dial attempts.
     AskBack(CallbackRequest),
     /// The reply to a callback: the numbers of the attempts that the node did make.
-    Made(Vec<u64>),
+    Made(#[serde(deserialize_with = "crate::codec::growing_list")] Vec<u64>),
     /// Asks for the roster in force.
     AskRosters {
         /// The sender.
@@ -128,6 +128,7 @@ pub struct CallbackRequest {
     /// The node whose id the callers claim.
     pub to: NodeId,
     /// The attempts, at most [`MAX_CALLBACK_DIALS`].
+    #[serde(deserialize_with = "crate::codec::growing_list")]
     pub calls: Vec<DialAttempt>,
 }
 
