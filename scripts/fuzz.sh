@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Fuzzes the targets of tests/tests/fuzz, guided by coverage (libFuzzer, through bolero). Any toolchain does; needs a C++ compiler.
 #   scripts/fuzz.sh SECONDS [TARGET...]     so long for each target; of all targets if none is named
-# What is found goes into the target's corpus, which is reduced to few files that reach the most code; what fails goes into
-# `crashes` beside it, and the run ends with 1.
+# New inputs go into the target's file in tests/tests/fuzz/corpus, which is minimized to the few inputs that reach all edges.
+# An input that fails goes into tests/tests/fuzz/__fuzz__/TARGET/crashes, and the run exits with code 1.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
@@ -25,7 +25,7 @@ program=$(
 )
 [ -x "$program" ] || exit 1
 if [ ${#targets[@]} = 0 ]; then
-    mapfile -t targets < <(cd tests/tests/fuzz/__fuzz__ && for folder in *; do printf '%s\n' "${folder/__/::}"; done)
+    mapfile -t targets < <(basename -s .txt tests/tests/fuzz/corpus/*.txt | sed 's/__/::/')
 fi
 
 # libFuzzer starts its program again, by the name it has, to reduce a corpus: under that name must be this target alone.
@@ -36,32 +36,54 @@ run() {
     (BOLERO_FUZZER=libfuzzer BOLERO_LIBFUZZER_ARGS="$2" exec -a "$alone" "$program" "$1" --exact --nocapture)
 }
 
-most=150
+# libFuzzer wants one file for each input.
+unpack() {
+    local line number=0
+    while read -r line || [ -n "$line" ]; do
+        number=$((number + 1))
+        base64 -d <<<"$line" >"$2/$number" || return
+    done <"$1"
+}
+
+# The largest inputs go if there are still too many to keep in the repository.
+pack() {
+    find "$1" -type f -printf '%s %p\n' | sort -n | sed -n '1,150s/^[0-9]* //p' | while read -r file; do
+        base64 -w0 "$file" && echo
+    done | LC_ALL=C sort
+}
+
 failed=0
 for target in "${targets[@]}"; do
+    corpus=tests/tests/fuzz/corpus/${target/::/__}.txt
+    crashes=tests/tests/fuzz/__fuzz__/${target/::/__}/crashes
+    work=${CARGO_TARGET_DIR:-target}/fuzz/inputs/${target/::/__}
+    if ! "$program" --list | grep -Fx "$target: test" >/dev/null; then
+        say "there is no target called $target; the files in tests/tests/fuzz/corpus are named after the targets"
+        exit 2
+    fi
+
     say "$target, $seconds seconds"
-    folder=$PWD/tests/tests/fuzz/__fuzz__/${target/::/__}
-    mkdir -p "$folder/corpus" "$folder/crashes"
-    run "$target" "$folder/corpus -artifact_prefix=$folder/crashes/ -max_len=1024 -max_total_time=$seconds -print_final_stats=1" \
-        2>&1 | grep -E 'DONE|panicked|held at once|SUMMARY|stat::number' || true
-    if [ -n "$(ls "$folder/crashes")" ]; then
-        say "$target FAILED: see $folder/crashes"
+    rm -rf "$work"
+    mkdir -p "$work"/{found,minimal} "$crashes"
+    [ ! -f "$corpus" ] || unpack "$corpus" "$work/found" || exit 1
+    run "$target" "$work/found -artifact_prefix=$crashes/ -max_len=1024 -max_total_time=$seconds -print_final_stats=1" \
+        2>&1 | grep -E 'INITED|DONE|panicked|the input is|held at once|SUMMARY|stat::number' || true
+    if [ -n "$(ls "$crashes")" ]; then
+        say "$target FAILED: see $crashes"
         failed=1
         continue
     fi
-    rmdir "$folder/crashes"
-    mv "$folder/corpus" "$folder/found"
-    mkdir "$folder/corpus"
-    if ! run "$target" "$folder/corpus $folder/found -set_cover_merge=1 -max_len=1024" >/dev/null 2>&1; then
-        rm -r "$folder/corpus"
-        mv "$folder/found" "$folder/corpus"
-        say "$target: its corpus could not be reduced"
+    rmdir -p --ignore-fail-on-non-empty "$crashes"
+
+    # Targets that draw typed values keep no corpus.
+    [ -f "$corpus" ] || continue
+    if ! run "$target" "$work/minimal $work/found -set_cover_merge=1 -use_counters=0 -max_len=1024" >/dev/null 2>&1 ||
+        ! pack "$work/minimal" >"$work/packed" || [ ! -s "$work/packed" ]; then
+        say "$target: its corpus could not be minimized, and is unchanged; the new inputs are in $work/found"
         failed=1
         continue
     fi
-    rm -r "$folder/found"
-    # The largest go if there are still too many to keep in the repository.
-    find "$folder/corpus" -type f -printf '%s %p\n' | sort -n | tail -n +$((most + 1)) | cut -d' ' -f2- | xargs -r -d '\n' rm
-    say "$target: $(find "$folder/corpus" -type f | wc -l) files"
+    mv "$work/packed" "$corpus"
+    say "$target: $(wc -l <"$corpus") inputs"
 done
 exit "$failed"

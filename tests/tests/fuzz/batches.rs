@@ -1,6 +1,5 @@
 //! Chosen values: batches of commands, which any client may have put together.
 
-use bolero::check;
 use bytes::Bytes;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{
@@ -9,7 +8,8 @@ use synod_protocol::command::{
 use synod_protocol::{Slot, Value};
 use synod_store::{ApplyResult, MemoryStorage, StateMachine};
 
-use crate::{RANDOM_INPUTS, within};
+use crate::corpus::fuzz;
+use crate::within;
 
 /// Small limits, so that short inputs reach them.
 const LIMITS: Limits = Limits { key_bytes: 8, value_bytes: 16, session_window: 4, sessions: 3 };
@@ -68,7 +68,7 @@ fn stays_within_limits(machine: &StateMachine<MemoryStorage>, value: &Value, app
 
 #[test]
 fn of_any_bytes() {
-    check!().with_iterations(RANDOM_INPUTS).for_each(|bytes: &[u8]| {
+    fuzz!("batches__of_any_bytes", |bytes: &[u8]| {
         // One value opens a session; the two halves of the input are the next ones.
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let mut opening = BatchBuilder::default();
@@ -83,7 +83,7 @@ fn of_any_bytes() {
 /// Every eight bytes are a command of few sessions, with sequences around the window's edges.
 #[test]
 fn of_commands() {
-    check!().with_iterations(RANDOM_INPUTS).for_each(|bytes: &[u8]| {
+    fuzz!("batches__of_commands", |bytes: &[u8]| {
         let mut builder = BatchBuilder::default();
         let mut values = Vec::new();
         for word in bytes.chunks_exact(8) {

@@ -5,6 +5,7 @@ use rcgen::{BasicConstraints, CertificateParams, CustomExtension, DnType, IsCa, 
 use rustls::pki_types::CertificateDer;
 use synod_link::walk_der;
 
+use crate::corpus::fuzz;
 use crate::{RANDOM_INPUTS, within};
 
 /// A client's certificate, an intermediate, and their authority. Stand-ins
@@ -30,7 +31,7 @@ fn chain() -> [CertificateDer<'static>; 3] {
 #[test]
 fn of_any_bytes() {
     let [client, middle, root] = chain();
-    check!().with_iterations(RANDOM_INPUTS).for_each(|bytes: &[u8]| {
+    fuzz!("certificates__of_any_bytes", |bytes: &[u8]| {
         let any = CertificateDer::from(bytes);
         within((64 << 10) + 256 * bytes.len(), || {
             assert!(!walk_der(&[any.clone(), middle.clone()], &root));

@@ -1,14 +1,13 @@
 //! Cluster files as people write them.
 
-use bolero::check;
 use synod_protocol::Cluster;
 
-use crate::RANDOM_INPUTS;
+use crate::corpus::fuzz;
 
 /// Any text is refused with a readable error, or parsed; the same text always alike.
 #[test]
 fn of_any_text() {
-    check!().with_iterations(RANDOM_INPUTS).for_each(|bytes: &[u8]| {
+    fuzz!("cluster_files__of_any_text", |bytes: &[u8]| {
         let text = String::from_utf8_lossy(bytes);
         match (Cluster::parse(&text, &[]), Cluster::parse(&text, &[])) {
             (Ok(cluster), Ok(again)) => {

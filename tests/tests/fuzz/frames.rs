@@ -10,6 +10,7 @@ use synod_protocol::message::{
 use synod_protocol::wire::Release;
 use synod_protocol::{Slot, Value, wire};
 
+use crate::corpus::fuzz;
 use crate::{RANDOM_INPUTS, within};
 
 /// Bytes of memory that decoding may take per byte of a frame. The worst is the length of an empty
@@ -61,28 +62,22 @@ fn abbreviated(message: &impl Debug) -> String {
 
 #[test]
 fn to_an_acceptor() {
-    check!()
-        .with_iterations(RANDOM_INPUTS)
-        .for_each(|body: &[u8]| check::<ToAcceptor>(body, Message::Acceptor));
+    fuzz!("frames__to_an_acceptor", |body: &[u8]| check::<ToAcceptor>(body, Message::Acceptor));
 }
 
 #[test]
 fn to_a_proposer() {
-    check!()
-        .with_iterations(RANDOM_INPUTS)
-        .for_each(|body: &[u8]| check::<ToProposer>(body, Message::Proposer));
+    fuzz!("frames__to_a_proposer", |body: &[u8]| check::<ToProposer>(body, Message::Proposer));
 }
 
 #[test]
 fn to_a_learner() {
-    check!()
-        .with_iterations(RANDOM_INPUTS)
-        .for_each(|body: &[u8]| check::<ToLearner>(body, Message::Learner));
+    fuzz!("frames__to_a_learner", |body: &[u8]| check::<ToLearner>(body, Message::Learner));
 }
 
 #[test]
 fn to_a_client() {
-    check!().with_iterations(RANDOM_INPUTS).for_each(|body: &[u8]| check::<ToClient>(body, Message::Client));
+    fuzz!("frames__to_a_client", |body: &[u8]| check::<ToClient>(body, Message::Client));
 }
 
 #[test]
@@ -107,7 +102,7 @@ fn viewers_questions_and_answers() {
 
 #[test]
 fn greetings() {
-    check!().with_iterations(RANDOM_INPUTS).for_each(|body: &[u8]| {
+    fuzz!("frames__greetings", |body: &[u8]| {
         let decode = |body: &[u8]| within(2 * wire::CAP_BEFORE_HELLO, || wire::decode_greeting(body));
         let Ok((greeting, Release::Same)) = decode(body) else { return };
         assert!(decode(&[body, &[0]].concat()).is_err(), "a byte behind {greeting:?} is passed over");

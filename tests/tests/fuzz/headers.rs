@@ -7,6 +7,7 @@ use synod_gateway::filter_authorities;
 use tokio::io::AsyncReadExt;
 use tokio_util::io::StreamReader;
 
+use crate::corpus::fuzz;
 use crate::{RANDOM_INPUTS, within};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -34,7 +35,7 @@ fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
 /// Bytes keep their places, and are only blanked or lose the Huffman bit, however they arrive.
 #[test]
 fn of_any_bytes() {
-    check!().with_iterations(RANDOM_INPUTS).for_each(|bytes: &[u8]| {
+    fuzz!("headers__of_any_bytes", |bytes: &[u8]| {
         let whole = [PREFACE, &frame(HEADERS, 0, bytes)].concat();
         assert_eq!(filter(&whole, usize::MAX).len(), whole.len());
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use bolero::check;
 use bytes::Bytes;
 use synod_journal::memory::MemoryDisk;
 use synod_journal::{Disk, Journal, Options, Recovery, Replayed, Summary};
 
-use crate::{RANDOM_INPUTS, within};
+use crate::corpus::fuzz;
+use crate::within;
 
 const OPTIONS: Options = Options { segment_bytes: 1024, block_bytes: 64, prepare_step_bytes: 512 };
 /// Memory per byte on the disk: a whole segment, each of its batches, and what is replayed.
@@ -62,7 +62,7 @@ fn starts_and_is_the_same(recovery: Recovery<MemoryDisk>, disk: &MemoryDisk, mut
 /// The bytes are one segment, or two segments that meet in the middle.
 #[test]
 fn of_any_bytes() {
-    check!().with_iterations(RANDOM_INPUTS).for_each(|bytes: &[u8]| {
+    fuzz!("journals__of_any_bytes", |bytes: &[u8]| {
         let (first, second) = bytes.split_at(bytes.len() / 2);
         for segments in [vec![bytes], vec![first, second]] {
             let mut disk = MemoryDisk::new();
@@ -81,7 +81,7 @@ fn of_any_bytes() {
 /// The first half of the bytes writes a journal, the second half damages it.
 #[test]
 fn damaged() {
-    check!().with_iterations(RANDOM_INPUTS).for_each(|bytes: &[u8]| {
+    fuzz!("journals__damaged", |bytes: &[u8]| {
         let (script, damage) = bytes.split_at(bytes.len() / 2);
         let disk = MemoryDisk::new();
         let written = write(&disk, script);
