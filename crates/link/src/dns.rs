@@ -51,6 +51,12 @@ pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Why the name in `host:port` doesn't resolve within `limit`, if it doesn't.
 pub async fn lookup_failure(address: &str, limit: Duration) -> Option<String> {
+    if crate::host::is_virtual() {
+        let (name, _) = address.rsplit_once(':')?;
+        let is_known = resolve_literal(address).is_some() || crate::host::resolve_virtual(name).is_some();
+        return (!is_known).then(|| "no virtual host has this name".into());
+    }
+
     match timeout(limit, resolve(address)).await {
         Ok(found) => found.err().map(|error| error.to_string()),
         Err(_) => Some("the name server doesn't answer".into()),

@@ -11,7 +11,7 @@
 mod task;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -44,6 +44,10 @@ struct World {
     isolated: BTreeMap<IpAddr, Host>,
     /// What a sync takes on the hosts with a slow disk.
     sync_times: BTreeMap<IpAddr, Duration>,
+    /// The records of the name server.
+    names: BTreeMap<String, IpAddr>,
+    /// The names that each host fails to resolve.
+    failing_names: BTreeMap<IpAddr, BTreeSet<String>>,
     /// The host whose code runs at the moment.
     current: Host,
 }
@@ -86,6 +90,8 @@ pub fn virtualize(seed: u64) {
         hosts: 1,
         isolated: BTreeMap::new(),
         sync_times: BTreeMap::new(),
+        names: BTreeMap::new(),
+        failing_names: BTreeMap::new(),
         current,
     }));
 
@@ -196,6 +202,14 @@ pub fn unix_time() -> Duration {
         .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
+/// Looks up a name on the current virtual host.
+pub(crate) fn resolve_virtual(name: &str) -> Option<IpAddr> {
+    with_world(|world| {
+        let fails = world.failing_names.get(&world.current.address).is_some_and(|names| names.contains(name));
+        if fails { None } else { world.names.get(name).copied() }
+    })?
+}
+
 /// A virtual host: an address in the network in memory, and the tasks that run there.
 #[derive(Clone)]
 pub struct Host {
@@ -290,6 +304,18 @@ impl Host {
     #[doc(hidden)]
     pub fn sync_time(&self) -> Duration {
         with_world(|world| world.sync_times.get(&self.address).copied()).flatten().unwrap_or_default()
+    }
+
+    /// Lets `name` resolve to this host.
+    #[doc(hidden)]
+    pub fn add_name(&self, name: &str) {
+        with_world(|world| world.names.insert(name.into(), self.address)).expect(NOT_VIRTUAL);
+    }
+
+    /// Lets its lookups of exactly these names fail.
+    #[doc(hidden)]
+    pub fn set_failing_names(&self, names: BTreeSet<String>) {
+        with_world(|world| world.failing_names.insert(self.address, names)).expect(NOT_VIRTUAL);
     }
 
     /// Whether one of its tasks has panicked.

@@ -84,7 +84,7 @@ impl Socket {
         }
     }
 
-    /// Connects to `host:port`. Virtual hosts have no name server.
+    /// Connects to `host:port`.
     pub async fn connect(address: &str) -> io::Result<Socket> {
         if !host::is_virtual() {
             return dns::connect(address).await.map(Socket::Tcp);
@@ -147,13 +147,20 @@ impl Socket {
 /// `address`, and where it leads. A name that doesn't resolve leads nowhere.
 pub async fn sockets_of(address: String) -> (String, Vec<SocketAddr>) {
     let sockets =
-        if host::is_virtual() { dns::resolve_literal(&address) } else { dns::resolve(&address).await.ok() };
+        if host::is_virtual() { virtual_sockets(&address) } else { dns::resolve(&address).await.ok() };
     (address, sockets.unwrap_or_default())
 }
 
+fn virtual_sockets(address: &str) -> Option<Vec<SocketAddr>> {
+    dns::resolve_literal(address).or_else(|| {
+        let (name, port) = address.rsplit_once(':')?;
+        Some(vec![SocketAddr::new(host::resolve_virtual(name)?, port.parse().ok()?)])
+    })
+}
+
 pub(crate) fn virtual_address(address: &str) -> io::Result<SocketAddr> {
-    let found = dns::resolve_literal(address).and_then(|addresses| addresses.first().copied());
-    found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "virtual hosts have addresses, and no names"))
+    let found = virtual_sockets(address).and_then(|addresses| addresses.first().copied());
+    found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "no virtual host has this name"))
 }
 
 /// The write half of a socket.
