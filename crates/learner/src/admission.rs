@@ -108,8 +108,8 @@ impl Admission {
         &mut self.budget
     }
 
-    fn fits_budget(&self, client: ClientId, bytes: u64) -> bool {
-        self.budget.fits(client, bytes, |client| self.scheduler.caller_of(client))
+    fn fits_budget(&self, client: ClientId) -> bool {
+        self.budget.fits(client, |client| self.scheduler.caller_of(client))
     }
 
     /// Charges the value of a get to the reply budget, if it fits. Small values are exempt.
@@ -118,7 +118,7 @@ impl Admission {
         if bytes <= SMALL_READ_BYTES {
             return Ok(());
         }
-        if !self.fits_budget(client, bytes) {
+        if !self.fits_budget(client) {
             return Err(Rejection::Throttled { retry_ms: self.budget.refuse(bytes) });
         }
         self.budget.charge(client, bytes);
@@ -141,9 +141,12 @@ impl Admission {
             return Err(request.rejection_while_loading());
         }
         self.check_rights(client, request, &state.machine).map_err(Rejection::Denied)?;
-        if request.needs_reply_memory()
-            && !(self.scheduler.has_reply_memory(client) && self.fits_budget(client, 0))
-        {
+        if request.needs_reply_memory() && !self.scheduler.has_reply_memory(client) {
+            return Err(Rejection::Throttled { retry_ms: RETRY_MS });
+        }
+        // Watches count towards the budget, but don't wait for it: a compaction could overtake
+        // them, and cancel a watcher that has kept up.
+        if matches!(request, Request::RangeQuery(_)) && !self.fits_budget(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
         Ok(())
@@ -276,12 +279,10 @@ impl Admission {
 
     /// Maximum bytes of the read results of this client's next transaction.
     pub(crate) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
-        // A gateway reads missing results from the history.
-        if self.fits_budget(client, 0) {
-            self.scheduler.max_txn_result_bytes(client)
-        } else {
-            SMALL_READ_BYTES
-        }
+        // A gateway reads missing results from the history. That is slow, and fails after a
+        // compaction, so modest results are always sent.
+        let max_bytes = self.scheduler.max_txn_result_bytes(client);
+        if self.fits_budget(client) { max_bytes } else { max_bytes.min(self.budget.modest_bytes()) }
     }
 
     /// A transaction has done `bytes` of work. `attached` finds the client of its session.

@@ -13,6 +13,8 @@ use super::RETRY_MS;
 
 /// These replies may take the process's response budget divided by this.
 const BUDGET_DIVISOR: u64 = 4;
+/// Results count as modest up to this budget divided by this.
+const MODEST_DIVISOR: u64 = 32;
 /// Longer queues gain no throughput, and the transport would drop their messages.
 const MAX_BUDGET_BYTES: u64 = 128 << 20;
 /// Refused gets are asked to return at this rate, since each attempt may read its value from disk.
@@ -62,22 +64,22 @@ impl ReplyBudget {
         self.used_bytes -= self.queued.remove(&client).unwrap_or(0);
     }
 
-    /// Whether a reply of at least `bytes` may be built. Any reply fits into an empty budget.
-    pub(super) fn fits(
-        &self,
-        client: ClientId,
-        bytes: u64,
-        caller_of: impl Fn(ClientId) -> CallerId,
-    ) -> bool {
-        let bytes = bytes.min(self.max_bytes / 4);
-        let free_bytes = self.max_bytes.saturating_sub(self.used_bytes + bytes);
-        if self.used_bytes + bytes < free_bytes || !self.clients.contains(&client) {
+    /// The size of a transaction's results that are sent even if the budget is used up.
+    pub(super) fn modest_bytes(&self) -> u64 {
+        self.max_bytes / MODEST_DIVISOR
+    }
+
+    /// Whether another reply may be built. Its size doesn't matter, so that small replies can't
+    /// starve a large one.
+    pub(super) fn fits(&self, client: ClientId, caller_of: impl Fn(ClientId) -> CallerId) -> bool {
+        let free_bytes = self.max_bytes.saturating_sub(self.used_bytes);
+        if self.used_bytes < free_bytes || !self.clients.contains(&client) {
             return true;
         }
 
         let caller = caller_of(client);
         let own = self.queued.iter().chain(&self.built).filter(|(other, _)| caller_of(**other) == caller);
-        own.map(|(_, held)| held).sum::<u64>() + bytes < free_bytes
+        own.map(|(_, held)| held).sum::<u64>() < free_bytes
     }
 
     pub(super) fn charge(&mut self, client: ClientId, bytes: u64) {

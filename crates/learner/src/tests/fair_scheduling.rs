@@ -294,15 +294,17 @@ fn i14_the_connections_of_a_gateway_in_the_same_process_share_one_budget() {
     let served = |driver: &mut Driver, client, count| answered(&gets(driver, client, count), client).len();
 
     // One caller gets an eighth of that, however many connections it has.
-    assert_eq!(threads.map(|client| served(driver, client, 4)), [4, 2, 0, 0], "I14: replies pile up");
+    assert_eq!(threads.map(|client| served(driver, client, 4)), [4, 3, 0, 0], "I14: replies pile up");
     assert_eq!(served(driver, C8, 1), 1, "A8: another user is starved");
 
-    // Queued replies count too, and hold back each kind of read.
+    // Queued replies count too, and hold back gets and lists.
     let [stalled, other, ..] = threads;
     driver.learner.admission.reply_budget().on_flushed(&[(stalled, 400_000)]);
     assert_eq!(served(driver, other, 2), 0);
     assert!(matches!(results(&driver.receive(other, list(1)), other)[..], [QueryResult::Busy { .. }]));
     assert!(driver.learner.admission.max_txn_result_bytes(other) < VALUE.len() as u64);
+    assert!(driver.learner.admission.max_txn_result_bytes(other) > 8 << 10, "modest results are dropped");
+    assert!(!matches!(watch(driver, other, 2)[..], [QueryResult::Busy { .. }]), "a watch waits for lists");
     assert_eq!(driver.learner.admission.admit_value(other, 100), Ok(()));
     assert_eq!(served(driver, C7, 1), 1, "a client in another process is limited");
 
