@@ -63,7 +63,7 @@ spec:
           command: [synod-acceptor, --listen, "0.0.0.0:7101", --data-dir, /var/lib/synod/acceptor]
           startupProbe: {httpGet: {path: /livez, port: 7101}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7101}, timeoutSeconds: 60}
-          readinessProbe: {httpGet: {path: /readyz, port: 7101}}
+          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7101}}
           resources: {requests: {cpu: 250m, memory: 256Mi}}
           image: synod:0.1.5
           env: &env
@@ -81,7 +81,7 @@ spec:
           command: [synod-proposer, --listen, "0.0.0.0:7201"]
           startupProbe: {httpGet: {path: /livez, port: 7201}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7201}, timeoutSeconds: 60}
-          readinessProbe: {httpGet: {path: /readyz, port: 7201}}
+          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7201}}
           resources: {requests: {cpu: 250m, memory: 512Mi}}
           image: synod:0.1.5
           env: *env
@@ -91,7 +91,7 @@ spec:
           command: [synod-learner, --listen, "0.0.0.0:7301", --data-dir, /var/lib/synod/learner]
           startupProbe: {httpGet: {path: /livez, port: 7301}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7301}, timeoutSeconds: 60}
-          readinessProbe: {httpGet: {path: /readyz, port: 7301}}
+          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7301}}
           resources: {requests: {cpu: 500m, memory: 2Gi}}
           image: synod:0.1.5
           env: *env

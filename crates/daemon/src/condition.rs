@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use synod_process::Network;
-use synod_protocol::TroubleKind::{Corrupt, NoSpace, NotReady, Unreliable};
-use synod_protocol::message::{Formation, Status};
+use synod_protocol::TroubleKind::{Corrupt, NotReady, Unreliable};
+use synod_protocol::message::Status;
 use synod_protocol::role::Role;
 use synod_protocol::transport::handshake::HandshakeRefusal;
 use synod_protocol::transport::keepalive::STEADY_PING_INTERVAL;
 use synod_protocol::transport::timeouts::HEALTH_GRACE;
-use synod_protocol::{ClusterId, HaltCause, Introduction, NodeId, Rosters, Trouble, TroubleKind};
+use synod_protocol::{
+    ClusterId, HaltCause, Introduction, NodeId, RoleProblem, Rosters, Trouble, TroubleKind,
+};
 
-/// How many chosen slots a ready learner may have left to apply. Under load, every learner lags a
-/// little.
-const MAX_LAG_SLOTS: u64 = 1_000;
+use crate::file_check::FileCheck;
 
 const NO_LEADER: &str = "it hears no leader";
 
@@ -35,7 +35,7 @@ pub struct RoleReport {
     /// What a sync takes at each acceptor with a slow disk.
     pub slow_syncs: BTreeMap<NodeId, Duration>,
     /// The trouble that lies in the role or its disk.
-    own: Option<Trouble>,
+    own: Option<RoleProblem>,
     is_cut_off: bool,
     is_out_of_quota: bool,
 }
@@ -43,11 +43,9 @@ pub struct RoleReport {
 impl RoleReport {
     /// Its troubles, the gravest first.
     pub(crate) fn troubles(&self) -> Vec<Trouble> {
-        let cut = self.is_cut_off.then(|| NotReady.because("it reaches no quorum of acceptors"));
-        let quota = self
-            .is_out_of_quota
-            .then(|| NoSpace.because("the size quota refuses writes: delete keys, or raise it"));
-        self.own.iter().cloned().chain(cut).chain(quota).collect()
+        let cut = self.is_cut_off.then_some(RoleProblem::CutOff);
+        let quota = self.is_out_of_quota.then_some(RoleProblem::StoreFull);
+        [self.own, cut, quota].into_iter().flatten().map(Trouble::from).collect()
     }
 }
 
@@ -58,9 +56,15 @@ pub(crate) struct Examiner {
     counted_at: Option<Duration>,
     /// The cluster that has last dialed it as a member while having a quorum, and when.
     claim: Option<(ClusterId, Duration)>,
+    files: FileCheck,
 }
 
 impl Examiner {
+    /// The state of the files at the latest report.
+    pub(crate) fn files(&self) -> &FileCheck {
+        &self.files
+    }
+
     pub(crate) fn on_introduction(&mut self, now: Duration, caller: &Introduction) {
         if caller.has_quorum && caller.lists_receiver {
             self.claim = caller.cluster.map(|cluster| (cluster, now));
@@ -113,23 +117,14 @@ impl Examiner {
         let quorums = &network.cluster().quorums;
         let reached = quorums.acceptors().filter(|id| network.is_connected((*id).into())).count();
 
-        let own = match &status {
-            Status::Learner(status) if status.in_doubt => Some(Corrupt.because(
-                "it suspects divergence: its state differs from a peer's; `synod admin divergence` says what to do",
-            )),
-            _ if is_read_only => Some(NotReady.because("its disk is read-only")),
-            Status::Acceptor(status) if !matches!(status.formation, Formation::Open { .. }) => {
-                Some(NotReady.because("it isn't open: `synod status` says what to do"))
-            }
-            Status::Acceptor(status) if status.full => Some(NotReady.because("its disk is full")),
-            Status::Acceptor(_) => vote.map(|why| Unreliable.because(format!("its vote doesn't count, since {why}"))),
-            Status::Learner(status) if status.transfer.is_some() => Some(NotReady.because("it is fetching the state")),
-            Status::Learner(status) if status.known > status.applied.plus(MAX_LAG_SLOTS) => {
-                Some(NotReady.because("it is catching up"))
-            }
-            Status::Learner(status) if status.full => Some(Unreliable.because("its disk has no room for checkpoints")),
-            Status::Learner(_) if role.is_unsaved() => Some(NotReady.because("the state that it has fetched isn't on its disk yet")),
-            Status::Proposer(_) | Status::Learner(_) => None,
+        self.files.refresh(now, network);
+        let own = match RoleProblem::of(&status) {
+            Some(RoleProblem::Diverged) => Some(RoleProblem::Diverged),
+            _ if is_read_only => Some(RoleProblem::ReadOnlyDisk),
+            Some(problem) => Some(problem),
+            None if role.is_unsaved() => Some(RoleProblem::UnsavedState),
+            None if self.files.is_locked_out(network) => Some(RoleProblem::ExpiredCertificate),
+            None => vote.map(RoleProblem::NoVote),
         };
 
         let is_cut_off = !matches!(status, Status::Acceptor(_)) && reached < quorums.phase1();
@@ -167,6 +162,13 @@ impl Condition {
         // The leader's host relays the calls of a server whose vote counts.
         report.is_cut_off &= !self.has_vote;
         report.troubles().into_iter().for_each(|trouble| self.add(node, trouble));
+    }
+
+    /// Adds a role that waits for its name, unless the reports show that it was removed.
+    pub(crate) fn add_unresolved(&mut self, node: NodeId) {
+        if !self.rosters.now.is_known() || self.rosters.now.contains(node) {
+            self.add(node, RoleProblem::Unresolved.into());
+        }
     }
 
     /// Adds why a role gives no report.

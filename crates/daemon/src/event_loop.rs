@@ -560,6 +560,8 @@ where
                 report.memory = self.disk.memory();
                 let own = self.process.network.node;
                 report.warnings.extend(synod_link::trust_warning(self.transport.cluster(), own));
+                report.warnings.extend(self.examiner.files().warning());
+                report.files = Some(self.examiner.files().report(&self.process.network));
                 report.are_edits_durable = self.keep_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use synod_console::{MetricsPage, host_check};
 use synod_link::ByteStream;
@@ -47,7 +47,7 @@ pub(crate) async fn serve(
                             another name, start this process with --host-whitelist NAME\n";
                 (StatusCode::MISDIRECTED_REQUEST, text.into())
             }
-            path => route(path, is_trusted, probes).await,
+            _ => route(request.uri(), is_trusted, probes).await,
         };
         let response = Response::builder().status(code).header(CONTENT_TYPE, MetricsPage::CONTENT_TYPE);
         Ok::<_, Infallible>(response.body(text).expect("these headers are right"))
@@ -66,9 +66,15 @@ fn is_foreign<B>(request: &Request<B>, cluster: &Cluster, allowed: &[String]) ->
     hosts.chain(request.uri().host()).any(|called| !host_check::is_allowed(called, own()))
 }
 
-async fn route(path: &str, is_trusted: bool, probes: &Probes) -> (StatusCode, String) {
-    let page = match path {
+async fn route(uri: &Uri, is_trusted: bool, probes: &Probes) -> (StatusCode, String) {
+    let is_strict = uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .any(|it| matches!(it, "strict" | "strict=" | "strict=true"));
+    let page = match uri.path() {
         "/livez" => Ok("ok\n".into()),
+        "/readyz" if is_strict => probes.strict_readiness().await.map(|()| "ok\n".into()),
         "/readyz" => probes.readiness().await.map(|()| "ok\n".into()),
         "/metrics" if is_trusted => probes.metrics().await,
         "/metrics" => {

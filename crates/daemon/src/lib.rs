@@ -33,6 +33,7 @@ mod data_dir;
 mod embedded;
 mod event_loop;
 mod failure;
+mod file_check;
 mod flight_recorder;
 mod gate;
 mod health;
@@ -64,6 +65,8 @@ pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
 pub use data_dir::cluster_version::read as recorded_cluster_version;
 pub use embedded::serve;
 pub use failure::Failure;
+#[doc(hidden)]
+pub use file_check::track_cluster_file;
 #[doc(hidden)]
 pub use gate::{Access, Caller, Gate};
 pub use logging::READY;

@@ -30,6 +30,8 @@ pub struct Probes {
     gateway: Arc<OnceLock<GatewayMetrics>>,
     /// A trouble of a role that only its server can see.
     noticed: watch::Sender<Option<(NodeId, Trouble)>>,
+    /// The roles that belong here, but whose host names haven't resolved.
+    unresolved: watch::Sender<Vec<NodeId>>,
 }
 
 impl fmt::Debug for Probes {
@@ -50,6 +52,7 @@ impl Probes {
             started: Instant::now(),
             gateway: Arc::default(),
             noticed: watch::Sender::new(None),
+            unresolved: watch::Sender::default(),
         }
     }
 
@@ -79,6 +82,11 @@ impl Probes {
         self.noticed.send_replace(trouble.map(|trouble| (node, trouble)));
     }
 
+    /// Sets the roles that belong to this server, but wait for their host names to resolve.
+    pub fn set_unresolved(&self, roles: Vec<NodeId>) {
+        self.unresolved.send_replace(roles);
+    }
+
     /// The condition of all roles.
     pub async fn condition(&self) -> Condition {
         let mut reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
@@ -105,18 +113,26 @@ impl Probes {
                 Err(silence) => condition.add_silence(role.node(), &silence),
             }
         }
+        for node in self.unresolved.borrow().iter() {
+            condition.add_unresolved(*node);
+        }
         condition
     }
 
     /// Fails with the reason of each role that isn't ready. A learner must also serve a read.
     pub async fn readiness(&self) -> Result<(), String> {
-        let counts = |_, kind| match kind {
-            TroubleKind::NotReady | TroubleKind::Corrupt => true,
-            // A deployment may start its proposers only once its acceptors are ready.
-            TroubleKind::Unreliable => self.is_server,
-            TroubleKind::NoSpace => false,
-        };
+        // A deployment of daemons may start its proposers only once its acceptors are ready.
+        self.check(|kind| kind != TroubleKind::NoSpace && (kind != TroubleKind::Unreliable || self.is_server))
+            .await
+    }
 
+    /// Like [`Probes::readiness`], but each role must also be able to make up for a lost peer.
+    pub(crate) async fn strict_readiness(&self) -> Result<(), String> {
+        self.check(|kind| kind != TroubleKind::NoSpace).await
+    }
+
+    async fn check(&self, fails: impl Fn(TroubleKind) -> bool) -> Result<(), String> {
+        let counts = |_, kind| fails(kind);
         let mut condition = self.condition().await;
         if condition.reasons(counts).is_empty() {
             for learner in self.roles.iter().filter(|role| matches!(role.node(), NodeId::Learner(_))) {
@@ -147,15 +163,11 @@ impl Probes {
                 continue;
             }
 
-            let mut part = snapshot.as_ref().map(metrics::render).unwrap_or_default();
-            part.gauge("synod_role_up", "Whether this role of a server runs and answers")
-                .value(snapshot.is_ok().into());
-            part.gauge(
-                "synod_healthy",
-                "Whether the cluster can rely on this role of a server, and it raises no alarm",
-            )
-            .value(condition.is_healthy(role.node()).into());
-            page.merge(part, Some(&role.node().to_string()));
+            let part = snapshot.as_ref().ok().map(metrics::render);
+            add_role(&mut page, role.node(), part, &condition);
+        }
+        for node in self.unresolved.borrow().iter().filter(|node| !condition.is_healthy(**node)) {
+            add_role(&mut page, *node, None, &condition);
         }
 
         page.merge(gateway.unwrap_or_default(), None);
@@ -186,4 +198,17 @@ impl Probes {
         // Without an event loop the chore is dropped, and the sender with it.
         reply.map_err(|_| Silence::Busy)?.map_err(|_| Silence::Loading)
     }
+}
+
+/// Adds a role to its server's page. It has `metrics` only if it runs and answers.
+fn add_role(page: &mut MetricsPage, node: NodeId, metrics: Option<MetricsPage>, condition: &Condition) {
+    let is_up = metrics.is_some();
+    let mut part = metrics.unwrap_or_default();
+    part.gauge("synod_role_up", "Whether this role of a server runs and answers").value(is_up.into());
+    part.gauge(
+        "synod_healthy",
+        "Whether the cluster can rely on this role of a server, and it raises no alarm",
+    )
+    .value(condition.is_healthy(node).into());
+    page.merge(part, Some(&node.to_string()));
 }

@@ -106,6 +106,9 @@ fn start(
 ) -> Result<(), Failure> {
     let (Loaded { mut cluster, node, listen, unknown }, settings) =
         arguments.load_with_settings(kind, known, std::env::vars_os())?;
+    if let Some(path) = &arguments.cluster.cluster {
+        crate::file_check::track_cluster_file(path);
+    }
     let filter = logging::filter(&arguments.log)?;
     logging::start(node.to_string(), arguments.log_format, filter);
     let _named = logging::span(node).entered();

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 pub use synod_member::composition::{Engine, Stop, check_port, is_own_address, run_program, stop_request};
 use synod_member::from_file;
-pub use synod_member::from_file::RolePlan;
+pub use synod_member::from_file::{Directories, HostRoles, RoleFinder, RolePlan, Selection};
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::member_list::Entry;
 use synod_protocol::Cluster;
@@ -41,15 +41,28 @@ pub struct ServerPlan {
 /// # Errors
 /// With a [`synod_daemon::Failure`] if a role has ended it.
 pub fn serve(plan: ServerPlan, stop: Stop) -> BoxFuture<'static, Result<()>> {
+    synod_member::driver::run_from_file(with_ports(plan), stop)
+}
+
+/// Like [`serve`], with a new `plan` each time that `finder` finds more roles.
+///
+/// # Errors
+/// Also if it has no role, or `plan` fails.
+pub fn serve_found_roles(
+    finder: RoleFinder,
+    plan: impl Fn(HostRoles) -> Result<ServerPlan> + Send + 'static,
+    stop: Stop,
+) -> BoxFuture<'static, Result<()>> {
+    synod_member::driver::run_found_roles(finder, Box::new(move |found| plan(found).map(with_ports)), stop)
+}
+
+fn with_ports(plan: ServerPlan) -> from_file::ServerPlan {
     let ServerPlan { cluster, settings, roles, engine, gateway, gateway_settings, is_new_cluster } = plan;
     let host_whitelist = gateway_settings.host_whitelist.clone();
     let clients = gateway.map(|address| {
         Box::new(OnePort { address, settings: gateway_settings, memory_bytes: settings.memory_bytes }) as _
     });
-    synod_member::driver::run_from_file(
-        from_file::ServerPlan { cluster, settings, roles, engine, clients, host_whitelist, is_new_cluster },
-        stop,
-    )
+    from_file::ServerPlan { cluster, settings, roles, engine, clients, host_whitelist, is_new_cluster }
 }
 
 /// A port that is protected as the cluster file says.

@@ -68,11 +68,12 @@ pub use socket::{Detached, Socket, sockets_of};
 pub use stream::{ByteStream, Reader};
 pub use stream::{Incoming, Outgoing};
 #[doc(hidden)]
-pub use survey::{last_call, last_call_for, warn_of_other_clusters};
+pub use survey::{last_call, last_call_for, other_clusters, warn_of_other_clusters};
 #[doc(hidden)]
 pub use tls::{
-    ANY_AUTHORITY_FILE, ClientIdentity, EXPIRY_WARNING_DAYS, ExternalCertificates, etcd_client_config,
-    report_expiry, trust_warning, walk_der,
+    ANY_AUTHORITY_FILE, CertificateFault, ClientIdentity, EXPIRY_WARNING_DAYS, ExternalCertificates,
+    etcd_client_config, gateway_certificate_fault, peer_certificate_fault, report_expiry, trust_warning,
+    walk_der,
 };
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,

@@ -190,6 +190,28 @@ fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<Roste
     }
 }
 
+/// Finds other clusters at the addresses in the caller's `file` or endpoints that the `members` of
+/// its own cluster don't have. Returns each address with a description.
+pub async fn other_clusters(
+    affiliation: Arc<Affiliation>,
+    file: &Cluster,
+    members: &Cluster,
+) -> Vec<(String, String)> {
+    let known = affiliation.known();
+    let Some(own) = known.own() else { return Vec::new() };
+    let mut addresses = file.addresses();
+    addresses.extend(known.seeds().iter().map(|(_, address)| address.as_str()));
+    addresses.retain(|address| members.nodes().all(|(_, member)| member != *address));
+
+    let survey = &Survey::new(affiliation, file, ClientId(host::random()).into(), GRACE);
+    let ask = |address: String| async move {
+        let other = survey.ask(ClientKnowledge::ANY_MEMBER, &address).await.ok()?.cluster?;
+        (other.id != own.id).then(|| (address, other.instead_of(own)))
+    };
+    let addresses = Vec::from_iter(addresses.into_iter().map(String::from));
+    join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
 /// If the caller chose its cluster on a minority of its addresses, logs a warning when another
 /// cluster appears at the rest. Of several such tasks, one asks at a time. Cancel-safe.
 pub async fn warn_of_other_clusters(affiliation: Arc<Affiliation>, cluster: Arc<Cluster>) {

@@ -144,6 +144,8 @@ pub(crate) struct Credentials {
     source: Arc<Source>,
     /// The first end among the certificates that these rely on.
     expiry: Option<Expiry>,
+    /// The same without the CAs that have only signed the certificates of others.
+    own_expiry: Option<Expiry>,
     /// Verifies servers by their hosts, if the certificates are external.
     by_host: Option<ServerAt>,
     /// The server's address, if these belong to an outbound connection.
@@ -224,6 +226,28 @@ pub fn report_expiry(cluster: &Cluster, node: NodeId) -> Option<u64> {
     ends.inspect(Expiry::warn_if_near).map(|expiry| expiry.at).min()
 }
 
+/// Why a certificate that a process is using needs attention.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum CertificateFault {
+    /// New connections fail.
+    #[error("{0} has expired")]
+    Expired(String),
+    /// The process still uses an earlier version of the files.
+    #[error("a restart would fail: {0}")]
+    Unloadable(String),
+}
+
+/// The fault of the certificate that `node` presents to other members.
+pub fn peer_certificate_fault(cluster: &Cluster, node: NodeId) -> Option<CertificateFault> {
+    Source::of(cluster, &holder(node))?.fault()
+}
+
+/// The fault of a certificate of the gateway that runs in this process.
+pub fn gateway_certificate_fault(cluster: &Cluster) -> Option<CertificateFault> {
+    let client_port = Source::of_gateway(cluster).filter(Source::is_loaded)?;
+    client_port.fault().or_else(|| peer_certificate_fault(cluster, ClientId(0).into()))
+}
+
 /// A warning, if a process still trusts CAs that have been removed from its peer trust file.
 pub fn trust_warning(cluster: &Cluster, node: NodeId) -> Option<String> {
     credentials(cluster, &holder(node)).ok()??.trust_warning()
@@ -291,7 +315,8 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
 
     let trusted = trust.as_deref().map_or(&[][..], Trust::certificates);
     let of_authorities = authority.and_then(|authority| Expiry::of_authorities(authority, trusted));
-    let expiry = Expiry::of_chain(file, &chain, trusted).into_iter().chain(of_authorities).min();
+    let own_expiry = Expiry::of_chain(file, &chain, trusted);
+    let expiry = own_expiry.clone().into_iter().chain(of_authorities).min();
     let identity = stand_in::certified_key(chain, key, &provider).map_err(own)?;
 
     // Some of etcd's clients know only TLS 1.2, or only NIST's curves.
@@ -327,6 +352,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         verifier,
         source,
         expiry,
+        own_expiry,
         by_host: None,
         dialed: None,
         peer_trust: None,

@@ -25,6 +25,7 @@ use crate::gateway::{Beside, ClientPorts, Gateway};
 use crate::member_list::Registry;
 use crate::port::bind_tcp;
 pub(crate) use formation::{Founder, Founding, is_unattended};
+pub(crate) use program::is_own_ip;
 pub use program::{Stop, is_own_address, run_program, stop_request};
 pub(crate) use twin::{Calls, Claim, REPLY_TIMEOUT, Twin, listening_time};
 

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::composition::{Calls, Composition, Stop, is_unattended};
-use crate::from_file::{FileServer, ServerPlan};
+use crate::from_file::{FileServer, HostRoles, RoleFinder, ServerPlan};
 use crate::gateway::ClientPorts;
 use crate::like_etcd::decision::Intent;
 use crate::like_etcd::directory::DataDirectory;
@@ -46,6 +46,43 @@ pub fn run_from_file(plan: ServerPlan, mut stop: Stop) -> BoxFuture<'static, Res
         let server = FileServer::open(plan).await?;
         let ended = drive(&mut Machine::new(None), Server::File(&server), &mut stop).await;
         server.finish(ended.map(drop)).await
+    })
+}
+
+/// Like [`run_from_file`], with the roles that `finder` finds. When a later lookup adds to them,
+/// the server stops cleanly and starts again within this process.
+///
+/// # Errors
+/// Also if it has no role, or `plan` fails.
+pub fn run_found_roles(
+    mut finder: RoleFinder,
+    plan: Box<dyn Fn(HostRoles) -> Result<ServerPlan> + Send>,
+    mut stop: Stop,
+) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        loop {
+            let found = finder.roles()?;
+            let plan = plan(found.clone())?;
+            let server = FileServer::open(plan).await?;
+
+            let roles = server.composition().roles();
+            let changed = async {
+                finder.until_changed(&found, roles.probes()).await;
+                // A role that is still loading would keep its directory locked.
+                roles.loaded().await;
+            };
+            let mut machine = Machine::new(None);
+            let ended = tokio::select! {
+                biased;
+                () = changed => None,
+                ended = drive(&mut machine, Server::File(&server), &mut stop) => Some(ended),
+            };
+
+            match ended {
+                Some(ended) => return server.finish(ended.map(drop)).await,
+                None => server.finish(Ok(())).await?,
+            }
+        }
     })
 }
 

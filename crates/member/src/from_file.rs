@@ -1,5 +1,8 @@
 //! A server with a cluster file. The operator says which roles it runs, and where their data is.
 
+mod role_finder;
+mod selection;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -18,6 +21,8 @@ use crate::composition::{
 };
 use crate::gateway::{ClientPorts, Gateway};
 use crate::like_etcd::Started;
+pub use role_finder::{Directories, HostRoles, RoleFinder};
+pub use selection::Selection;
 
 /// Time between two comparisons of the rosters that a server's roles know.
 const ALERT_INTERVAL: Duration = Duration::from_secs(5);

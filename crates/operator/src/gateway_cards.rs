@@ -14,6 +14,9 @@ pub(crate) struct Card {
     pub(crate) client_urls: Vec<String>,
     #[prost(string, tag = "1000")]
     pub(crate) release: String,
+    /// Why one of its certificates is unusable. The gateway adds this to each heartbeat.
+    #[prost(string, optional, tag = "996")]
+    pub(crate) certificate_fault: Option<String>,
 }
 
 /// The cards of all gateways, once for each learner to which they are connected.

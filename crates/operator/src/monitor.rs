@@ -16,15 +16,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use synod_link::host;
-use synod_protocol::message::{PhaseName, Status};
+use synod_protocol::message::Status;
 use synod_protocol::{Cluster, NodeId};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::membership::current_members;
 use crate::poller::PollHandler;
 use crate::rpc::{Connection, RpcError};
 use crate::scoped_cluster::ScopedCluster;
-use crate::status::diagnosis::unreached_acceptors;
+use crate::status::versions::Inventory;
 pub use dashboard::*;
 pub use description::format_milliseconds;
 use samples::{PollError, PollResult, Sample, Samples};
@@ -36,6 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a connected process may be silent before it counts as down.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between two checks of the membership, and of the other facts that change seldom.
+const INVENTORY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A monitor of a cluster. Polling stops when it is dropped.
 #[derive(Debug)]
@@ -60,7 +63,7 @@ impl Monitor {
         let mut tasks = JoinSet::new();
         let handler = Arc::clone(&shared);
         tasks.spawn(host::inherit(async move {
-            handler.cluster.poller_of_all(POLL_TIMEOUT).continuously(&*handler).await;
+            handler.follow_members().await;
         }));
         Monitor { shared, _tasks: tasks }
     }
@@ -78,6 +81,35 @@ impl Monitor {
 }
 
 impl Shared {
+    async fn follow_members(&self) {
+        let mut members = self.cluster.clone();
+        loop {
+            let poller = members.poller_of_all(POLL_TIMEOUT);
+            let changed = tokio::select! {
+                biased;
+                () = poller.continuously(self) => return,
+                changed = Box::pin(self.refresh_until_changed(&members)) => changed,
+            };
+            self.samples().set_members(changed.to_cluster());
+            members = changed;
+        }
+    }
+
+    /// Keeps the background facts current. Returns the new members when there are any.
+    async fn refresh_until_changed(&self, members: &ScopedCluster) -> ScopedCluster {
+        loop {
+            let (current, rosters) = current_members(&self.cluster).await;
+            let is_same = current.members == members.members && current.nodes().eq(members.nodes());
+            if !is_same && rosters.now.is_known() && current.members >= members.members {
+                return current;
+            }
+
+            let inventory = Inventory::take(&self.cluster, members, &rosters.now).await;
+            self.samples().background = inventory.background();
+            sleep(INVENTORY_INTERVAL).await;
+        }
+    }
+
     fn now_ms(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
     }
@@ -109,11 +141,8 @@ impl PollHandler for Shared {
                 Some((reply.life, reply.counts))
             }
         };
-        if matches!(&status, Status::Proposer(status) if status.phase == PhaseName::Leading) {
-            let report = connection.health().await?;
-            self.samples().unreached = report.as_ref().map(unreached_acceptors).unwrap_or_default();
-        }
-        self.record(node, Ok(Sample { status, namesake: connection.namesake(), counts }));
+        let report = connection.health().await?;
+        self.record(node, Ok(Sample { status, namesake: connection.namesake(), counts, report }));
         Ok(())
     }
 

@@ -70,28 +70,12 @@ impl SiteTolerance {
         (tolerance.unplaced.len() < members().count()).then_some(tolerance)
     }
 
-    /// Keeps only those sites in `may_lose` whose survivors can work together: a proposer and a
-    /// learner must reach each other, and each of them a quorum of acceptors.
-    pub(crate) fn with_links(
-        mut self,
-        (cluster, placement): (&Cluster, &Placement),
-        usable: impl Fn(NodeId) -> bool,
-        reaches: impl Fn(NodeId, NodeId) -> bool,
-    ) -> SiteTolerance {
-        let needed = quorum(cluster);
-        for lost in std::mem::take(&mut self.may_lose) {
-            let survives =
-                |node: &NodeId| usable(*node) && placement.site(*node).is_some_and(|it| *it != lost);
-            let acceptors = || cluster.quorums.acceptors().map(NodeId::from).filter(survives);
-            let serves = |node: &NodeId| {
-                survives(node) && acceptors().filter(|it| reaches(*node, *it)).count() >= needed
-            };
-            let learners = || cluster.learners.keys().copied().map(NodeId::from).filter(serves);
-            let mut proposers = cluster.proposers.keys().copied().map(NodeId::from).filter(serves);
-            if proposers.any(|proposer| learners().any(|learner| reaches(learner, proposer))) {
-                self.may_lose.push(lost);
-            } else {
-                self.needs.insert(lost, "links between the other members are cut".into());
+    /// Keeps only those sites in `may_lose` for whose loss there is no `obstacle`.
+    pub(crate) fn without(mut self, obstacle: impl Fn(&Site) -> Option<&'static str>) -> SiteTolerance {
+        for site in std::mem::take(&mut self.may_lose) {
+            match obstacle(&site) {
+                Some(why) => drop(self.needs.insert(site, why.into())),
+                None => self.may_lose.push(site),
             }
         }
         self

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::progress::Progress;
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
-use crate::status::{ClusterStatus, State, status_of_members};
+use crate::status::{ClusterStatus, State, poll};
 use crate::waiter::Waiter;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,7 +34,11 @@ pub async fn wait_for_redundancy(
     let mut steps = Progress::new();
     let mut transfers = Progress::new();
     loop {
-        let (status, _) = status_of_members(cluster).await;
+        // Waiting updates no file, and a change of the members is what makes the files stale.
+        let mut polled = poll(cluster).await;
+        polled.facts.reports.values_mut().for_each(|report| report.files = None);
+        let (status, ..) = polled.conclude();
+
         // The goal stays put, since under load no learner is ever level with the leader.
         goal = goal.or(status.leader.as_ref().map(|leader| leader.chosen));
         let Some(obstacle) = obstacle(cluster, &status, newcomers, goal) else { return Ok(status) };

@@ -2,14 +2,18 @@
 //! processes may fail.
 
 mod announced;
+mod assessment;
 mod belonging;
 pub(crate) mod diagnosis;
 mod disks;
+mod facts;
 mod health;
 pub(crate) mod hosts;
+mod problem;
 mod redial;
 mod table;
 mod tolerance;
+mod topology;
 mod unfinished;
 pub(crate) mod versions;
 
@@ -19,20 +23,27 @@ use std::net::SocketAddr;
 use serde::Serialize;
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
-use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot};
+use synod_protocol::{Cluster, ClusterId, HealthReport, NodeId, Profile, Slot};
 
 pub use crate::compat::status_aliases::*;
 use crate::membership;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
+#[doc(hidden)]
+pub use assessment::{Assessment, Spare};
 use belonging::Belonging;
-use diagnosis::{Diagnosis, unreached_acceptors};
+use diagnosis::Diagnosis;
+pub(crate) use facts::Background;
+#[doc(hidden)]
+pub use facts::Facts;
 pub use health::Health;
+pub(crate) use problem::join_names;
+#[doc(hidden)]
+pub use problem::{Impact, Problem, ProblemKind};
 pub use table::quota_usage;
 pub(crate) use tolerance::CAUGHT_UP_SLOTS;
 pub use tolerance::{AcceptorTolerance, LaggingAcceptor, LearnerTolerance, format_thousands};
 use tolerance::{LearnerReport, OpenAcceptor, Unopened};
-use unfinished::UnfinishedChange;
 
 /// The status of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -155,7 +166,7 @@ pub enum State {
 
 /// Discovers the current members, and polls them concurrently.
 pub async fn status(cluster: &Cluster) -> ClusterStatus {
-    status_of_members(&ScopedCluster::of(&membership::current_cluster(cluster).await)).await.0
+    poll(&ScopedCluster::of(&membership::current_cluster(cluster).await)).await.conclude().0
 }
 
 /// What a process answers.
@@ -172,82 +183,85 @@ struct Answer {
     namesake: Option<SocketAddr>,
 }
 
-/// Like [`status`], for a cluster whose members are already discovered, and with the diagnosis.
-pub(crate) async fn status_of_members(cluster: &ScopedCluster) -> (ClusterStatus, Diagnosis) {
+/// The answers of all processes at one moment.
+pub(crate) struct Poll {
+    pub(crate) facts: Facts,
+    health: BTreeMap<NodeId, Health>,
+    /// The processes that timed out.
+    silent: Vec<NodeId>,
+    certificates: BTreeMap<String, u64>,
+}
+
+impl Poll {
+    pub(crate) fn conclude(self) -> (ClusterStatus, Diagnosis, Assessment) {
+        let Poll { facts, mut health, silent, certificates } = self;
+        let assessment = Assessment::of(&facts);
+        let mut status = ClusterStatus { certificates, ..facts.tabulate() };
+        let diagnosis = Diagnosis::new(&facts.cluster, &facts.reports, &silent, &facts.topology(&status));
+        assessment.limit(&facts, &mut status);
+
+        let nodes = facts.cluster.nodes().chain(facts.cluster.observers());
+        for (process, (node, _)) in status.processes.iter_mut().zip(nodes) {
+            process.health = health.remove(&node);
+            process.trouble = process.trouble.take().or_else(|| facts.notes.get(&node).cloned());
+        }
+        (status, diagnosis, assessment)
+    }
+}
+
+/// Polls a cluster whose members are already discovered.
+pub(crate) async fn poll(cluster: &ScopedCluster) -> Poll {
     let everybody = ScopedCluster::any(cluster);
     let replies = everybody.poller_of_all(STATUS_TIMEOUT).once(query_process).await;
     let profiles =
         replies.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?.profile.as_ref()?)));
     let taken = belonging::taken_addresses(cluster, &Vec::from_iter(profiles));
 
-    let addresses = cluster.nodes().chain(cluster.observers()).map(|(_, address)| address.to_string());
-    let (mut answers, mut others, mut mismatches) = (Vec::new(), Vec::new(), 0);
-    let mut reports = BTreeMap::new();
+    let mut facts = Facts::new(cluster.to_cluster(), BTreeMap::new(), BTreeMap::new());
+    let mut health = BTreeMap::new();
     let mut silent = Vec::new();
     let mut belonging = Belonging::default();
-    for ((node, answer), address) in replies.into_iter().zip(addresses) {
-        mismatches += usize::from(answer.as_ref().is_err_and(RpcError::is_mismatch));
-        silent.extend(answer.as_ref().is_err_and(RpcError::is_timeout).then_some(node));
-        let (status, other) = match answer {
-            Ok(_) if taken.contains_key(&node) => (Err(taken[&node].clone()), None),
-            Ok(Answer { status, health, report, cluster, namesake, .. }) => {
-                belonging.insert(node, cluster);
-                reports.extend(report.map(|report| (node, report)));
-                (Ok(status), Some((node, health, namesake)))
+    for (node, reply) in replies {
+        facts.mismatches += usize::from(reply.as_ref().is_err_and(RpcError::is_mismatch));
+        silent.extend(reply.as_ref().is_err_and(RpcError::is_timeout).then_some(node));
+        let status = match reply {
+            Ok(_) if taken.contains_key(&node) => Err(taken[&node].clone()),
+            Ok(answer) => {
+                belonging.insert(node, answer.cluster);
+                health.insert(node, answer.health);
+                facts.reports.extend(answer.report.map(|report| (node, report)));
+                facts.notes.extend(answer.namesake.map(|address| (node, duplicate_note(node, address))));
+                Ok(answer.status)
             }
-            Err(error) => (Err(error.to_string()), None),
+            Err(error) => Err(error.to_string()),
         };
-        others.push(other);
-        answers.push((node, address, status));
+        facts.answers.insert(node, status);
     }
 
     // The slots of another cluster say nothing about this one's disks.
-    let (mut answers, strangers): (Vec<_>, Vec<_>) =
-        answers.into_iter().partition(|(node, ..)| !belonging.is_foreign(*node));
-    let disks = disks::examine(cluster, &mut answers).await;
-    let has_answered = |node| answers.iter().any(|(asked, _, answer)| *asked == node && answer.is_ok());
-    redial::await_links(cluster, &mut reports, |node| has_answered(node) && belonging.is_member(node)).await;
-    let unreached = unreached_by_leader(&answers, &reports);
+    facts.foreign.extend(health.keys().filter(|node| belonging.is_foreign(**node)));
+    let mut own =
+        Vec::from_iter(facts.answers.clone().into_iter().filter(|(node, _)| !facts.foreign.contains(node)));
+    let disks = disks::examine(cluster, &mut own).await;
+    facts.answers.extend(own);
 
-    answers.extend(strangers);
-    let order = Vec::from_iter(cluster.nodes().chain(cluster.observers()).map(|(node, _)| node));
-    answers.sort_by_key(|(node, ..)| order.iter().position(|listed| listed == node));
-    let mut status = assess_members(cluster, answers, &unreached, |node| !belonging.is_foreign(node));
-    if let Some(change) = UnfinishedChange::of(&disks.rosters, &disks.voters) {
-        change.amend(&mut status);
-    }
+    let is_up = |node| health.contains_key(&node) && belonging.is_member(node);
+    redial::await_links(cluster, &mut facts.reports, is_up).await;
+    belonging.drop_explained(&mut facts.reports);
 
-    status.certificates = crate::certificates::expiry_times(cluster);
-    status.mismatch = mismatches * 2 > status.processes.len();
-    for (process, other) in status.processes.iter_mut().zip(others) {
-        let Some((node, health, namesake)) = other else { continue };
-        process.trouble = belonging.problem(node).or(health.disk_problem());
-        process.health = Some(health);
-        if let Some(sign) = disks.signs.get(&process.id) {
-            process.trouble = Some(sign.clone());
-        }
-        if let Some(address) = namesake {
-            let id = &process.id;
-            process.trouble =
-                Some(format!("another process at {address} says that it is {id} too: stop one of them"));
+    for (&node, health) in &health {
+        let exclusion = disks.signs.get(&node.to_string()).cloned().or_else(|| belonging.problem(node));
+        facts.excluded.extend(exclusion.is_some().then_some(node));
+        if let Some(note) = exclusion.or_else(|| health.disk_problem()) {
+            facts.notes.entry(node).or_insert(note);
         }
     }
+    facts.disks = Some(disks);
+    Poll { facts, health, silent, certificates: crate::certificates::expiry_times(cluster) }
+}
 
-    let is_usable = |node: NodeId| {
-        let id = node.to_string();
-        match (node, status.processes.iter().find(|it| it.id == id).and_then(|it| it.state.as_ref())) {
-            (
-                NodeId::Acceptor(acceptor),
-                Some(State::Acceptor { formation: "open", full: false, lacks, .. }),
-            ) => *lacks <= CAUGHT_UP_SLOTS && !unreached.contains(&acceptor),
-            (NodeId::Proposer(_), Some(_)) => belonging.is_member(node),
-            _ => status.learners.holders.contains(&id),
-        }
-    };
-
-    belonging.drop_explained(&mut reports);
-    let diagnosis = Diagnosis::new(cluster, &reports, &silent, is_usable);
-    (status, diagnosis)
+pub(crate) fn duplicate_note(node: NodeId, address: SocketAddr) -> String {
+    format!("another process at {address} says that it is {node} too: stop one of them")
 }
 
 async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
@@ -264,42 +278,16 @@ async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
     })
 }
 
-/// The open acceptors that answer here, but that the leader doesn't reach.
-fn unreached_by_leader(
-    answers: &[(NodeId, String, Result<Status, String>)],
-    reports: &BTreeMap<NodeId, HealthReport>,
-) -> Vec<AcceptorId> {
-    let leading = answers.iter().filter_map(|(node, _, answer)| match answer {
-        Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading => Some((status.ballot, *node)),
-        _ => None,
-    });
-    let Some((_, leader)) = leading.max() else { return Vec::new() };
-    let is_open = |id: &AcceptorId| {
-        let answer = answers.iter().find(|(node, ..)| *node == NodeId::from(*id));
-        matches!(answer, Some((.., Ok(Status::Acceptor(status)))) if status.formation.cluster().is_some())
-    };
-    reports.get(&leader).into_iter().flat_map(unreached_acceptors).filter(is_open).collect()
-}
-
 /// Works out the cluster's status from the answers. Pure.
 pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, String>)>) -> ClusterStatus {
-    assess_with_links(cluster, answers, &[])
-}
-
-/// Like [`assess`], if the leader doesn't reach the acceptors `unreached`.
-pub(crate) fn assess_with_links(
-    cluster: &Cluster,
-    answers: Vec<(NodeId, String, Result<Status, String>)>,
-    unreached: &[AcceptorId],
-) -> ClusterStatus {
-    assess_members(cluster, answers, unreached, |_| true)
+    assess_members(cluster, answers, |_| Vec::new(), |_| true)
 }
 
 /// The same, if only the processes that `count` belong to this cluster. The others get only a row.
 fn assess_members(
     cluster: &Cluster,
     answers: Vec<(NodeId, String, Result<Status, String>)>,
-    unreached: &[AcceptorId],
+    unreached_by: impl Fn(NodeId) -> Vec<NodeId>,
     counts: impl Fn(NodeId) -> bool,
 ) -> ClusterStatus {
     let counted = || answers.iter().filter(|(node, ..)| counts(*node));
@@ -314,7 +302,8 @@ fn assess_members(
         Status::Proposer(status) => status.heir,
         Status::Acceptor(_) | Status::Learner(_) => None,
     });
-    let leader = leading.max().map(|(ballot, node, chosen)| Leader {
+    let leading = leading.max();
+    let leader = leading.map(|(ballot, node, chosen)| Leader {
         proposer: node.to_string(),
         ballot: ballot.to_string(),
         chosen: chosen.0,
@@ -352,8 +341,11 @@ fn assess_members(
         leader.is_some(),
         Deployment::of(&cluster.name),
     );
-    if let Some(leader) = &leader {
-        acceptors.discount(&cluster.quorums, &voters, unreached, &leader.proposer);
+    if let Some((_, leader, _)) = leading {
+        let peers = unreached_by(leader);
+        let unreached =
+            Vec::from_iter(voters.iter().map(|it| it.id).filter(|id| peers.contains(&(*id).into())));
+        acceptors.discount(&cluster.quorums, &voters, &unreached, &leader.to_string());
     }
     let floor = open.iter().map(|(_, status)| status.floor).max().unwrap_or(Slot::ZERO);
     let holders: Vec<_> = statuses()

@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterId, NodeId};
 use crate::membership::placement::{Placement, PlacementEdits};
+use crate::message::{Formation, Status};
+
+/// How many chosen slots a ready learner may have left to apply. Under load, every learner lags a
+/// little.
+const MAX_LAG_SLOTS: u64 = 1_000;
 
 /// A daemon's health in the last few seconds, and the placement that it knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -35,6 +40,86 @@ pub struct HealthReport {
     /// What an operator should know although the role is healthy. Releases before 0.1.5 send none.
     #[doc(hidden)]
     pub warnings: Vec<String>,
+    /// The state of its configuration files. Releases before 0.1.5 don't report it.
+    #[doc(hidden)]
+    pub files: Option<FileReport>,
+}
+
+/// What a process would find in its cluster file and certificates if it restarted.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FileReport {
+    /// The members whose current addresses aren't in its cluster file.
+    pub unlisted: Vec<NodeId>,
+    /// Why its certificate for other members is unusable.
+    pub peer_certificate: Option<String>,
+    /// Why a certificate of the gateway in its process is unusable.
+    pub gateway_certificate: Option<String>,
+}
+
+/// Why a role isn't doing its job. Probes and the assessment of a cluster share these cases. They
+/// are sent as a [`Trouble`], so that any release can show a new one.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RoleProblem {
+    #[error(
+        "it suspects divergence: its state differs from a peer's; `synod admin divergence` says what to do"
+    )]
+    Diverged,
+    #[error("its disk is read-only")]
+    ReadOnlyDisk,
+    #[error("it isn't open: `synod status` says what to do")]
+    NotOpen,
+    #[error("its disk is full")]
+    FullDisk,
+    #[error("its vote doesn't count, since {0}")]
+    NoVote(&'static str),
+    #[error("it is fetching the state")]
+    FetchingState,
+    #[error("it is catching up")]
+    CatchingUp,
+    #[error("its disk has no room for checkpoints")]
+    NoCheckpoints,
+    #[error("the state that it has fetched isn't on its disk yet")]
+    UnsavedState,
+    #[error("its certificate has expired, so it can't reconnect to other members: renew it")]
+    ExpiredCertificate,
+    #[error("its host name doesn't resolve, so it hasn't started: check DNS and /etc/hosts")]
+    Unresolved,
+    #[error("it reaches no quorum of acceptors")]
+    CutOff,
+    #[error("the size quota refuses writes: delete keys, or raise it")]
+    StoreFull,
+}
+
+impl RoleProblem {
+    /// The most serious problem that a status shows. Every release reports this much.
+    pub fn of(status: &Status) -> Option<RoleProblem> {
+        Some(match status {
+            Status::Acceptor(it) if !matches!(it.formation, Formation::Open { .. }) => RoleProblem::NotOpen,
+            Status::Acceptor(it) if it.full => RoleProblem::FullDisk,
+            Status::Learner(it) if it.in_doubt => RoleProblem::Diverged,
+            Status::Learner(it) if it.transfer.is_some() => RoleProblem::FetchingState,
+            Status::Learner(it) if it.known > it.applied.plus(MAX_LAG_SLOTS) => RoleProblem::CatchingUp,
+            Status::Learner(it) if it.full => RoleProblem::NoCheckpoints,
+            Status::Acceptor(_) | Status::Proposer(_) | Status::Learner(_) => return None,
+        })
+    }
+}
+
+impl From<RoleProblem> for Trouble {
+    fn from(problem: RoleProblem) -> Trouble {
+        use RoleProblem::*;
+        let kind = match problem {
+            Diverged => TroubleKind::Corrupt,
+            StoreFull => TroubleKind::NoSpace,
+            NoVote(_) | NoCheckpoints | ExpiredCertificate => TroubleKind::Unreliable,
+            ReadOnlyDisk | NotOpen | FullDisk | FetchingState | CatchingUp | UnsavedState | Unresolved
+            | CutOff => TroubleKind::NotReady,
+        };
+        kind.because(problem.to_string())
+    }
 }
 
 /// The memory of a learner's process.

@@ -73,9 +73,9 @@ pub use halt::{Halt, HaltCause};
 #[doc(hidden)]
 pub use handover::Handicap;
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
-pub use health::{HealthReport, Symptom};
 #[doc(hidden)]
-pub use health::{MemoryReport, Trouble, TroubleKind};
+pub use health::{FileReport, MemoryReport, RoleProblem, Trouble, TroubleKind};
+pub use health::{HealthReport, Symptom};
 #[doc(hidden)]
 pub use identity::{
     ClusterName, Introduction, Layout, Profile, Relation, Sightings, Starts, policy, relation,

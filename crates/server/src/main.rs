@@ -1,11 +1,8 @@
 //! `synod-server`: a host's acceptor, proposer, learner and gateway in one process. This file turns
 //! its flags into a plan, which the gateway's `composition` runs.
 
-mod selection;
-
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -15,16 +12,14 @@ use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
 use synod_console::{local_cluster, log};
 use synod_daemon::{Failure, LogFormat};
 use synod_gateway::composition::{
-    self, Engine, RolePlan, ServerPlan, is_own_address, run_program, stop_request,
+    self, Directories, Engine, HostRoles, RoleFinder, Selection, ServerPlan, run_program, stop_request,
 };
 use synod_gateway::like_etcd;
 use synod_gateway::settings::Settings;
 use synod_journal::directory::{Readers, replace};
-use synod_protocol::cluster::tables;
-use synod_protocol::{ClientId, Cluster, NodeId};
+use synod_protocol::cluster::{Settings as FileSettings, tables};
+use synod_protocol::{ClientId, Cluster};
 use tracing::{info, warn};
-
-use selection::{Selection, unresolved};
 
 const PROGRAM: &str = "synod-server";
 /// The ports of the cluster that runs without a file.
@@ -102,14 +97,19 @@ fn main() -> ExitCode {
         }
 
         if flags.check_config {
-            flags.plan()?;
+            let (cluster, settings) = flags.load()?;
+            flags.plan(&cluster, &settings, flags.finder(&cluster).await.roles()?)?;
             info!("the configuration is valid");
             return Ok(());
         }
 
         let _claim =
             if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster().await?) } else { None };
-        composition::serve(flags.plan()?, stop_request(flags.lifeline)?).await
+        let (cluster, settings) = flags.load()?;
+        let finder = flags.finder(&cluster).await;
+        let stop = stop_request(flags.lifeline)?;
+        composition::serve_found_roles(finder, move |found| flags.plan(&cluster, &settings, found), stop)
+            .await
     })
 }
 
@@ -160,7 +160,7 @@ impl Flags {
         Ok(claim)
     }
 
-    fn plan(&self) -> Result<ServerPlan> {
+    fn load(&self) -> Result<(Cluster, FileSettings)> {
         let command = Flags::command();
         let variables = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str());
         let known: BTreeSet<String> = variables.chain(["SYNOD_ENDPOINTS"]).map(Into::into).collect();
@@ -169,58 +169,48 @@ impl Flags {
         let (mut cluster, settings) = self.cluster.load_with_settings(&overrides)?;
         synod_daemon::fit_to_memory(&mut cluster, &settings);
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
+        if let Some(path) = &self.cluster.cluster {
+            synod_daemon::track_cluster_file(path);
+        }
+        Ok((cluster, settings))
+    }
 
-        let resolves = |address: &str| address.to_socket_addrs().is_ok();
-        let (nodes, gateway) = self.selection.select(&cluster, is_own_address, resolves)?;
-        let mut roles = Vec::new();
-        for (node, listen) in nodes {
-            check_listen(&cluster, &listen)?;
-            synod_link::certificate_expiry(&cluster, node)?;
-            roles.push(RolePlan { node, listen, directory: self.directory_of(node)? });
+    async fn finder(&self, cluster: &Cluster) -> RoleFinder {
+        let directories = Directories {
+            data: self.data_dir.clone(),
+            acceptor: self.acceptor_dir.clone(),
+            learner: self.learner_dir.clone(),
+        };
+        RoleFinder::new(cluster.clone(), self.selection.clone(), directories).await
+    }
+
+    fn plan(&self, cluster: &Cluster, settings: &FileSettings, found: HostRoles) -> Result<ServerPlan> {
+        let HostRoles { roles, gateway } = found;
+        for role in &roles {
+            check_listen(cluster, &role.listen)?;
+            synod_link::certificate_expiry(cluster, role.node)?;
         }
         if let Some(address) = &gateway {
             if cluster.gateway_tls.is_none() {
-                check_listen(&cluster, address)?;
+                check_listen(cluster, address)?;
             }
-            synod_link::check_gateway_credentials(&cluster)?;
-        } else if !cluster.gateways.is_empty() && !self.selection.names_gateway() {
-            match unresolved(cluster.gateways.iter().map(String::as_str), resolves) {
-                Some(fact) => {
-                    warn!("serves no etcd clients: {fact}, and no other entry of `gateways` is this host's")
-                }
-                None => warn!(
-                    "serves no etcd clients, since `gateways` in the cluster file lacks this host: add it there, or set --gateway none"
-                ),
-            }
+            synod_link::check_gateway_credentials(cluster)?;
         }
+
         let mut is_new_cluster = self.new_cluster;
-        if is_new_cluster && let Err(error) = synod_link::certificate_expiry(&cluster, ClientId(0).into()) {
+        if is_new_cluster && let Err(error) = synod_link::certificate_expiry(cluster, ClientId(0).into()) {
             warn!(%error, "leaves it to a server with client.pem to form the cluster");
             is_new_cluster = false;
         }
-        let gateway_settings = self.gateway_settings.clone();
+
         Ok(ServerPlan {
-            cluster,
-            settings,
+            cluster: cluster.clone(),
+            settings: settings.clone(),
             roles,
             engine: self.engine,
             gateway,
-            gateway_settings,
+            gateway_settings: self.gateway_settings.clone(),
             is_new_cluster,
-        })
-    }
-
-    fn directory_of(&self, node: NodeId) -> Result<PathBuf, Failure> {
-        let own = match node {
-            NodeId::Acceptor(_) => &self.acceptor_dir,
-            NodeId::Learner(_) => &self.learner_dir,
-            NodeId::Proposer(_) | NodeId::Client(_) => return Ok(PathBuf::new()),
-        };
-        let directory = own.clone().or_else(|| Some(self.data_dir.as_ref()?.join(node.to_string())));
-        directory.ok_or_else(|| {
-            Failure::configuration(format!(
-                "{node} needs --data-dir DIR (SYNOD_DATA_DIR); nothing was started"
-            ))
         })
     }
 }

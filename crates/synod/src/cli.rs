@@ -154,7 +154,7 @@ pub(crate) fn run() -> ExitCode {
     {
         return report_exit(ended).into();
     }
-    let command = match arguments.command.take() {
+    let mut command = match arguments.command.take() {
         Some(Command::Tool(tool)) => return report_exit(tool.run()).into(),
         None if !(has_script() || stdin().is_terminal() && stdout().is_terminal()) => {
             // Clap prints what is missing, and exits.
@@ -168,8 +168,9 @@ pub(crate) fn run() -> ExitCode {
         arguments.cluster.tls = admin.makes_certificates().or(arguments.cluster.tls);
     }
     let needs_file = matches!(&command, Some(Command::Admin(admin)) if admin.needs_file());
+    let wait = if let Some(Command::Status(status)) = &command { status.wait } else { None };
     let began = Instant::now();
-    let prepared = arguments.choose_cluster(&matches, needs_file).and_then(|()| prepare(&arguments));
+    let prepared = arguments.choose_cluster(&matches, needs_file).and_then(|()| prepare(&arguments, wait));
     let (mut invocation, runtime) = match prepared {
         Ok(prepared) => prepared,
         Err(error) => {
@@ -182,6 +183,9 @@ pub(crate) fn run() -> ExitCode {
         // Finding the cluster is a part of the call.
         invocation.deadline =
             invocation.deadline.saturating_sub(began.elapsed()).max(Duration::from_millis(1));
+    }
+    if let Some(Command::Status(status)) = &mut command {
+        status.wait = wait.map(|wait| wait.saturating_sub(began.elapsed()));
     }
     let ended = runtime.block_on(async {
         let ended = match command {
@@ -305,7 +309,11 @@ fn has_script() -> bool {
     fstat(stdin()).is_ok_and(|input| FileType::from_raw_mode(input.st_mode) != FileType::CharacterDevice)
 }
 
-fn prepare(arguments: &Arguments) -> anyhow::Result<(Invocation, tokio::runtime::Runtime)> {
+/// The endpoints get the deadline to answer, or `wait` if that is longer.
+fn prepare(
+    arguments: &Arguments,
+    wait: Option<Duration>,
+) -> anyhow::Result<(Invocation, tokio::runtime::Runtime)> {
     let filter = tracing_subscriber::EnvFilter::try_new(&arguments.log)
         .with_context(|| format!("--log {:?} is no filter", arguments.log))?;
     synod_console::log_lines().with_env_filter(filter).init();
@@ -318,7 +326,8 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<(Invocation, tokio::runtime:
             (None, true) => Protection::Insecure,
             (None, false) => Protection::OwnHost,
         };
-        let endpoints = Endpoints::from(addresses).protection(protection).timeout(deadline);
+        let endpoints =
+            Endpoints::from(addresses).protection(protection).timeout(deadline.max(wait.unwrap_or_default()));
         let cluster = runtime.block_on(endpoints.discover())?;
         return Ok((Invocation::new(cluster, Settings::default(), None, deadline), runtime));
     }

@@ -1,6 +1,7 @@
 //! Whole servers on virtual hosts: from a cluster file, and in etcd's place.
 
 mod churn;
+mod claims;
 mod condition;
 mod cuts;
 mod dead_ends;

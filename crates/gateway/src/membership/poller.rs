@@ -71,6 +71,9 @@ struct Heartbeat {
     /// The proposer of its server.
     #[prost(uint32, optional, tag = "997")]
     proposer: Option<u32>,
+    /// Why a certificate of this gateway is unusable, for `synod status`.
+    #[prost(string, optional, tag = "996")]
+    certificate_fault: Option<String>,
 }
 
 /// The recent card of a gateway.
@@ -412,7 +415,7 @@ impl ClusterPoller {
     pub(crate) fn cards(&self) -> Vec<Card> {
         let reports = self.reports.borrow();
         let card = |(bytes, (since, _)): (&Bytes, &(Instant, Instant))| {
-            let Heartbeat { probes, instance, proposer } = Heartbeat::decode(bytes.clone()).ok()?;
+            let Heartbeat { probes, instance, proposer, .. } = Heartbeat::decode(bytes.clone()).ok()?;
             let is_serving = probes.is_none_or(|probes| probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT);
             let is_news = reports.first_reports.values().all(|first| first != since);
             Some(Card {
@@ -490,7 +493,7 @@ impl ClusterPoller {
     /// and the keys.
     pub(crate) async fn run(&self, file: &ScopedCluster, member: &[u8], proposer: Option<ProposerId>) {
         let (connected, node_failed) = Default::default();
-        let polls = Polls { poller: self, member, proposer, connected, node_failed };
+        let polls = Polls { cluster: file, poller: self, member, proposer, connected, node_failed };
 
         let (rosters, clusters) = futures::channel::mpsc::unbounded();
         let discover = async {
@@ -596,6 +599,7 @@ impl ClusterPoller {
 /// Consumes the replies to the status poller.
 struct Polls<'a> {
     poller: &'a ClusterPoller,
+    cluster: &'a ScopedCluster,
     member: &'a [u8],
     proposer: Option<ProposerId>,
     /// The processes whose last poll has succeeded, each with whether it leads.
@@ -606,7 +610,11 @@ struct Polls<'a> {
 impl Polls<'_> {
     async fn poll_once(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         let poller = self.poller;
+        // Only learners keep cards, and the roles of a server report on its gateway themselves.
+        let reports_fault = matches!(node, NodeId::Learner(_)) && self.proposer.is_none();
+        let fault = reports_fault.then(|| synod_link::gateway_certificate_fault(self.cluster)).flatten();
         let heartbeat = Heartbeat {
+            certificate_fault: fault.map(|fault| fault.to_string()),
             probes: Some(poller.successful_probes.load(Ordering::Relaxed)),
             instance: poller.instance,
             proposer: self.proposer.map(|id| id.0.into()),

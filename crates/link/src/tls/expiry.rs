@@ -93,6 +93,11 @@ impl Expiry {
         ends.clone().filter(|end| end.at >= began).min().or_else(|| ends.max())
     }
 
+    /// Names the certificate, for a message.
+    pub(super) fn certificate(&self) -> String {
+        format!("the certificate {:?} in the chain of {}", self.common_name, self.file.display())
+    }
+
     /// Names the certificate in the log if its end is near, at most once a day.
     pub(super) fn warn_if_near(&self) {
         static LOGGED: Mutex<BTreeSet<(Expiry, Option<u64>)>> = Mutex::new(BTreeSet::new());
@@ -103,7 +108,9 @@ impl Expiry {
 
         let is_news = LOGGED.lock().unwrap_or_else(PoisonError::into_inner).insert((self.clone(), days));
         if is_news {
-            let when = days.map_or("has expired".into(), |days| format!("ends in {days} days"));
+            let when = days.map_or("has expired".into(), |days| {
+                format!("ends in {days} day{}", if days == 1 { "" } else { "s" })
+            });
             warn!(
                 "the certificate {:?} {when}, and {} has it or depends on it: renew it, or remove it if nobody needs it",
                 self.common_name,

@@ -220,7 +220,12 @@ impl ExternalCertificates {
         let kept = previous.filter(|old| trust.as_ref().is_some_and(|new| self.is_locked_out(old, new)));
         let is_trust_deferred = kept.is_some();
         let trust = kept.or(trust.map(Arc::new));
-        let expiry = self.expiry(trust.as_deref().map_or(&[], Trust::certificates))?;
+
+        let trusted = trust.as_deref().map_or(&[][..], Trust::certificates);
+        let own_expiry = self.own_expiry(trusted)?;
+        // Of the system's authorities, only those count that have signed its own certificates.
+        let of_authorities = self.authority.as_ref().and_then(|file| Expiry::of_authorities(file, trusted));
+        let expiry = own_expiry.clone().into_iter().chain(of_authorities).min();
 
         let (clients, by_host) = trust.clone().map(|trust| self.verifiers(trust)).transpose()?.unzip();
         let verifier = match clients {
@@ -255,6 +260,7 @@ impl ExternalCertificates {
             verifier,
             source: source.into(),
             expiry,
+            own_expiry,
             by_host,
             dialed: None,
             peer_trust: if is_gateway || self.authority.is_none() { None } else { trust },
@@ -263,10 +269,8 @@ impl ExternalCertificates {
         })
     }
 
-    /// Of the system's authorities, only those count that have signed its own certificates.
-    fn expiry(&self, trusted: &[CertificateDer<'_>]) -> Result<Option<Expiry>, CredentialsError> {
-        let mut ends =
-            Vec::from_iter(self.authority.as_ref().and_then(|file| Expiry::of_authorities(file, trusted)));
+    fn own_expiry(&self, trusted: &[CertificateDer<'_>]) -> Result<Option<Expiry>, CredentialsError> {
+        let mut ends = Vec::new();
         for [file, _] in self.client_identity.iter().chain([&self.identity]) {
             ends.extend(Expiry::of_chain(file, &certificates(file)?, trusted));
         }

@@ -20,7 +20,10 @@ use synod_protocol::ClientId;
 use tracing::{Span, info, warn};
 
 use super::fields::Fields;
-use super::{CA_FILE, Credentials, CredentialsError, ExternalCertificates, Source, holder, load, trust_copy};
+use super::{
+    CA_FILE, CertificateFault, Credentials, CredentialsError, ExternalCertificates, Source, holder, load,
+    trust_copy,
+};
 use crate::socket::WriteHalf;
 
 /// Time between two checks of the files, while connections are open.
@@ -47,6 +50,19 @@ impl Source {
     /// Whether this process has ever used it.
     pub(super) fn is_loaded(&self) -> bool {
         LOADED.lock().unwrap_or_else(PoisonError::into_inner).contains_key(self)
+    }
+
+    /// What is wrong with the credentials in use, or with their files.
+    pub(super) fn fault(&self) -> Option<CertificateFault> {
+        if !self.is_loaded() {
+            return None;
+        }
+        if let Some(expiry) = self.latest().ok()?.own_expiry.filter(|it| it.at < UnixTime::now().as_secs()) {
+            return Some(CertificateFault::Expired(expiry.certificate()));
+        }
+
+        let error = self.reload(&LOADED.lock().unwrap_or_else(PoisonError::into_inner)).err()?;
+        Some(CertificateFault::Unloadable(error.to_string()))
     }
 
     /// The latest usable credentials.

@@ -1,6 +1,6 @@
 //! What the programs around a gateway share: their runtime, signals and exit codes.
 
-use std::net::{ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -9,6 +9,7 @@ use synod_console::{Shutdown, fail, log};
 use synod_daemon::Failure;
 use synod_journal::io_errors::is_transient;
 use synod_link::CredentialsError;
+use synod_link::host::{self, Host};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The exit code for a configuration error: restarting won't help.
@@ -26,7 +27,7 @@ pub fn run_program(name: &str, work: impl Future<Output = Result<()>>) -> ExitCo
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
         let result = runtime.block_on(work);
-        synod_link::host::shut_down(runtime);
+        host::shut_down(runtime);
         result
     });
 
@@ -61,9 +62,16 @@ pub fn stop_request(lifeline: bool) -> Result<Stop> {
 
 /// Whether the host of `host:port` is this one.
 pub fn is_own_address(address: &str) -> bool {
-    let mut resolved = address.to_socket_addrs().into_iter().flatten();
+    address.to_socket_addrs().into_iter().flatten().any(|socket| is_own_ip(socket.ip()))
+}
+
+pub(crate) fn is_own_ip(ip: IpAddr) -> bool {
+    if host::is_virtual() {
+        return ip.is_unspecified() || ip == Host::current().address();
+    }
+
     // With `ip_nonlocal_bind`, any address can be bound, but only the host's own can connect.
     // Connecting a UDP socket sends nothing.
     let connect = |socket: UdpSocket| socket.connect(socket.local_addr()?);
-    resolved.any(|address| UdpSocket::bind((address.ip(), 0)).and_then(connect).is_ok())
+    UdpSocket::bind((ip, 0)).and_then(connect).is_ok()
 }

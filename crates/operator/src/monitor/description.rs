@@ -40,7 +40,7 @@ pub(super) fn of(samples: &Samples, node: NodeId, process: &ProcessSamples) -> D
     let (status, namesake) = match &process.latest {
         None => return Description::new("is being asked", ["It hasn't answered yet.".into()]),
         Some(Err(error)) => return silent(node, error),
-        Some(Ok(Sample { status, namesake, counts: _ })) => (status, namesake),
+        Some(Ok(Sample { status, namesake, .. })) => (status, namesake),
     };
     let mut words = match status {
         Status::Proposer(status) => proposer(samples, process, status),
@@ -232,13 +232,4 @@ pub(super) fn duration(ms: u64) -> String {
 pub fn format_milliseconds(us: u64) -> String {
     let decimals = if us < 10_000 { 2 } else { 0 };
     format!("{:.decimals$} ms", us as f64 / 1_000.0)
-}
-
-/// `a1`, `a1 and a2`, `a1, a2 and a3`; with `or` instead of `and` if that is `last`.
-pub(super) fn join_names(names: &[String], last: &str) -> String {
-    match names {
-        [] => String::new(),
-        [only] => only.clone(),
-        [first @ .., end] => format!("{} {last} {end}", first.join(", ")),
-    }
 }

@@ -4,9 +4,10 @@
 //! that the process stopped answering.
 
 use super::dashboard::{Activity, ClusterEvent, Gap};
-use super::description::{duration, join_names};
+use super::description::duration;
 use super::samples::{Period, Samples};
 use crate::status::hosts::server_of;
+use crate::status::join_names;
 use synod_protocol::NodeId;
 
 /// The maximum number of events. It is large enough that a flapping process doesn't soon hide the

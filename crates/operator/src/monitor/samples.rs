@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use synod_protocol::message::{AcceptorStatus, LearnerStatus, PhaseName, ProposerStatus, Status};
 use synod_protocol::trace::events::Counters;
 use synod_protocol::trace::histogram::DurationHistogram;
-use synod_protocol::{AcceptorId, Ballot, Cluster, NodeId, Slot};
+use synod_protocol::{Ballot, Cluster, HealthReport, NodeId, Slot};
 
 use super::dashboard::{Activity, WINDOW_MS};
-use crate::status::CAUGHT_UP_SLOTS;
+use crate::status::{Background, CAUGHT_UP_SLOTS, Facts, duplicate_note};
 
 /// The window over which latencies and the catch-up rate are measured, in milliseconds.
 const RATE_WINDOW_MS: u64 = 10_000;
@@ -26,6 +26,8 @@ pub(super) struct Sample {
     pub(super) namesake: Option<SocketAddr>,
     /// The process's counters. Acceptors aren't asked for them.
     pub(super) counts: Option<(Incarnation, Counters)>,
+    /// Its links and troubles, unless its release reports none.
+    pub(super) report: Option<HealthReport>,
 }
 
 /// The random id of one start of a process.
@@ -46,8 +48,7 @@ pub(super) type PollResult = Result<Sample, PollError>;
 pub(super) struct Samples {
     pub(super) cluster: Cluster,
     pub(super) processes: BTreeMap<NodeId, ProcessSamples>,
-    /// The acceptors that the latest leader to answer doesn't reach.
-    pub(super) unreached: Vec<AcceptorId>,
+    pub(super) background: Background,
     /// The samples from leaders, oldest first.
     pub(super) progress: VecDeque<Progress>,
     /// The ballots in `processes`, numbered as they appeared.
@@ -101,8 +102,36 @@ impl Samples {
     pub(super) fn new(cluster: Cluster) -> Samples {
         let nodes = cluster.nodes().chain(cluster.observers());
         let processes = nodes.map(|(node, _)| (node, ProcessSamples::default())).collect();
-        let (unreached, progress, ballots) = Default::default();
-        Samples { cluster, processes, unreached, progress, ballots, next_ballot: 0 }
+        let (background, progress, ballots) = Default::default();
+        Samples { cluster, processes, background, progress, ballots, next_ballot: 0 }
+    }
+
+    /// Follows a membership change. The members that stay keep their history.
+    pub(super) fn set_members(&mut self, cluster: Cluster) {
+        let nodes = cluster.nodes().chain(cluster.observers());
+        self.processes =
+            nodes.map(|(node, _)| (node, self.processes.remove(&node).unwrap_or_default())).collect();
+        self.cluster = cluster;
+    }
+
+    /// The latest answers, once every process has been polled.
+    pub(super) fn facts(&self) -> Option<Facts> {
+        let latest = self.processes.iter().map(|(node, process)| Some((*node, process.latest.as_ref()?)));
+        let latest = latest.collect::<Option<Vec<_>>>()?;
+        let samples = || latest.iter().filter_map(|(node, result)| Some((*node, result.as_ref().ok()?)));
+
+        let answers = latest.iter().map(|(node, result)| {
+            (*node, result.as_ref().map(|it| it.status.clone()).map_err(|error| error.why.clone()))
+        });
+        let reports = samples().filter_map(|(node, sample)| Some((node, sample.report.clone()?)));
+        let mut facts = Facts::new(self.cluster.clone(), answers.collect(), reports.collect());
+        facts.mismatches =
+            latest.iter().filter(|(_, result)| matches!(result, Err(it) if it.mismatch)).count();
+        facts
+            .notes
+            .extend(samples().filter_map(|(node, it)| Some((node, duplicate_note(node, it.namesake?)))));
+        facts.background = self.background.clone();
+        Some(facts)
     }
 
     /// Records the result of polling `node` at time `at`.

@@ -98,7 +98,12 @@ impl FakeCluster {
     fn record(&mut self, node: NodeId) {
         let answer = match self.down.contains(&node) {
             true => Err(PollError { why: "connection refused".into(), mismatch: false }),
-            false => Ok(Sample { status: self.status(node), namesake: None, counts: self.counts(node) }),
+            false => Ok(Sample {
+                status: self.status(node),
+                namesake: None,
+                report: None,
+                counts: self.counts(node),
+            }),
         };
         self.samples.record(self.now, node, answer);
     }

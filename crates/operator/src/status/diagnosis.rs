@@ -9,13 +9,12 @@ use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
 use synod_protocol::cluster::Protection;
-use synod_protocol::{AcceptorId, Cluster, HealthReport, MemoryReport, NodeId, Site, Symptom};
+use synod_protocol::{Cluster, HealthReport, MemoryReport, NodeId, Site, Symptom};
 
 use super::hosts::server_of;
+use super::problem::names;
+use super::topology::{Nodes, Topology};
 use crate::placement::{SiteTolerance, combine};
-
-/// An acceptor that answers later than this is of no use: calls have this deadline by default.
-const MAX_ROUND_TRIP_MS: u64 = 5_000;
 
 /// Something that is slow, or a link that is cut.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -60,25 +59,18 @@ pub struct Diagnosis {
     /// Whether the members speak without TLS, whatever certificates their gateways have.
     #[serde(skip)]
     pub(super) has_plain_links: bool,
-}
-
-/// The acceptors that the sender of `report` doesn't reach in time.
-pub(crate) fn unreached_acceptors(report: &HealthReport) -> Vec<AcceptorId> {
-    let acceptor = |symptom: &Symptom| match symptom {
-        Symptom::Unreachable(NodeId::Acceptor(id)) => Some(*id),
-        Symptom::SlowPeer { peer: NodeId::Acceptor(id), round_trip_ms: MAX_ROUND_TRIP_MS.., .. } => Some(*id),
-        _ => None,
-    };
-    report.symptoms.iter().filter_map(acceptor).collect()
+    /// The sides of a partition, whose links get no lines of their own.
+    #[serde(skip)]
+    sides: Vec<Vec<String>>,
 }
 
 impl Diagnosis {
-    /// `silent` are the processes that timed out. The cluster can rely on the `usable` ones.
+    /// `silent` are the processes that timed out.
     pub(super) fn new(
         cluster: &Cluster,
         reports: &BTreeMap<NodeId, HealthReport>,
         silent: &[NodeId],
-        usable: impl Fn(NodeId) -> bool,
+        topology: &Topology<'_>,
     ) -> Diagnosis {
         let placement = combine(cluster, reports);
         let between = |node, peer| {
@@ -136,11 +128,23 @@ impl Diagnosis {
         }));
 
         let syncs = reports.iter().filter_map(|(node, report)| Some((node.to_string(), report.sync_us?)));
-        let reaches = |node, peer| {
-            reports.get(&node).is_none_or(|it| !it.symptoms.contains(&Symptom::Unreachable(peer)))
+        let obstacle = |site: &Site| {
+            // A member without a site may be anywhere.
+            let members = cluster.nodes().map(|(node, _)| node);
+            let lost =
+                Nodes::from_iter(members.filter(|node| placement.site(*node).is_none_or(|it| it == site)));
+            if topology.survives(&lost) {
+                None
+            } else if topology.without_cuts().survives(&lost) {
+                Some("links between the other members are cut")
+            } else {
+                Some("stale cluster files or an unfinished membership change depend on it")
+            }
         };
-        let sites = SiteTolerance::new(cluster, &placement, &usable);
-        let sites = sites.map(|sites| sites.with_links((cluster, &placement), usable, reaches));
+        let usable = &topology.members.reliable - &topology.members.full;
+        let sites = SiteTolerance::new(cluster, &placement, |node| usable.contains(&node));
+        let sites = sites.map(|sites| sites.without(obstacle));
+
         let unhealthy = reports
             .iter()
             .filter_map(|(node, it)| Some((node.to_string(), it.troubles.first()?.reason.clone())));
@@ -155,6 +159,7 @@ impl Diagnosis {
 
         Diagnosis {
             warnings,
+            sides: topology.sides().iter().map(names).collect(),
             has_plain_links: !matches!(cluster.protection, Protection::Tls(_)),
             sites,
             slow,
@@ -162,6 +167,12 @@ impl Diagnosis {
             unhealthy: unhealthy.collect(),
             memory: memory.collect(),
         }
+    }
+
+    fn crosses_partition(&self, finding: &Finding) -> bool {
+        let side = |node: &String| self.sides.iter().position(|side| side.contains(node));
+        let sides = side(&finding.node).zip(finding.peer.as_ref().and_then(side));
+        finding.kind == "unreachable" && sides.is_some_and(|(one, other)| one != other)
     }
 
     /// The line `memory`, and a warning for each learner that can't move to the disk engine.
@@ -200,7 +211,7 @@ impl Display for Diagnosis {
         let mut lines: Vec<(&Finding, Vec<String>)> = Vec::new();
         // So do the roles of a server.
         let mut said = BTreeSet::new();
-        for it in self.slow.iter().filter(|it| said.insert(&it.text)) {
+        for it in self.slow.iter().filter(|it| !self.crosses_partition(it) && said.insert(&it.text)) {
             let is_alike = |first: &Finding| first.kind == it.kind && first.between == it.between;
             match lines
                 .iter_mut()
@@ -226,9 +237,16 @@ impl Display for Diagnosis {
 
 #[cfg(test)]
 mod tests {
-    use synod_protocol::{LearnerId, Location, ProposerId};
+    use synod_protocol::{AcceptorId, LearnerId, Location, ProposerId};
 
     use super::*;
+    use crate::status::topology::{Abilities, unreached};
+
+    fn diagnose(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport>, silent: &[NodeId]) -> Diagnosis {
+        let all = Nodes::from_iter(cluster.nodes().map(|(node, _)| node));
+        let members = Abilities { working: all.clone(), reliable: all, ..Abilities::default() };
+        Diagnosis::new(cluster, reports, silent, &Topology::new(cluster, members, reports))
+    }
 
     /// The lines for three sites with one member of each role, if these links are cut.
     fn lines_with_cuts(cuts: &[(NodeId, NodeId)]) -> String {
@@ -240,7 +258,7 @@ mod tests {
                 cuts.iter().filter(|it| it.0 == node).map(|it| Symptom::Unreachable(it.1)).collect();
             (node, report)
         };
-        Diagnosis::new(&cluster, &cluster.nodes().map(report).collect(), &[], |_| true).to_string()
+        diagnose(&cluster, &cluster.nodes().map(report).collect(), &[]).to_string()
     }
 
     #[test]
@@ -250,7 +268,8 @@ mod tests {
         let [l2, l3] = [2, 3].map(|id| NodeId::from(LearnerId(id)));
         assert!(lines_with_cuts(&[(p2, a3), (l3, a2)]).contains("any one of s1, s2, s3 may be lost"));
         assert!(lines_with_cuts(&[(l2, a3), (l3, a2)]).contains("not s1"));
-        assert!(lines_with_cuts(&[(p2, a3), (l3, a2), (l2, p3)]).contains("not s1"));
+        assert!(lines_with_cuts(&[(p2, a3), (l3, a2), (l2, p3), (l3, l2)]).contains("not s1"));
+        assert!(!lines_with_cuts(&[(p2, a3), (l3, a2), (l2, p3)]).contains("not s1"), "l2 relays reads");
         assert_eq!(
             lines_with_cuts(&[(p2, a3), (p3, a2)]),
             "sites      any one of s2, s3 may be lost; not s1: links between the other members are cut\n\
@@ -264,7 +283,7 @@ mod tests {
             |id, round_trip_ms| Symptom::SlowPeer { peer: AcceptorId(id).into(), round_trip_ms, usual_ms: 1 };
         let mut report = HealthReport::default();
         report.symptoms = vec![late(1, 300), late(2, 30_000)];
-        assert_eq!(unreached_acceptors(&report), [AcceptorId(2)]);
+        assert_eq!(Vec::from_iter(unreached(&report)), [AcceptorId(2).into()]);
     }
 
     #[test]
@@ -283,7 +302,7 @@ mod tests {
             (report.symptoms, report.sync_us) = (symptoms, Some(if node == a1 { 100_000 } else { 150_000 }));
             (node, report)
         });
-        let diagnosis = Diagnosis::new(&Cluster::example((3, 1, 1), ""), &reports.into(), &[a3], |_| true);
+        let diagnosis = diagnose(&Cluster::example((3, 1, 1), ""), &reports.into(), &[a3]);
         let found: Vec<_> =
             diagnosis.slow.iter().map(|it| (it.kind, &*it.node, it.peer.as_deref())).collect();
         let expected = [

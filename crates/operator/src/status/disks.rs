@@ -12,10 +12,11 @@ use synod_protocol::{AcceptorId, DiskPositions, NodeId, Rosters, Slot, Voter};
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
-/// Each process with its address and its status.
-type Answers = [(NodeId, String, Result<Status, String>)];
+/// Each process with its status.
+type Answers = [(NodeId, Result<Status, String>)];
 
 /// What the acceptors' disks show.
+#[derive(Debug)]
 pub(super) struct Disks {
     /// What is wrong with each process, by its name.
     pub(super) signs: BTreeMap<String, String>,
@@ -28,7 +29,7 @@ pub(super) struct Disks {
 /// Changes the answers of acceptors that don't count, so that they aren't counted.
 pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> Disks {
     let mut signs = ahead_of_leader(cluster, answers).await;
-    let clusters = answers.iter().filter_map(|(node, _, answer)| match (node, answer) {
+    let clusters = answers.iter().filter_map(|(node, answer)| match (node, answer) {
         (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) => Some((*id, status.formation.cluster()?)),
         _ => None,
     });
@@ -36,7 +37,7 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     let heads = heads(cluster, clusters.keys().copied().collect()).await;
     let mut voters: Vec<Voter> = heads.iter().map(|(id, head)| (*id, head.disk.id)).collect();
 
-    for (node, _, answer) in answers {
+    for (node, answer) in answers {
         let (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) = (*node, answer) else { continue };
         let Some(own) = heads.get(&id) else { continue };
         let mut rosters = Rosters::default();
@@ -99,7 +100,7 @@ async fn heads(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTreeMap<Accept
 
 /// The processes that have chosen slots which the leader lacks. Its quorum has forgotten them.
 async fn ahead_of_leader(cluster: &ScopedCluster, answers: &Answers) -> BTreeMap<String, String> {
-    let leaders = answers.iter().filter_map(|(_, _, answer)| leading(answer.as_ref().ok()?));
+    let leaders = answers.iter().filter_map(|(_, answer)| leading(answer.as_ref().ok()?));
     let Some(leader) = leaders.max_by_key(|leader| leader.ballot) else { return BTreeMap::new() };
     if signs_against(leader, answers).is_empty() {
         return BTreeMap::new();
@@ -116,7 +117,7 @@ fn leading(status: &Status) -> Option<&ProposerStatus> {
 }
 
 fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<String, String> {
-    let statuses = || answers.iter().filter_map(|(node, _, answer)| Some((node, answer.as_ref().ok()?)));
+    let statuses = || answers.iter().filter_map(|(node, answer)| Some((node, answer.as_ref().ok()?)));
     let is_newer = |status: &Status| match status {
         Status::Acceptor(status) => status.promised > leader.ballot,
         Status::Learner(status) => status.leader > leader.ballot,

@@ -7,12 +7,12 @@ use synod_protocol::message::SizeQuota;
 
 use super::diagnosis::Diagnosis;
 use super::health::Summary;
-use super::{ClusterStatus, Leader, Process, State};
+use super::{Assessment, ClusterStatus, Leader, Process, State};
 
 impl std::fmt::Display for ClusterStatus {
     /// Renders the status in aligned columns.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.write_with(f, &Diagnosis::default(), &"")
+        self.write_with(f, &Assessment::default(), &Diagnosis::default(), &"")
     }
 }
 
@@ -21,6 +21,7 @@ impl ClusterStatus {
     pub(crate) fn write_with(
         &self,
         f: &mut std::fmt::Formatter<'_>,
+        assessment: &Assessment,
         diagnosis: &Diagnosis,
         more: &dyn std::fmt::Display,
     ) -> std::fmt::Result {
@@ -52,7 +53,7 @@ impl ClusterStatus {
         if let Some(total) = self.total {
             writeln!(f, "limit      {}", quota_usage(total))?;
         }
-        write!(f, "{diagnosis}{}{more}", Summary(self, diagnosis))?;
+        write!(f, "{assessment}{diagnosis}{}{more}", Summary(self, diagnosis))?;
         self.rows(f)
     }
 

@@ -12,7 +12,7 @@ fn ballot(round: u64, proposer: u16) -> Ballot {
     Ballot { round, proposer: ProposerId(proposer), life: 3 }
 }
 
-fn acceptor(formation: Formation) -> Status {
+pub(super) fn acceptor(formation: Formation) -> Status {
     Status::Acceptor(AcceptorStatus {
         formation,
         promised: ballot(5, 2),
@@ -24,11 +24,11 @@ fn acceptor(formation: Formation) -> Status {
     })
 }
 
-fn open(cluster: u128) -> Formation {
+pub(super) fn open(cluster: u128) -> Formation {
     Formation::Open { disk: DiskId(2), cluster: ClusterId(cluster) }
 }
 
-fn leading(round: u64, proposer: u16) -> Status {
+pub(super) fn leading(round: u64, proposer: u16) -> Status {
     Status::Proposer(ProposerStatus {
         phase: PhaseName::Leading,
         ballot: ballot(round, proposer),

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use prost::Message;
 use serde::Serialize;
 use synod_protocol::message::Status;
-use synod_protocol::{Cluster, ClusterVersion, NodeId, Slot, Stage, StallReport, VersionReport};
+use synod_protocol::{Cluster, ClusterVersion, NodeId, Roster, Slot, Stage, StallReport, VersionReport};
 
 use super::diagnosis::Diagnosis;
-use super::{ClusterStatus, Process, State, announced, status_of_members};
+use super::{Assessment, Background, ClusterStatus, Impact, ProblemKind, State, announced, poll};
 use crate::gateway_cards::{Card, running_gateways};
 use crate::membership;
 use crate::restore::how_to_finish;
@@ -56,6 +56,9 @@ pub struct Overview {
     /// The restore or recovery that is under way, or has broken off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loading: Option<Loading>,
+    /// Whether the cluster serves, what may fail, and what is wrong.
+    #[doc(hidden)]
+    pub assessment: Assessment,
 }
 
 /// How far a restore or a recovery is.
@@ -70,7 +73,7 @@ pub struct Loading {
 
 /// The card of a gateway with this release. `member` is etcd's `Member`, encoded.
 pub fn gateway_card(member: &[u8], release: &str) -> Bytes {
-    [member, &Card { client_urls: Vec::new(), release: release.into() }.encode_to_vec()].concat().into()
+    [member, &Card { release: release.into(), ..Card::default() }.encode_to_vec()].concat().into()
 }
 
 /// One process's release, and whether it can take part in an upgrade.
@@ -116,13 +119,15 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
 
 /// Asks every member and observer for its status and its release.
 pub async fn overview(cluster: &Cluster) -> Overview {
-    let (cluster, rosters) = &membership::current_members(&ScopedCluster::of(cluster)).await;
-    let ((status, mut diagnosis), (mut versions, stalls, loading), announced) = tokio::join!(
-        status_of_members(cluster),
-        versions_and_stalls(cluster),
-        announced::troubles(cluster, &rosters.now)
-    );
-    diagnosis.unhealthy.extend(announced);
+    let file = ScopedCluster::of(cluster);
+    let (cluster, rosters) = &membership::current_members(&file).await;
+    let (mut polled, inventory) = tokio::join!(poll(cluster), Inventory::take(&file, cluster, &rosters.now));
+    polled.facts.background = inventory.background();
+
+    let (status, mut diagnosis, assessment) = polled.conclude();
+    let Releases { mut versions, stalls, loading, .. } = inventory.releases;
+    diagnosis.unhealthy.extend(inventory.announced);
+
     // Without a version, nothing is known to wait for an upgrade unless a cluster is formed.
     let mut states = status.processes.iter().filter_map(|process| process.state.as_ref());
     if versions.cluster_version.is_none()
@@ -131,16 +136,67 @@ pub async fn overview(cluster: &Cluster) -> Overview {
         versions.awaiting_upgrade.clear();
         versions.upgrade_blocked_by.clear();
     }
-    Overview { status, versions, diagnosis, stalls, loading }
+    Overview { status, versions, diagnosis, stalls, loading, assessment }
+}
+
+/// What the members' statuses and health reports don't show.
+pub(crate) struct Inventory {
+    releases: Releases,
+    /// The unhealthy members that are only announced, each with the reason.
+    announced: Vec<(String, String)>,
+    /// The observer's addresses at which other clusters answer, each with a description.
+    other_clusters: Vec<(String, String)>,
+}
+
+impl Inventory {
+    /// `cluster` has the members that were discovered through `file`.
+    pub(crate) async fn take(file: &Cluster, cluster: &ScopedCluster, roster: &Roster) -> Inventory {
+        let (releases, announced, other_clusters) = tokio::join!(
+            releases(cluster),
+            announced::troubles(cluster, roster),
+            synod_link::other_clusters(cluster.affiliation_or_new(), file, cluster)
+        );
+        Inventory { releases, announced, other_clusters }
+    }
+
+    pub(crate) fn background(&self) -> Background {
+        let mut problems = Vec::new();
+        if let Some(Loading { advice, .. }) = &self.releases.loading {
+            let problem = ProblemKind::Loading.at(Impact::Outage, "the cluster is being loaded");
+            problems.push(problem.fixed_by(format!("if that has broken off: {advice}")));
+        }
+        for (name, why) in &self.announced {
+            problems.push(ProblemKind::Member.at(Impact::Unhealthy, format!("{name}: {why}")));
+        }
+        for (address, which) in &self.other_clusters {
+            let text = format!("another cluster answers at {address}: {which}");
+            let remedy = "stop it, or remove that address from the cluster file or endpoints";
+            problems.push(ProblemKind::ForeignCluster.at(Impact::Unhealthy, text).fixed_by(remedy));
+        }
+        for fault in &self.releases.gateway_faults {
+            problems.push(
+                ProblemKind::Certificate.at(Impact::Unhealthy, fault).fixed_by("install a valid certificate"),
+            );
+        }
+
+        Background { problems, stalled: self.releases.stalls.keys().cloned().collect() }
+    }
+}
+
+/// The releases, and what else the same replies contain.
+struct Releases {
+    versions: Versions,
+    stalls: BTreeMap<String, StallReport>,
+    loading: Option<Loading>,
+    /// What is wrong with the certificates of separate gateways.
+    gateway_faults: BTreeSet<String>,
 }
 
 pub(crate) async fn versions_of_members(cluster: &ScopedCluster) -> Versions {
-    versions_and_stalls(cluster).await.0
+    releases(cluster).await.versions
 }
 
-async fn versions_and_stalls(
-    cluster: &ScopedCluster,
-) -> (Versions, BTreeMap<String, StallReport>, Option<Loading>) {
+async fn releases(cluster: &ScopedCluster) -> Releases {
     let all = cluster.poller_of_all(STATUS_TIMEOUT);
     let (answers, cards) = tokio::join!(all.once(query_release), running_gateways(cluster));
     let mut cluster_version = None;
@@ -165,11 +221,15 @@ async fn versions_and_stalls(
         upgrade_blocked_by.extend(obstacle.map(|why| (node.to_string(), why.to_string())));
     }
 
+    let mut gateway_faults = BTreeSet::new();
     for card in cards {
         let release = if card.release.is_empty() { UNNAMED_RELEASE } else { &card.release };
         let shown = |text: &str| text.escape_debug().to_string();
         releases
             .extend(card.client_urls.first().map(|url| (format!("gateway {}", shown(url)), shown(release))));
+        if let Some((url, fault)) = card.client_urls.first().zip(card.certificate_fault.as_ref()) {
+            gateway_faults.insert(format!("gateway {}: {}", shown(url), synod_protocol::printable(fault)));
+        }
     }
 
     let first_missing = cluster_version.unwrap_or(ClusterVersion::V2).number().saturating_add(1);
@@ -182,11 +242,8 @@ async fn versions_and_stalls(
     let newest_cluster_version = ClusterVersion::NEWEST;
     let versions =
         Versions { cluster_version, newest_cluster_version, awaiting_upgrade, upgrade_blocked_by, releases };
-    (
-        versions,
-        stalls,
-        learners.into_iter().max_by_key(|(applied, _)| *applied).and_then(|(_, loading)| loading),
-    )
+    let loading = learners.into_iter().max_by_key(|(applied, _)| *applied).and_then(|(_, loading)| loading);
+    Releases { versions, stalls, loading, gateway_faults }
 }
 
 /// `a1, a2 (older release); l3 (no answer)`, from pairs of a name and its text.
@@ -243,38 +300,8 @@ impl Display for Versions {
 impl Overview {
     /// Why the cluster doesn't serve, or a member isn't healthy. Observers don't count.
     #[doc(hidden)]
-    pub fn defects(&self, file: &Cluster) -> Vec<String> {
-        let ClusterStatus { leader, acceptors, processes, .. } = &self.status;
-        let mut defects = Vec::from_iter(leader.is_none().then(|| "no leader answers".into()));
-        defects.extend(self.loading.as_ref().map(|_| "the cluster is being loaded".into()));
-        defects.extend(acceptors.waiting.iter().cloned());
-
-        for Process { id, trouble, state, .. } in processes {
-            let is_observer = match state {
-                Some(State::Learner { observer, .. }) => *observer,
-                _ => file.observers().any(|(node, _)| node.to_string() == *id),
-            };
-            // All that an earlier release says.
-            let shown = match state {
-                Some(State::Acceptor { full: true, .. } | State::Learner { full: true, .. }) => {
-                    Some("its disk is full")
-                }
-                Some(State::Learner { in_doubt: true, .. }) => Some("it suspects divergence"),
-                Some(State::Learner { transfer, .. }) => transfer.as_deref(),
-                _ => None,
-            };
-            if !is_observer
-                && let Some(why) =
-                    trouble.as_ref().or(self.diagnosis.unhealthy.get(id)).map(String::as_str).or(shown)
-            {
-                defects.push(format!("{id}: {why}"));
-            }
-        }
-
-        let announced =
-            self.diagnosis.unhealthy.iter().filter(|(name, _)| processes.iter().all(|it| it.id != **name));
-        defects.extend(announced.map(|(name, why)| format!("{name}: {why}")));
-        defects
+    pub fn defects(&self) -> Vec<String> {
+        self.assessment.defects().map(ToString::to_string).collect()
     }
 }
 
@@ -305,6 +332,7 @@ impl Display for Overview {
 
         self.status.write_with(
             f,
+            &self.assessment,
             &self.diagnosis,
             &format_args!("{}{unhealthy}{warning}{stalls}{loading}", self.versions),
         )
@@ -351,6 +379,7 @@ mod tests {
             diagnosis: Diagnosis::default(),
             stalls: BTreeMap::new(),
             loading: None,
+            assessment: Assessment::default(),
         };
         let without_stalls = overview.status.to_string();
         assert_eq!(overview.to_string(), without_stalls);

@@ -113,6 +113,20 @@ enum DialError {
 
 /// This process's own handshakes.
 impl Network {
+    /// The other members that this process couldn't find through `file`, or by default through the
+    /// cluster file with which it started.
+    #[doc(hidden)]
+    pub fn unlisted_members(&self, file: Option<&synod_protocol::Cluster>) -> Vec<NodeId> {
+        let is_listed = |node: NodeId, recorded: &str| {
+            let Some(listed) = file.unwrap_or(&self.file).address(node) else { return false };
+            // The roster may be the outdated one, so a connection must prove the file wrong.
+            let may_work = |dial: &Dial| dial.address == listed || !self.is_connected(node);
+            listed == recorded || self.dials.get(&node).is_some_and(may_work)
+        };
+        let others = self.cluster().nodes().filter(|(node, _)| *node != self.node);
+        others.filter(|(node, recorded)| !is_listed(*node, recorded)).map(|(node, _)| node).collect()
+    }
+
     /// How this process introduces itself to `to`.
     pub(super) fn hello(&self, to: NodeId) -> Hello {
         let known = self.membership.rosters().in_force().version();

@@ -63,7 +63,10 @@ impl<'a> Executor<'a> {
         }
 
         let done = match request {
-            Request::Ps => return Ok(process_table(&self.supervisor.state(), self.local)),
+            Request::Ps => {
+                let tolerance = Tolerance::ask(self.supervisor).await;
+                return Ok(format!("{}{tolerance}", process_table(&self.supervisor.state(), self.local)));
+            }
             Request::Kill(names) => self.kill(&self.resolve(&names).await?).await,
             Request::Start(names) => self.start(&self.resolve_held(&names, Hold::Killed).await?).await?,
             Request::Restart(names) => self.restart(&self.resolve(&names).await?).await?,
@@ -73,7 +76,8 @@ impl<'a> Executor<'a> {
             Request::Heal => self.heal(),
         };
 
-        let what = format!("{done}; {}", Tolerance::of(&self.supervisor.state()));
+        let tolerance = Tolerance::ask(self.supervisor).await;
+        let what = format!("{done}; {tolerance}");
         self.supervisor.notice(&Notice::ByHand { what: what.clone() });
         Ok(what)
     }

@@ -6,9 +6,9 @@ use synod_protocol::NodeId;
 use synod_protocol::message::Status;
 
 use crate::local_cluster::LocalCluster;
-use crate::supervision::{ClusterState, Hold, Tolerance, serves};
+use crate::supervision::{ClusterState, Hold, serves};
 
-/// A row for each process and each other member, and then what the cluster can still bear.
+/// A row for each process and each other member.
 pub(super) fn process_table(state: &ClusterState, local: &LocalCluster) -> String {
     let mut rows = vec![["id", "pid", "state", "restarts", "log"].map(String::from)];
     let mut add = |id: String, pid: Option<u32>, state: String, restarts: u64, log: &Path| {
@@ -45,7 +45,7 @@ pub(super) fn process_table(state: &ClusterState, local: &LocalCluster) -> Strin
     let line = |[id, pid, state, restarts, log]: &[String; 5]| {
         format!("{id:<ids$}  {pid:<pids$}  {state:<states$}  {restarts:<8}  {log}\n")
     };
-    format!("{}{}", String::from_iter(rows.iter().map(line)), Tolerance::of(state))
+    rows.iter().map(line).collect()
 }
 
 /// The state of one of the supervisor's own processes.

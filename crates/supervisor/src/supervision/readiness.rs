@@ -11,6 +11,7 @@ use synod_protocol::{Cluster, NodeId, Slot};
 use tokio::time::{sleep, timeout};
 
 use super::supervisor::{ClusterState, Supervisor};
+use super::tolerance::Tolerance;
 use crate::local_cluster::LocalCluster;
 
 /// How long a process may take to begin serving, and a finding must last to be told.
@@ -18,23 +19,9 @@ const GRACE: Duration = Duration::from_secs(3);
 
 /// Whether calls are answered.
 pub(super) fn is_serving(state: &ClusterState) -> bool {
-    let Some(leader) = state.leader() else { return false };
-    let Some(Status::Proposer(leader)) = state.statuses.get(&leader.proposer.into()) else { return false };
-
-    let floor = highest_floor(state).max(leader.floor);
-    state
-        .learners()
-        .any(|(id, learner)| super::serves(&state.statuses[&id.into()]) && learner.applied.next() >= floor)
-}
-
-/// Acceptors have dropped the slots below this. A learner that lacks them looks healthy until it
-/// finds that out.
-pub(super) fn highest_floor(state: &ClusterState) -> Slot {
-    let floors = state.statuses.values().filter_map(|status| match status {
-        Status::Acceptor(acceptor) => Some(acceptor.floor),
-        Status::Proposer(_) | Status::Learner(_) => None,
-    });
-    floors.max().unwrap_or_default()
+    // The supervisor doesn't poll the links, so a learner must show that it has found the leader.
+    let has_follower = state.learners().any(|(_, learner)| !learner.leader.is_none());
+    has_follower && Tolerance::of(state).is_serving()
 }
 
 /// Runs for ever, from the formation on. `synod` is that command with what it needs to find this

@@ -1,94 +1,101 @@
-//! What a cluster can still bear, given which members work and how the network is cut. Unlike
-//! `synod status`, this needn't wait until the processes have noticed a fault.
+//! The assessment of a supervised cluster. The supervisor knows which faults it has injected, so
+//! unlike `synod status` it needn't wait until the processes have noticed them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
-use synod_protocol::message::Status;
-use synod_protocol::{Cluster, NodeId};
+use synod_operator::StatusPoller;
+use synod_operator::rpc::Connection;
+use synod_operator::status::{Assessment, Facts, ProblemKind};
+use synod_protocol::{HealthReport, NodeId, QuorumSystem, Symptom, TroubleKind};
 
-use super::readiness::highest_floor;
-use super::status_poller::serves;
-use super::supervisor::ClusterState;
-use crate::local_cluster::RoleKind;
-use crate::network::Partition;
+use super::supervisor::{ClusterState, Supervisor};
 
-/// The members that work, on the best side of a partition. It prints as a sentence.
+/// How long a learner may take to report its alarms.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An assessment that prints as one sentence.
 pub(crate) struct Tolerance {
-    members: Cluster,
-    working: BTreeSet<NodeId>,
-    is_cut: bool,
+    quorums: QuorumSystem,
+    assessment: Assessment,
 }
 
 impl Tolerance {
+    /// The assessment of the latest polls.
     pub(crate) fn of(state: &ClusterState) -> Tolerance {
-        let works = |node| match state.statuses.get(&node) {
-            _ if state.is_supervised(node) && !state.fleet.is_up(node) => false,
-            // A learner that only lacks a leader isn't what keeps the cluster from serving.
-            Some(Status::Learner(learner)) => {
-                learner.transfer.is_none()
-                    && !learner.in_doubt
-                    && learner.applied.next() >= highest_floor(state)
-            }
-            Some(status @ Status::Acceptor(acceptor)) => serves(status) && !acceptor.full,
-            Some(Status::Proposer(_)) => true,
-            None => false,
-        };
-        Tolerance::new(&state.members(), works, &state.partition().borrow())
+        Tolerance::new(state, BTreeMap::new())
     }
 
-    fn new(members: &Cluster, works: impl Fn(NodeId) -> bool, partition: &Partition) -> Tolerance {
+    /// Also asks the learners whether the quota refuses writes, which their status doesn't show.
+    pub(crate) async fn ask(supervisor: &Supervisor) -> Tolerance {
+        let members = supervisor.state().members();
+        let learners = Vec::from_iter(supervisor.state().learners().map(|(id, _)| NodeId::from(id)));
+        let ask = |mut connection: Connection| async move { connection.health().await };
+        let replies = StatusPoller::new(&members, learners, ALARM_TIMEOUT).once(ask).await;
+
+        let reports = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??)));
+        Tolerance::new(&supervisor.state(), reports.collect())
+    }
+
+    fn new(state: &ClusterState, mut reports: BTreeMap<NodeId, HealthReport>) -> Tolerance {
+        let members = state.members();
         let nodes = || members.nodes().map(|(node, _)| node);
-        let side_of = |one| Tolerance {
-            members: members.clone(),
-            working: nodes().filter(|other| works(*other) && !partition.separates(one, *other)).collect(),
-            is_cut: !partition.is_whole(),
-        };
-        let rank = |side: &Tolerance| (side.voters(), side.working.len());
-        nodes().map(side_of).max_by_key(rank).expect("a cluster has members")
+        let partition = state.partition().borrow();
+        for node in nodes() {
+            // What a process says about its links may be from before the latest command.
+            let report = reports.entry(node).or_default();
+            report.troubles.retain(|trouble| trouble.kind == TroubleKind::NoSpace);
+            report.symptoms =
+                nodes().filter(|peer| partition.separates(node, *peer)).map(Symptom::Unreachable).collect();
+        }
+
+        let running = nodes().filter(|node| !state.is_supervised(*node) || state.fleet.is_up(*node));
+        let answers =
+            running.filter_map(|node| Some((node, Ok(state.statuses.get(&node)?.clone())))).collect();
+        Tolerance {
+            quorums: members.quorums.clone(),
+            assessment: Assessment::of(&Facts::new(members, answers, reports)),
+        }
     }
 
     /// Whether `node` works, and isn't cut off.
     pub(crate) fn counts_on(&self, node: NodeId) -> bool {
-        self.working.contains(&node)
+        self.assessment.active.contains(&node)
     }
 
-    /// The working acceptors, without those that are still joining.
-    fn voters(&self) -> usize {
-        self.members.quorums.acceptors().filter(|id| self.counts_on((*id).into())).count()
-    }
-
-    fn count(&self, kind: RoleKind) -> usize {
-        self.working.iter().filter(|node| RoleKind::of(**node) == Some(kind)).count()
+    /// Whether requests are answered. A full store still serves reads and deletes.
+    pub(super) fn is_serving(&self) -> bool {
+        self.assessment.outage().is_none_or(|outage| outage.kind == ProblemKind::StoreFull)
     }
 }
 
 impl fmt::Display for Tolerance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let quorums = &self.members.quorums;
+        let Tolerance { quorums, assessment } = self;
         let needed = quorums.phase1().max(quorums.phase2());
-        let voters = self.voters();
-        let proposers = self.count(RoleKind::Proposer);
-        let learners = self.count(RoleKind::Learner);
-
-        if self.is_cut {
+        let voters = quorums.acceptors().filter(|id| self.counts_on((*id).into())).count();
+        if !assessment.sides.is_empty() {
             f.write_str("on the side with most acceptors, ")?;
         }
         write!(f, "{voters} of {} acceptors vote ({needed} needed)", quorums.count())?;
-        if voters < quorums.phase2() {
-            f.write_str(": no quorum, so writes wait")
-        } else if proposers == 0 {
-            f.write_str(", but no proposer runs, so writes wait")
-        } else if learners == 0 {
-            f.write_str(", but no learner serves, so calls wait")
-        } else if voters < needed {
-            f.write_str(": no quorum for elections and reads")
-        } else {
-            let spare = |count: usize, role| format!("{count} {role}{}", if count == 1 { "" } else { "s" });
-            let acceptors = spare(voters - needed, "acceptor");
-            let proposers = spare(proposers - 1, "proposer");
-            let learners = spare(learners - 1, "learner");
-            write!(f, ": {acceptors}, {proposers} and {learners} may still fail")
-        }
+
+        // An election that can succeed is over before the user's next command.
+        let mut kinds = assessment.problems.iter().map(|problem| problem.kind);
+        f.write_str(match kinds.find(|kind| *kind != ProblemKind::NoLeader) {
+            _ if voters < quorums.phase2() => ": no quorum, so writes wait",
+            _ if voters < needed => ": no quorum for elections and reads",
+            Some(ProblemKind::NoProposer) => ", but no proposer runs, so writes wait",
+            Some(ProblemKind::NoLearner) => ", but no learner serves, so calls wait",
+            Some(ProblemKind::StoreFull) => ", but the store is full, so puts fail",
+            _ => {
+                let spare =
+                    |count: usize, role| format!("{count} {role}{}", if count == 1 { "" } else { "s" });
+                let acceptors = spare(assessment.spare.acceptors, "acceptor");
+                let proposers = spare(assessment.spare.proposers, "proposer");
+                let learners = spare(assessment.spare.learners, "learner");
+                return write!(f, ": {acceptors}, {proposers} and {learners} may still fail");
+            }
+        })
     }
 }

@@ -1,11 +1,17 @@
 //! `synod status`: prints the state and the fault tolerance of the cluster.
 
+use std::time::Duration;
+
 use clap::Args;
-use synod_console::eprintln;
+use synod_console::{duration, eprintln};
+use tokio::time::{Instant, sleep};
 
 use crate::exit::Exit;
 use crate::invocation::Invocation;
 use crate::output::Format;
+
+/// The pause between two checks of `--wait`.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Show the leader, which processes are up, and how many more acceptors may fail.
 #[derive(Debug, Args)]
@@ -16,14 +22,26 @@ pub(crate) struct Status {
     /// Exit with an error unless the cluster serves and every member is healthy
     #[arg(long)]
     check: bool,
+    /// Repeat the check until it passes, for at most this long, such as 90s or 5m
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, requires = "check")]
+    pub(crate) wait: Option<Duration>,
 }
 
 impl Status {
     /// Exits with the code for "no quorum" if the acceptors that are up can't choose a value.
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let overview = synod_operator::overview(&invocation.cluster).await;
+        let began = Instant::now();
+        let overview = loop {
+            let overview = synod_operator::overview(&invocation.cluster).await;
+            let left = self.wait.unwrap_or_default().saturating_sub(began.elapsed());
+            if left.is_zero() || overview.defects().is_empty() {
+                break overview;
+            }
+            sleep(left.min(RETRY_INTERVAL)).await;
+        };
+
         self.output.report(&overview)?;
-        let defects = if self.check { overview.defects(&invocation.cluster) } else { Vec::new() };
+        let defects = if self.check { overview.defects() } else { Vec::new() };
         defects.iter().for_each(|defect| eprintln!("synod: not healthy: {defect}"));
         let status = overview.status;
         Ok(match status {

@@ -15,7 +15,7 @@ async fn status(member: &Etcd) -> Value {
 }
 
 async fn defects(member: &Etcd) -> String {
-    overview(&member.file()).await.defects(&member.file()).join("\n")
+    overview(&member.file()).await.defects().join("\n")
 }
 
 pub(super) async fn leader(all: &[Etcd]) -> &Etcd {

@@ -176,7 +176,7 @@ fn each_change_of_members_succeeds_at_any_pace() {
             second.restart("");
             second.ready().await;
             let file = second.file();
-            until("a status without defects", async || overview(&file).await.defects(&file).is_empty()).await;
+            until("a status without defects", async || overview(&file).await.defects().is_empty()).await;
         })
         .await;
     });

@@ -52,10 +52,21 @@ pub(super) fn diagnose(
             errors(links, proposers())
         ));
     }
-    let seen = if leader.have_all_refused() { "no proposer leads" } else { "the learners don't serve it" };
-    (leader.have_all_refused() || timed_out_at.is_some()).then(|| {
-        format!("{seen}; see with `synod status` whether a quorum of acceptors and a proposer are up, then try again")
-    })
+    if !leader.have_all_refused() && timed_out_at.is_none() {
+        return None;
+    }
+
+    // Standby proposers refuse even while there is a leader, whose replies come through a learner.
+    let seen = if !leader.have_all_refused() || leader.may_have_accepted() {
+        "the learners don't serve it, and may be cut off from the leader"
+    } else if proposers().all(|node| links.is_up(node)) {
+        "no proposer leads"
+    } else {
+        "no proposer leads, of those that this client reaches"
+    };
+    Some(format!(
+        "{seen}; see with `synod status` whether a quorum of acceptors and a proposer are up, then try again"
+    ))
 }
 
 fn errors(links: &Links, nodes: impl Iterator<Item = NodeId>) -> String {

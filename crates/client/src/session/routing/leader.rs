@@ -90,6 +90,11 @@ impl LeaderTracker {
         self.refusals as usize > self.proposers.len()
     }
 
+    /// Whether a proposer has been silent instead of refusing. A leader accepts proposals silently.
+    pub(super) fn may_have_accepted(&self) -> bool {
+        self.suspicions > 0
+    }
+
     pub(super) fn is_target(&self, node: NodeId) -> bool {
         self.target().map(NodeId::from) == Some(node)
     }

@@ -160,6 +160,11 @@ fn controls() -> Vec<Control> {
                 warning: Some("w".into()),
             }),
             warnings: vec!["w".into()],
+            files: Some(crate::FileReport {
+                unlisted: vec![p2.into()],
+                peer_certificate: Some("p".into()),
+                gateway_certificate: Some("g".into()),
+            }),
         })),
         Control::Relay(
             p2,

@@ -11,8 +11,8 @@ use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 const NONE: &str = "none";
 
 /// The flags that say what this host runs.
-#[derive(Debug, clap::Parser)]
-pub(crate) struct Selection {
+#[derive(Clone, Debug, Default, clap::Parser)]
+pub struct Selection {
     /// Run the file's acceptor, proposer and learner with this id [default: those whose addresses
     /// are this host's]
     #[arg(long, env = "SYNOD_ID", value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
@@ -31,7 +31,8 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(crate) fn names_roles(&self) -> bool {
+    /// Whether the flags name the roles, instead of leaving that to their addresses.
+    pub fn names_roles(&self) -> bool {
         self.id.is_some() || !self.roles.is_empty()
     }
 
@@ -39,11 +40,13 @@ impl Selection {
         self.gateway.is_some()
     }
 
-    pub(crate) fn listen(&self) -> Option<&str> {
+    /// The value of `--listen`.
+    pub fn listen(&self) -> Option<&str> {
         self.listen.as_deref()
     }
 
-    pub(crate) fn gateway_or<'a>(&'a self, default: &'a str) -> Option<&'a str> {
+    /// The value of `--gateway`, or else `default`, unless that is `none`.
+    pub fn gateway_or<'a>(&'a self, default: &'a str) -> Option<&'a str> {
         Some(self.gateway.as_deref().unwrap_or(default)).filter(|address| *address != NONE)
     }
 

@@ -1,0 +1,200 @@
+//! The one assessment of a cluster: whether it serves, what may fail, and what is wrong.
+//!
+//! It is a pure function of the [`Facts`]. `synod status`, the dashboards and the supervisor only
+//! display it. Operators act on it, so a member counts only if it is doing its job now.
+
+mod member_problems;
+mod outages;
+
+use std::fmt::{self, Display, Formatter};
+
+use serde::Serialize;
+use synod_protocol::NodeId;
+
+use super::ClusterStatus;
+use super::facts::Facts;
+use super::hosts::hosts;
+use super::problem::{Impact, Problem, ProblemKind, join_names, names};
+use super::topology::{Nodes, Topology, acceptors, learners, proposers};
+
+/// The state of a cluster as a whole.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Assessment {
+    /// Whether linearizable reads succeed.
+    pub reads: bool,
+    /// Whether writes succeed.
+    pub writes: bool,
+    /// How many more may fail, whichever they are.
+    pub spare: Spare,
+    /// The running processes of which any one may fail.
+    pub may_fail: Vec<String>,
+    /// The running hosts of which any one may fail.
+    pub hosts_may_fail: Vec<String>,
+    /// The working members on each side of a partition, beginning with the side that has most
+    /// acceptors. It is empty without a partition.
+    pub sides: Vec<Vec<String>>,
+    /// What is wrong, beginning with the most serious problem.
+    pub problems: Vec<Problem>,
+    /// The processes whose release doesn't report on their cluster files and certificates.
+    pub unknown: Vec<String>,
+    /// The members that do their job, on the first side if there is a partition.
+    #[serde(skip)]
+    pub active: Nodes,
+}
+
+/// Numbers of tolerated failures. Each assumes that nothing else fails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Spare {
+    /// Of acceptors.
+    pub acceptors: usize,
+    /// Of proposers.
+    pub proposers: usize,
+    /// Of learners.
+    pub learners: usize,
+    /// Of hosts with all their roles. It is absent for daemons on a single host.
+    pub hosts: Option<usize>,
+}
+
+impl Assessment {
+    /// Assesses a cluster.
+    pub fn of(facts: &Facts) -> Assessment {
+        let table = facts.tabulate();
+        let topology = facts.topology(&table);
+        let mut sides = topology.sides();
+        let active = sides.first().map(|side| side - &topology.members.full).unwrap_or_default();
+        if sides.len() == 1 {
+            sides.clear();
+        }
+
+        let service = outages::service(facts, &table, &topology);
+        let mut problems = service.outages;
+        problems.extend(link_problems(facts, &topology, &sides));
+        problems.extend(member_problems::find(facts, &table));
+        problems.extend(facts.background.problems.iter().cloned());
+        problems.sort_by_key(|problem| (problem.impact, problem.kind));
+
+        let members = facts.members();
+        let hosts = hosts(&facts.cluster);
+        let alone = |node| Nodes::from([node]);
+        let spare = Spare {
+            acceptors: topology.tolerance(acceptors(&members).map(alone)),
+            proposers: topology.tolerance(proposers(&members).map(alone)),
+            learners: topology.tolerance(learners(&members).map(alone)),
+            hosts: (!hosts.is_empty()).then(|| topology.tolerance(hosts.values().cloned())),
+        };
+
+        let up = &members - &facts.down();
+        let dispensable =
+            hosts.iter().filter(|(_, roles)| !roles.is_disjoint(&up) && topology.survives(roles));
+        let is_unknown = |node: &&NodeId| facts.reports.get(node).is_none_or(|report| report.files.is_none());
+        Assessment {
+            reads: service.reads,
+            writes: service.writes,
+            spare,
+            may_fail: names(up.iter().filter(|node| topology.survives(&alone(**node)))),
+            hosts_may_fail: names(dispensable.map(|(name, _)| name)),
+            sides: sides.iter().map(names).collect(),
+            problems,
+            unknown: names(up.iter().filter(is_unknown)),
+            active,
+        }
+    }
+
+    /// The problems that fail `synod status --check`.
+    pub fn defects(&self) -> impl Iterator<Item = &Problem> {
+        self.problems.iter().filter(|problem| problem.impact != Impact::Warning)
+    }
+
+    /// The main reason why reads or writes fail, if they do.
+    pub fn outage(&self) -> Option<&Problem> {
+        self.problems.first().filter(|problem| problem.impact == Impact::Outage)
+    }
+
+    /// Lowers the counts of each role to what the cluster as a whole tolerates.
+    pub(super) fn limit(&self, facts: &Facts, table: &mut ClusterStatus) {
+        // Until the other roles are started, the count of acceptors is about their quorum alone.
+        let up = &facts.members() - &facts.down();
+        if proposers(&up).next().is_some() && learners(&up).next().is_some() {
+            table.acceptors.more_failures = table.acceptors.more_failures.min(self.spare.acceptors);
+        }
+        table.learners.more_failures = table.learners.more_failures.min(self.spare.learners);
+    }
+}
+
+/// A partition into `sides`, and the broken links that it doesn't explain.
+fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec<Problem> {
+    const REMEDY: &str = "check the network and the firewalls";
+    let hosts = hosts(&facts.cluster);
+    let mut problems = Vec::new();
+
+    if let Some((_, cut_off)) = sides.split_first() {
+        let describe = |side: &Nodes| format!("[{}]", names(side).join(" "));
+        let text = format!("a partition separates {}", join_names(&names(sides.iter().map(describe)), "and"));
+        problems.push(
+            ProblemKind::Partition.at(Impact::Unhealthy, text).of(cut_off.iter().flatten()).fixed_by(REMEDY),
+        );
+    }
+
+    let is_within_side = |(a, b): &(NodeId, NodeId)| sides.iter().all(|it| it.contains(a) == it.contains(b));
+    let cuts = Vec::from_iter(topology.cuts().filter(is_within_side));
+    if !cuts.is_empty() {
+        // A rollout may continue as long as the links make nobody indispensable.
+        let intact = topology.without_cuts();
+        let mut losses =
+            facts.members().into_iter().map(|node| Nodes::from([node])).chain(hosts.into_values());
+        let matters = losses.any(|lost| intact.survives(&lost) && !topology.survives(&lost));
+        let impact = if matters { Impact::Unhealthy } else { Impact::Warning };
+
+        let text = format!(
+            "these links are broken: {}",
+            names(cuts.iter().map(|(a, b)| format!("{a}-{b}"))).join(", ")
+        );
+        let ends = Nodes::from_iter(cuts.into_iter().flat_map(<[NodeId; 2]>::from));
+        problems.push(ProblemKind::BrokenLinks.at(impact, text).of(ends).fixed_by(REMEDY));
+    }
+    problems
+}
+
+/// Its lines in the summary of `synod status`.
+impl Display for Assessment {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match (self.spare.hosts, self.hosts_may_fail.as_slice()) {
+            (None, _) => {}
+            (Some(0), []) => writeln!(f, "hosts      no more host may fail")?,
+            (Some(0), some) => writeln!(f, "hosts      only {} may fail", join_names(some, "or"))?,
+            (Some(1), _) => writeln!(f, "hosts      1 more host may fail")?,
+            (Some(more), _) => writeln!(f, "hosts      {more} more hosts may fail")?,
+        }
+
+        let failing = match (self.reads, self.writes) {
+            (true, _) => "writes",
+            (false, true) => "reads",
+            (false, false) => "reads and writes",
+        };
+        for problem in &self.problems {
+            use ProblemKind::*;
+            match (problem.kind, problem.impact) {
+                // The rows and the other lines have the details of these.
+                (NoAnswer | NotFormed | Loading | Down | BrokenLinks | Lagging | Member, _) => {}
+                (Partition, _) => writeln!(f, "cut        {problem}")?,
+                (_, Impact::Outage) => writeln!(f, "outage     {failing} fail: {problem}")?,
+                (_, Impact::Unhealthy) => writeln!(f, "unhealthy  {problem}")?,
+                (_, Impact::Warning) => writeln!(f, "warning    {problem}")?,
+            }
+        }
+
+        if !self.unknown.is_empty() {
+            let nodes = self.unknown.join(", ");
+            writeln!(
+                f,
+                "unknown    {nodes}: an older release doesn't report whether its files allow a restart"
+            )?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

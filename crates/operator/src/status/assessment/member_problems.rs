@@ -1,0 +1,86 @@
+//! The problems of single members. Members with the same problem share one entry.
+
+use std::collections::BTreeMap;
+
+use synod_protocol::{NodeId, RoleProblem, TroubleKind};
+
+use crate::status::facts::Facts;
+use crate::status::hosts::down_names;
+use crate::status::problem::{Impact, Problem, ProblemKind, join_names, names};
+use crate::status::{ClusterStatus, LaggingAcceptor, format_thousands};
+
+pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
+    let mut problems = Vec::from_iter(down(facts));
+    for LaggingAcceptor { id, slots } in &table.acceptors.behind {
+        // The answers are of different moments, so only the acceptor's own report fails a check.
+        let text = format!("{id} is catching up: {} slots to go", format_thousands(*slots));
+        problems.push(ProblemKind::Lagging.at(Impact::Warning, text).of([id]));
+    }
+    problems
+        .extend(table.acceptors.waiting.iter().map(|text| ProblemKind::Member.at(Impact::Unhealthy, text)));
+    problems.extend(grouped(facts, ProblemKind::Member, Impact::Unhealthy, |node| trouble(facts, node)));
+    problems.extend(grouped(facts, ProblemKind::Member, Impact::Warning, |node| {
+        let is_learner = matches!(node, NodeId::Learner(_)) && facts.status(node).is_some();
+        let lacks_slots = is_learner
+            && trouble(facts, node).is_none()
+            && !table.learners.holders.contains(&node.to_string());
+        lacks_slots.then(|| "its disk doesn't have everything that acceptors have dropped".into())
+    }));
+
+    let files = |node| facts.reports.get(&node)?.files.as_ref();
+    let certificates = grouped(facts, ProblemKind::Certificate, Impact::Unhealthy, |node| {
+        let files = files(node)?;
+        let of_gateway = files.gateway_certificate.as_ref().map(|fault| format!("in its gateway, {fault}"));
+        files.peer_certificate.clone().or(of_gateway)
+    });
+    problems.extend(certificates.into_iter().map(|it| it.fixed_by("install a valid certificate")));
+
+    let stale = grouped(facts, ProblemKind::StaleFile, Impact::Warning, |node| {
+        let lacking = names(files(node)?.unlisted.iter().filter(|it| matches!(it, NodeId::Acceptor(_))));
+        (!lacking.is_empty()).then(|| {
+            format!("its cluster file is stale, and lacks the address of {}", join_names(&lacking, "and"))
+        })
+    });
+    problems.extend(
+        stale.into_iter().map(|it| it.fixed_by("replace it with the output of `synod admin members --toml`")),
+    );
+    problems
+}
+
+fn down(facts: &Facts) -> Option<Problem> {
+    let down = facts.down();
+    let text = match down_names(&facts.cluster, down.iter().copied(), &down).as_slice() {
+        [] => return None,
+        [only] => format!("{only} doesn't answer"),
+        several => format!("{} don't answer", join_names(several, "and")),
+    };
+    let remedy = "start what is down; the rows of `synod status` give each reason";
+    Some(ProblemKind::Down.at(Impact::Unhealthy, text).of(down).fixed_by(remedy))
+}
+
+/// Why a member that answers isn't healthy. A full store is a problem of the whole cluster.
+fn trouble(facts: &Facts, node: NodeId) -> Option<String> {
+    let status = facts.status(node)?;
+    let mut reported = facts.reports.get(&node).into_iter().flat_map(|report| &report.troubles);
+    let reported = reported.find(|it| it.kind != TroubleKind::NoSpace).map(|it| &it.reason);
+    facts.notes.get(&node).or(reported).cloned().or_else(|| Some(RoleProblem::of(status)?.to_string()))
+}
+
+fn grouped(
+    facts: &Facts,
+    kind: ProblemKind,
+    impact: Impact,
+    reason: impl Fn(NodeId) -> Option<String>,
+) -> Vec<Problem> {
+    let mut groups = BTreeMap::<String, Vec<NodeId>>::new();
+    for node in facts.members() {
+        if let Some(reason) = reason(node) {
+            groups.entry(reason).or_default().push(node);
+        }
+    }
+
+    let problem = |(reason, nodes): (String, Vec<NodeId>)| {
+        kind.at(impact, format!("{}: {reason}", names(&nodes).join(", "))).of(nodes)
+    };
+    groups.into_iter().map(problem).collect()
+}

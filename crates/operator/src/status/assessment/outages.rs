@@ -1,0 +1,170 @@
+//! Whether reads and writes work at this moment, and why not.
+
+use synod_protocol::advice::Deployment;
+use synod_protocol::message::Status;
+use synod_protocol::{NodeId, TroubleKind};
+
+use crate::status::facts::Facts;
+use crate::status::hosts::down_names;
+use crate::status::problem::{Impact, Problem, ProblemKind, join_names};
+use crate::status::topology::{Topology, acceptors, learners, proposers};
+use crate::status::{AcceptorTolerance, ClusterStatus};
+
+pub(super) struct Service {
+    pub(super) reads: bool,
+    pub(super) writes: bool,
+    pub(super) outages: Vec<Problem>,
+}
+
+pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) -> Service {
+    let working = &topology.members.working;
+    let blocker = no_cluster(facts, table)
+        .or_else(|| no_quorum(facts, table))
+        .or_else(|| no_write_path(facts, table, topology));
+
+    // Without a leader, a read waits forever for any slot that has a vote and isn't applied.
+    let highest_vote = acceptors(working).filter_map(|node| match facts.status(node) {
+        Some(Status::Acceptor(acceptor)) => Some(acceptor.highest),
+        _ => None,
+    });
+    let highest_vote = highest_vote.max().unwrap_or_default();
+    let is_current = |node| {
+        blocker.is_none()
+            || matches!(facts.status(node), Some(Status::Learner(it)) if it.applied >= highest_vote)
+    };
+    let can_read = learners(working).any(|node| topology.reaches_quorum(node, working) && is_current(node));
+
+    let is_full = is_store_full(facts, table);
+    let is_loading = facts.background.problems.iter().any(|it| it.kind == ProblemKind::Loading);
+    let writes = blocker.is_none() && !is_full && !is_loading;
+
+    let mut outages = Vec::from_iter(blocker);
+    if outages.is_empty() && !can_read {
+        let text =
+            format!("no learner reaches the {} acceptors that a read needs", facts.cluster.quorums.phase1());
+        outages.push(with_start(facts, ProblemKind::NoReadQuorum, text, acceptors(&facts.down())));
+    }
+    if is_full {
+        let full = ProblemKind::StoreFull.at(Impact::Outage, "the storage quota is used up");
+        outages.push(full.fixed_by("delete keys, or raise the quota"));
+    }
+    Service { reads: can_read && table.acceptors.electable && !is_loading, writes, outages }
+}
+
+fn is_store_full(facts: &Facts, table: &ClusterStatus) -> bool {
+    // A learner that is cut off may still report a quota that has been raised since.
+    let has_refused = |node| {
+        let Some(Status::Learner(learner)) = facts.status(node) else { return false };
+        learner.total.map(|it| it.most_bytes) == table.total.map(|it| it.most_bytes)
+            && facts.has_trouble(node, TroubleKind::NoSpace)
+    };
+    learners(&facts.members()).any(has_refused) || table.total.is_some_and(|it| it.bytes > it.most_bytes)
+}
+
+fn no_cluster(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
+    if table.mismatch {
+        let problem =
+            ProblemKind::Mismatch.at(Impact::Outage, "the processes refuse this cluster file or certificate");
+        return Some(problem.fixed_by("use the file that the processes were started with"));
+    }
+    if table.processes.iter().all(|process| !process.up) {
+        let first = table.processes.first()?;
+        let why = first.trouble.as_deref().unwrap_or("no answer");
+        let text = format!("is the cluster started? {} at {}: {why}", first.id, first.address);
+        return Some(ProblemKind::NoAnswer.at(Impact::Outage, text));
+    }
+    if let Some(loss) = table.loss_of_acceptors() {
+        return Some(ProblemKind::NoQuorum.at(Impact::Outage, loss));
+    }
+
+    let AcceptorTolerance { count, open, unformed, .. } = table.acceptors;
+    (open == 0 && unformed > 0).then(|| {
+        let founder = Deployment::of(&facts.cluster.name).founder();
+        ProblemKind::NotFormed
+            .at(Impact::Outage, format!("{unformed} of {count} acceptors wait for {founder}"))
+    })
+}
+
+fn no_quorum(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
+    let AcceptorTolerance { count, needed, needed_to_choose, open, quorum, full, waiting, .. } =
+        &table.acceptors;
+    if *quorum {
+        return None;
+    }
+
+    if open >= needed && !full.is_empty() {
+        let text = format!("{needed_to_choose} acceptors with free disk space are needed");
+        let remedy = format!("free some space: {}", join_names(full, "and"));
+        return Some(ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(remedy));
+    }
+
+    let down = facts.down();
+    let text = format!("{needed} of {count} acceptors are needed, and {open} can vote");
+    Some(if open >= needed {
+        ProblemKind::NoQuorum.at(Impact::Outage, waiting.join("; "))
+    } else if acceptors(&down).next().is_none() && !waiting.is_empty() {
+        ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(waiting.join("; "))
+    } else {
+        with_start(facts, ProblemKind::NoQuorum, text, acceptors(&down))
+    })
+}
+
+/// A write needs a leader that reaches both a quorum and a learner, which answers the client.
+fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) -> Option<Problem> {
+    let working = &topology.members.working;
+    let down = facts.down();
+    if learners(working).next().is_none() {
+        return Some(with_start(facts, ProblemKind::NoLearner, "1 learner is needed", learners(&down)));
+    }
+    if proposers(working).next().is_none() {
+        return Some(with_start(facts, ProblemKind::NoProposer, "1 proposer is needed", proposers(&down)));
+    }
+
+    let leads =
+        |node: NodeId| table.leader.as_ref().is_some_and(|leader| leader.proposer == node.to_string());
+    let has_quorum = |node: &NodeId| {
+        topology.can_choose(*node, working) && (leads(*node) || topology.reaches_quorum(*node, working))
+    };
+    let mut candidates = Vec::from_iter(proposers(working).filter(has_quorum));
+    if candidates.is_empty() {
+        let text = "no proposer reaches a quorum of acceptors that can vote";
+        return Some(with_start(
+            facts,
+            ProblemKind::NoProposer,
+            text,
+            acceptors(&down).chain(proposers(&down)),
+        ));
+    }
+
+    candidates.retain(|node| learners(working).any(|learner| topology.is_linked(*node, learner)));
+    if candidates.is_empty() {
+        let text = "the learners are cut off from every proposer that could lead";
+        return Some(with_start(
+            facts,
+            ProblemKind::NoLearner,
+            text,
+            learners(&down).chain(proposers(&down)),
+        ));
+    }
+
+    let text = if table.leader.is_some() {
+        "the leader is cut off, and no other is elected yet"
+    } else {
+        "no leader answers"
+    };
+    (!candidates.into_iter().any(leads)).then(|| ProblemKind::NoLeader.at(Impact::Outage, text))
+}
+
+/// An outage that may end if one of the members that are `down` is started.
+fn with_start(
+    facts: &Facts,
+    kind: ProblemKind,
+    text: impl Into<String>,
+    down: impl Iterator<Item = NodeId>,
+) -> Problem {
+    let problem = kind.at(Impact::Outage, text);
+    match down_names(&facts.cluster, down, &facts.down()).as_slice() {
+        [] => problem,
+        names => problem.fixed_by(format!("start {}", join_names(names, "or"))),
+    }
+}

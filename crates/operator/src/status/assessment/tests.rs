@@ -1,0 +1,112 @@
+//! Assessments of reports that are written by hand.
+
+use synod_protocol::message::{LearnerStatus, PhaseName, Status};
+use synod_protocol::{Ballot, Cluster, FileReport, HealthReport, Slot, Symptom};
+
+use super::*;
+use crate::membership::parse_node;
+use crate::status::tests::{acceptor, leading, open};
+
+/// Healthy servers `h1`, `h2` and so on, of which the first leads.
+fn servers(count: u16) -> Facts {
+    let tables =
+        synod_protocol::cluster::tables((count, count, count), |it| format!("h{}:1", &it.to_string()[1..]));
+    let cluster = Cluster::parse(&format!("name = 'x'\n{tables}"), &[]).unwrap();
+    let status = |node| match node {
+        NodeId::Acceptor(_) => acceptor(open(7)),
+        NodeId::Proposer(id) => {
+            let Status::Proposer(mut status) = leading(5, 1) else { unreachable!() };
+            status.phase = if id.0 == 1 { PhaseName::Leading } else { PhaseName::Probing };
+            Status::Proposer(status)
+        }
+        _ => Status::Learner(LearnerStatus {
+            applied: Slot(12),
+            known: Slot(12),
+            chain: 0,
+            keys: 0,
+            bytes: 0,
+            sessions: 0,
+            waiting_reads: 0,
+            leader: Ballot::NONE,
+            synced: Slot(12),
+            engine: "memory".into(),
+            full: false,
+            in_doubt: false,
+            transfer: None,
+            serving: None,
+            total: None,
+        }),
+    };
+
+    let mut report = HealthReport::default();
+    report.files = Some(FileReport::default());
+    let answers = cluster.nodes().map(|(node, _)| (node, Ok(status(node)))).collect();
+    let reports = cluster.nodes().map(|(node, _)| (node, report.clone())).collect();
+    Facts::new(cluster, answers, reports)
+}
+
+fn nodes(names: &str) -> Vec<NodeId> {
+    names.split(' ').map(|name| parse_node(name).unwrap()).collect()
+}
+
+/// Three servers, after a change to the reports of these members.
+fn assess(members: &str, change: impl Fn(&mut HealthReport)) -> Assessment {
+    let mut facts = servers(3);
+    for node in nodes(members) {
+        change(facts.reports.get_mut(&node).unwrap());
+    }
+    Assessment::of(&facts)
+}
+
+fn cut(from: &str, to: &str) -> Assessment {
+    assess(from, |report| report.symptoms.extend(nodes(to).into_iter().map(Symptom::Unreachable)))
+}
+
+fn defects(assessment: &Assessment) -> Vec<ProblemKind> {
+    assessment.defects().map(|problem| problem.kind).collect()
+}
+
+#[test]
+fn a_large_healthy_cluster_has_its_full_tolerance() {
+    let found = Assessment::of(&servers(15));
+    assert!(found.reads && found.writes && found.problems.is_empty());
+    assert_eq!(found.spare, Spare { acceptors: 7, proposers: 14, learners: 14, hosts: Some(7) });
+}
+
+#[test]
+fn a_partition_is_one_problem_that_names_its_sides() {
+    let found = cut("l1 l2", "a1 a2 a3 p1 p2 p3 l3");
+    assert_eq!(defects(&found), [ProblemKind::Partition]);
+    assert_eq!(found.problems[0].text, "a partition separates [a1 a2 a3 p1 p2 p3 l3] and [l1 l2]");
+    assert_eq!((found.writes, found.spare.learners), (true, 0));
+    assert_eq!(found.hosts_may_fail, ["h1", "h2"]);
+
+    assert_eq!(cut("a1 a2", "p1 p2 p3 l1 l2 l3").sides[0], ["a1", "a2"]);
+}
+
+#[test]
+fn broken_links_fail_the_check_only_if_they_make_a_member_indispensable() {
+    assert_eq!(defects(&cut("l3", "p1 a2")), []);
+    let found = cut("a2 p2 l2", "a3 p3 l3");
+    assert_eq!(defects(&found), [ProblemKind::BrokenLinks]);
+    assert_eq!(found.hosts_may_fail, ["h2", "h3"]);
+}
+
+#[test]
+fn stale_files_lower_the_tolerance_and_fail_no_check() {
+    let found = assess("p1 p2 p3", |report| report.files.as_mut().unwrap().unlisted = nodes("a2 a3"));
+    assert_eq!((defects(&found), found.problems[0].kind), (vec![], ProblemKind::StaleFile));
+    assert_eq!(found.hosts_may_fail, ["h2", "h3"]);
+}
+
+#[test]
+fn a_bad_certificate_fails_the_check_and_an_older_release_does_not() {
+    let gateway = assess("l2", |it| it.files.as_mut().unwrap().gateway_certificate = Some("expired".into()));
+    assert_eq!((defects(&gateway), gateway.spare.hosts), (vec![ProblemKind::Certificate], Some(1)));
+    let peer = assess("a2", |it| it.files.as_mut().unwrap().peer_certificate = Some("expired".into()));
+    assert_eq!((defects(&peer), peer.spare.hosts), (vec![ProblemKind::Certificate], Some(0)));
+
+    let older = assess("a2", |report| report.files = None);
+    assert_eq!((defects(&older), older.spare.hosts), (vec![], Some(1)));
+    assert_eq!(older.unknown, ["a2"]);
+}

@@ -1,0 +1,157 @@
+//! What an observer has found out about a cluster: the input of its assessment.
+
+use std::collections::BTreeMap;
+
+use synod_protocol::message::Status;
+use synod_protocol::{Cluster, HealthReport, NodeId, RoleProblem, TroubleKind};
+
+use super::disks::Disks;
+use super::problem::Problem;
+use super::topology::{Abilities, Nodes, Topology, unreached};
+use super::unfinished::UnfinishedChange;
+use super::{ClusterStatus, assess_members};
+
+/// The members' answers. Whatever an observer or an older release leaves out fails no check.
+#[derive(Debug)]
+pub struct Facts {
+    pub(super) cluster: Cluster,
+    /// The status of each process, or why it gave none.
+    pub(super) answers: BTreeMap<NodeId, Result<Status, String>>,
+    pub(crate) reports: BTreeMap<NodeId, HealthReport>,
+    /// How many processes refuse the observer's cluster file or certificate.
+    pub(crate) mismatches: usize,
+    /// What the observer has found wrong with processes that answer.
+    pub(crate) notes: BTreeMap<NodeId, String>,
+    /// The processes of other clusters.
+    pub(super) foreign: Nodes,
+    /// The processes that take no part, although their status looks normal.
+    pub(super) excluded: Nodes,
+    pub(super) disks: Option<Disks>,
+    pub(crate) background: Background,
+}
+
+/// The facts that change seldom, and take requests of their own.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Background {
+    pub(super) problems: Vec<Problem>,
+    /// The names of the learners that apply no slots.
+    pub(super) stalled: Vec<String>,
+}
+
+impl Facts {
+    /// The facts about the members of `cluster`. One without an answer counts as down.
+    pub fn new(
+        cluster: Cluster,
+        answers: BTreeMap<NodeId, Result<Status, String>>,
+        reports: BTreeMap<NodeId, HealthReport>,
+    ) -> Facts {
+        Facts {
+            cluster,
+            answers,
+            reports,
+            mismatches: 0,
+            notes: BTreeMap::new(),
+            foreign: Nodes::new(),
+            excluded: Nodes::new(),
+            disks: None,
+            background: Background::default(),
+        }
+    }
+
+    /// All acceptors, proposers and learners, without observers.
+    pub(super) fn members(&self) -> Nodes {
+        self.cluster.nodes().map(|(node, _)| node).collect()
+    }
+
+    pub(super) fn down(&self) -> Nodes {
+        self.members().into_iter().filter(|node| self.status(*node).is_none()).collect()
+    }
+
+    pub(super) fn status(&self, node: NodeId) -> Option<&Status> {
+        self.answers.get(&node)?.as_ref().ok()
+    }
+
+    pub(super) fn has_trouble(&self, node: NodeId, kind: TroubleKind) -> bool {
+        self.reports.get(&node).is_some_and(|report| report.troubles.iter().any(|it| it.kind == kind))
+    }
+
+    /// The rows of `synod status`, and its counts for each role on its own.
+    pub(super) fn tabulate(&self) -> ClusterStatus {
+        let rows = self.cluster.nodes().chain(self.cluster.observers()).map(|(node, address)| {
+            (
+                node,
+                address.into(),
+                self.answers.get(&node).cloned().unwrap_or_else(|| Err("no answer".into())),
+            )
+        });
+        let unreached_by = |leader| self.reports.get(&leader).into_iter().flat_map(unreached).collect();
+        let mut status =
+            assess_members(&self.cluster, rows.collect(), unreached_by, |node| !self.foreign.contains(&node));
+
+        if let Some(change) = self.disks.as_ref().and_then(|it| UnfinishedChange::of(&it.rosters, &it.voters))
+        {
+            change.amend(&mut status);
+        }
+        status.mismatch = self.mismatches * 2 > status.processes.len();
+        status
+    }
+
+    /// Decides what each member can contribute.
+    pub(super) fn topology(&self, table: &ClusterStatus) -> Topology<'_> {
+        let working = self.members().into_iter().filter(|node| self.is_working(*node, table)).collect();
+        let is_full =
+            |node: &NodeId| self.status(*node).and_then(RoleProblem::of) == Some(RoleProblem::FullDisk);
+        let members = Abilities {
+            working,
+            reliable: Nodes::new(),
+            full: self.members().into_iter().filter(is_full).collect(),
+            max_lost_acceptors: table.heir.map(|_| table.acceptors.more_failures),
+        };
+
+        let mut topology = Topology::new(&self.cluster, members, &self.reports);
+        let working = topology.members.working.iter().copied();
+        topology.members.reliable =
+            working.filter(|node| self.is_reliable(*node, table, &topology)).collect();
+        topology
+    }
+
+    fn is_working(&self, node: NodeId, table: &ClusterStatus) -> bool {
+        let Some(status) = self.status(node) else { return false };
+        let has_its_part = match (node, status) {
+            (NodeId::Acceptor(id), _) => self.cluster.quorums.acceptors().any(|voter| voter == id),
+            // A learner that lacks truncated slots looks normal until it tries to fetch them.
+            (_, Status::Learner(learner)) => learner.applied.next().0 >= table.learners.floor,
+            _ => true,
+        };
+        let is_able = match RoleProblem::of(status) {
+            None | Some(RoleProblem::FullDisk) => true,
+            Some(RoleProblem::NoCheckpoints) => !self.background.stalled.contains(&node.to_string()),
+            Some(_) => false,
+        };
+        has_its_part && is_able && !self.excluded.contains(&node)
+    }
+
+    fn is_reliable(&self, node: NodeId, table: &ClusterStatus, topology: &Topology<'_>) -> bool {
+        let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
+        if files.is_some_and(|files| files.peer_certificate.is_some()) {
+            return false;
+        }
+
+        let name = node.to_string();
+        let is_unready = self.has_trouble(node, TroubleKind::NotReady);
+        let is_unreliable = self.has_trouble(node, TroubleKind::Unreliable);
+        match self.status(node) {
+            Some(Status::Acceptor(acceptor)) => {
+                // During an election, no acceptor's vote counts.
+                let has_no_vote = is_unready || (is_unreliable && table.leader.is_some());
+                table.acceptors.behind.iter().all(|it| it.id != name) && (acceptor.full || !has_no_vote)
+            }
+            Some(Status::Learner(learner)) => {
+                // Without a quorum of its own it calls itself unready, even if a peer relays.
+                let has_own_fault = is_unready && topology.reaches_quorum(node, &topology.members.working);
+                table.learners.holders.contains(&name) && !learner.full && !is_unreliable && !has_own_fault
+            }
+            Some(Status::Proposer(_)) | None => true,
+        }
+    }
+}

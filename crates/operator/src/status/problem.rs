@@ -1,0 +1,115 @@
+//! The problems that an assessment can find.
+//!
+//! To add one, add a [`ProblemKind`] and produce it in the assessment. Its [`Impact`] decides the
+//! result of `synod status --check` and the colour of the dashboard.
+
+use std::fmt::{self, Display, Formatter};
+
+use serde::Serialize;
+
+/// How serious a problem is. The most serious is first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Impact {
+    /// Reads or writes fail.
+    Outage,
+    /// The cluster may serve, but a rollout must not continue.
+    Unhealthy,
+    /// It fails no check.
+    Warning,
+}
+
+/// What is wrong. Problems with the same impact are ranked in this order, causes before effects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ProblemKind {
+    /// Most processes refuse the observer's cluster file or certificate.
+    Mismatch,
+    /// No process answers.
+    NoAnswer,
+    /// The cluster hasn't been formed.
+    NotFormed,
+    /// Too few acceptors can vote.
+    NoQuorum,
+    /// No proposer runs, or none reaches a quorum.
+    NoProposer,
+    /// No learner serves, or none reaches a proposer that could lead.
+    NoLearner,
+    /// An election could succeed, but hasn't yet.
+    NoLeader,
+    /// No learner reaches the quorum that a read needs.
+    NoReadQuorum,
+    /// A restore or recovery is unfinished.
+    Loading,
+    /// The storage quota refuses writes.
+    StoreFull,
+    /// The members are split into sides without any link between them.
+    Partition,
+    /// Another cluster answers at one of the observer's addresses.
+    ForeignCluster,
+    /// A certificate has expired, or can't be loaded again.
+    Certificate,
+    /// Members don't answer.
+    Down,
+    /// Single links are broken.
+    BrokenLinks,
+    /// An acceptor lacks many chosen slots.
+    Lagging,
+    /// A member isn't doing its job, for instance because of a `RoleProblem`.
+    Member,
+    /// A member's cluster file lacks current acceptors.
+    StaleFile,
+}
+
+impl ProblemKind {
+    pub(crate) fn at(self, impact: Impact, text: impl Into<String>) -> Problem {
+        Problem { impact, kind: self, nodes: Vec::new(), text: text.into(), remedy: None }
+    }
+}
+
+/// One problem of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Problem {
+    /// How serious it is.
+    pub impact: Impact,
+    /// What it is.
+    pub kind: ProblemKind,
+    /// The processes that have it, unless it is one of the whole cluster.
+    pub nodes: Vec<String>,
+    /// A description for people.
+    pub text: String,
+    /// What to do, unless the description says so or time fixes it.
+    pub remedy: Option<String>,
+}
+
+impl Problem {
+    pub(crate) fn of(self, nodes: impl IntoIterator<Item = impl ToString>) -> Problem {
+        Problem { nodes: names(nodes), ..self }
+    }
+
+    pub(crate) fn fixed_by(self, remedy: impl Into<String>) -> Problem {
+        Problem { remedy: Some(remedy.into()), ..self }
+    }
+}
+
+impl Display for Problem {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)?;
+        self.remedy.iter().try_for_each(|remedy| write!(f, "; {remedy}"))
+    }
+}
+
+pub(super) fn names(nodes: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+    nodes.into_iter().map(|node| node.to_string()).collect()
+}
+
+/// `a1`, `a1 and a2`, `a1, a2 and a3`; with `or` instead of `and` if that is `last`.
+pub(crate) fn join_names(names: &[String], last: &str) -> String {
+    match names {
+        [] => String::new(),
+        [only] => only.clone(),
+        [first @ .., end] => format!("{} {last} {end}", first.join(", ")),
+    }
+}

@@ -1,0 +1,208 @@
+//! Who reaches whom, and which failures the cluster would survive. This module does no I/O.
+//!
+//! It applies the liveness conditions of `guarantees.md` to the survivors. They must be able to
+//! restart, find each other, elect a leader, and serve both a write and a linearizable read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
+
+use synod_protocol::{Cluster, HealthReport, NodeId, Symptom};
+
+/// A peer that answers later than this is of no use: requests have this deadline by default.
+const MAX_ROUND_TRIP_MS: u64 = 5_000;
+
+pub(super) type Nodes = BTreeSet<NodeId>;
+
+pub(super) fn acceptors(nodes: &Nodes) -> impl Iterator<Item = NodeId> {
+    nodes.iter().copied().filter(|node| matches!(node, NodeId::Acceptor(_)))
+}
+
+pub(super) fn proposers(nodes: &Nodes) -> impl Iterator<Item = NodeId> {
+    nodes.iter().copied().filter(|node| matches!(node, NodeId::Proposer(_)))
+}
+
+pub(super) fn learners(nodes: &Nodes) -> impl Iterator<Item = NodeId> {
+    nodes.iter().copied().filter(|node| matches!(node, NodeId::Learner(_)))
+}
+
+/// The peers that the sender of `report` doesn't reach in time.
+pub(super) fn unreached(report: &HealthReport) -> impl Iterator<Item = NodeId> {
+    report.symptoms.iter().filter_map(|symptom| match symptom {
+        Symptom::Unreachable(peer) | Symptom::SlowPeer { peer, round_trip_ms: MAX_ROUND_TRIP_MS.., .. } => {
+            Some(*peer)
+        }
+        _ => None,
+    })
+}
+
+/// What each member can contribute.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Abilities {
+    /// The members that would do their job now if their links worked.
+    pub(super) working: Nodes,
+    /// Those of them that could also make up for a lost peer, and could restart.
+    pub(super) reliable: Nodes,
+    /// The acceptors that take part in elections and reads, but have no space for votes.
+    pub(super) full: Nodes,
+    /// How many acceptors an unfinished reconfiguration can do without.
+    pub(super) max_lost_acceptors: Option<usize>,
+}
+
+/// The members and their links.
+#[derive(Clone, Debug)]
+pub(super) struct Topology<'a> {
+    cluster: &'a Cluster,
+    pub(super) members: Abilities,
+    /// The broken links between working members, lower id first. A connection needs both
+    /// directions, so a report from either end is enough.
+    cuts: BTreeSet<(NodeId, NodeId)>,
+    /// Pairs of a member, and another one that its cluster file doesn't lead to.
+    unlisted: BTreeSet<(NodeId, NodeId)>,
+}
+
+impl<'a> Topology<'a> {
+    pub(super) fn new(
+        cluster: &'a Cluster,
+        members: Abilities,
+        reports: &BTreeMap<NodeId, HealthReport>,
+    ) -> Self {
+        let mut cuts = BTreeSet::new();
+        let mut unlisted = BTreeSet::new();
+        for (&node, report) in reports.iter().filter(|(node, _)| members.working.contains(node)) {
+            let peers = unreached(report).filter(|peer| members.working.contains(peer));
+            cuts.extend(peers.map(|peer| (node.min(peer), node.max(peer))));
+            unlisted.extend(report.files.iter().flat_map(|files| &files.unlisted).map(|peer| (node, *peer)));
+        }
+        Topology { cluster, members, cuts, unlisted }
+    }
+
+    pub(super) fn cuts(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
+        self.cuts.iter().copied()
+    }
+
+    pub(super) fn without_cuts(&self) -> Self {
+        Topology { cuts: BTreeSet::new(), ..self.clone() }
+    }
+
+    fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
+        self.cuts.contains(&(one.min(other), one.max(other)))
+    }
+
+    /// Whether the two keep a connection, and it works.
+    pub(super) fn is_linked(&self, one: NodeId, other: NodeId) -> bool {
+        (self.cluster.dials(one, other) || self.cluster.dials(other, one)) && !self.is_cut(one, other)
+    }
+
+    /// Whether `node` reaches enough of the `alive` acceptors for an election or a read.
+    pub(super) fn reaches_quorum(&self, node: NodeId, alive: &Nodes) -> bool {
+        acceptors(alive).filter(|it| self.is_linked(node, *it)).count() >= self.cluster.quorums.phase1()
+    }
+
+    /// Whether `leader` could get a value chosen.
+    pub(super) fn can_choose(&self, leader: NodeId, alive: &Nodes) -> bool {
+        let votes = |it: &NodeId| self.is_linked(leader, *it) && !self.members.full.contains(it);
+        acceptors(alive).filter(votes).count() >= self.cluster.quorums.phase2()
+    }
+
+    /// Whether the cluster would serve without the members that are `lost`.
+    pub(super) fn survives(&self, lost: &Nodes) -> bool {
+        let lost_acceptors = acceptors(lost).filter(|it| self.members.reliable.contains(it)).count();
+        if self.members.max_lost_acceptors.is_some_and(|most| lost_acceptors > most) {
+            return false;
+        }
+
+        let survivors = &self.members.reliable - lost;
+        let alive =
+            &Nodes::from_iter(survivors.iter().copied().filter(|it| self.can_rejoin(*it, &survivors)));
+
+        // A peer can relay a learner's quorum reads.
+        let can_read = |learner| {
+            learners(alive)
+                .any(|it| (it == learner || self.is_linked(learner, it)) && self.reaches_quorum(it, alive))
+        };
+        let mut leaders =
+            proposers(alive).filter(|it| self.reaches_quorum(*it, alive) && self.can_choose(*it, alive));
+        leaders
+            .any(|leader| learners(alive).any(|learner| self.is_linked(leader, learner) && can_read(learner)))
+    }
+
+    /// Whether `node` would find the members after a restart. Only acceptors are sure to have them
+    /// on disk: a proposer has no disk, and a learner's checkpoint may be older than the roster.
+    fn can_rejoin(&self, node: NodeId, survivors: &Nodes) -> bool {
+        matches!(node, NodeId::Acceptor(_))
+            || acceptors(survivors).any(|it| self.is_linked(node, it) && !self.unlisted.contains(&(node, it)))
+    }
+
+    /// How many of these groups may be lost together, whichever they are.
+    pub(super) fn tolerance(&self, groups: impl IntoIterator<Item = Nodes>) -> usize {
+        // Trying one of several interchangeable groups keeps the search small in large clusters.
+        let mut classes: Vec<Vec<Nodes>> = Vec::new();
+        for group in
+            groups.into_iter().map(|group| &group & &self.members.reliable).filter(|it| !it.is_empty())
+        {
+            let is_alike = |other: &Nodes| {
+                other.len() == group.len()
+                    && other.iter().zip(&group).all(|(a, b)| self.are_interchangeable(*a, *b))
+            };
+            match classes.iter_mut().find(|class| is_alike(&class[0])) {
+                Some(class) => class.push(group),
+                None => classes.push(vec![group]),
+            }
+        }
+
+        let count = classes.iter().map(Vec::len).sum();
+        (1..=count).take_while(|failures| self.survives_any(*failures, &classes, &Nodes::new())).count()
+    }
+
+    /// Whether any further `failures` among the `classes` are survived, on top of those `lost`.
+    fn survives_any(&self, failures: usize, classes: &[Vec<Nodes>], lost: &Nodes) -> bool {
+        if failures == 0 {
+            return self.survives(lost);
+        }
+        let Some((class, rest)) = classes.split_first() else { return true };
+
+        (0..=failures.min(class.len())).all(|taken| {
+            let lost = class[..taken].iter().flatten().chain(lost).copied().collect();
+            self.survives_any(failures - taken, rest, &lost)
+        })
+    }
+
+    fn are_interchangeable(&self, one: NodeId, other: NodeId) -> bool {
+        let relations = |node, peer| {
+            [
+                self.is_cut(node, peer),
+                self.unlisted.contains(&(node, peer)),
+                self.unlisted.contains(&(peer, node)),
+            ]
+        };
+        discriminant(&one) == discriminant(&other)
+            && self.members.full.contains(&one) == self.members.full.contains(&other)
+            && self.members.reliable.iter().all(|peer| relations(one, *peer) == relations(other, *peer))
+    }
+
+    /// The working members, grouped by their side of a partition. The side with most acceptors is
+    /// first, and without a partition it is the only one.
+    pub(super) fn sides(&self) -> Vec<Nodes> {
+        let mut components: Vec<Nodes> = Vec::new();
+        for &node in &self.members.working {
+            let (linked, others): (Vec<_>, Vec<_>) = components
+                .into_iter()
+                .partition(|peers| peers.iter().any(|peer| self.is_linked(node, *peer)));
+            components = others;
+            components.push(linked.into_iter().flatten().chain([node]).collect());
+        }
+
+        // Acceptors never connect to each other, nor do proposers. Only a cut sets them apart.
+        let mut sides: Vec<Nodes> = Vec::new();
+        for component in components {
+            let is_apart = |side: &Nodes| side.iter().any(|a| component.iter().any(|b| self.is_cut(*a, *b)));
+            match sides.iter_mut().find(|side| !is_apart(side)) {
+                Some(side) => side.extend(component),
+                None => sides.push(component),
+            }
+        }
+
+        sides.sort_by_key(|side| std::cmp::Reverse((acceptors(side).count(), side.len())));
+        sides
+    }
+}

@@ -1,0 +1,316 @@
+//! Tests what Synod claims about its health by acting on it, as an operator would.
+//!
+//! Each seed draws a degraded cluster and lets it settle. Then these must hold:
+//!
+//! 1. If the assessment or the dashboard says that writes or reads work, one succeeds.
+//! 2. If something may fail, the cluster serves without it, even after the rest has restarted.
+//! 3. If every probe passes and no link is broken, the same holds for any one member.
+//! 4. Once the faults are repaired, everything reports itself healthy.
+
+mod fleet;
+
+use std::time::Duration;
+
+use synod_link::host::{self, Host};
+use synod_operator::monitor::{Monitor, Severity};
+use synod_operator::status::ProblemKind;
+use synod_operator::{Overview, overview};
+use synod_protocol::{AcceptorId, NodeId};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use super::page;
+use crate::parameters::each_of;
+use crate::seeds::{folder, for_seeds, for_several_seeds};
+use fleet::{Fleet, Layout, SEGMENT_BYTES, run_server};
+
+/// The time in which the processes must notice a fault.
+const SETTLING: Duration = Duration::from_secs(8);
+/// The time in which every alarm must clear.
+const RECOVERY: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    // The first two need a working cluster, so faults are injected in this order.
+    FullDisk,
+    FullStore,
+    OwnName,
+    PeerName,
+    Crash,
+    Partition,
+    LearnersCutOff,
+    OneWayCuts,
+}
+
+fn below(bound: usize) -> usize {
+    host::random::<u32>() as usize % bound
+}
+
+/// A random choice of `count` items.
+fn some<T>(items: impl IntoIterator<Item = T>, count: usize) -> Vec<T> {
+    let mut items = Vec::from_iter(items);
+    (0..count.min(items.len())).map(|_| items.swap_remove(below(items.len()))).collect()
+}
+
+fn cut(fleet: &Fleet, from: usize, to: usize) {
+    fleet.processes[from].host.change_route(&fleet.processes[to].host, |route| route.is_cut = true);
+}
+
+fn partition(fleet: &Fleet, side: &[usize]) {
+    for outside in fleet.indices().filter(|index| !side.contains(index)) {
+        for &inside in side {
+            cut(fleet, inside, outside);
+            cut(fleet, outside, inside);
+        }
+    }
+}
+
+/// The running processes with a role whose name begins with `prefix`.
+fn running(fleet: &Fleet, prefix: &str) -> Vec<usize> {
+    let has_role =
+        |index: usize| fleet.processes[index].roles.iter().any(|it| it.to_string().starts_with(prefix));
+    fleet.indices().filter(|index| fleet.is_running(*index) && has_role(*index)).collect()
+}
+
+/// Restarts a process that can't resolve the name of `node`.
+fn restart_without_name(fleet: &mut Fleet, index: usize, node: NodeId) {
+    fleet.processes[index].host.set_failing_names([fleet.layout.name(node)].into());
+    fleet.restart(index);
+}
+
+async fn inject(fleet: &mut Fleet, fault: Fault) {
+    let count = fleet.processes.len();
+    let [victim, peer] = some(fleet.indices(), 2)[..] else { unreachable!() };
+    info!(?fault, victim = ?fleet.processes[victim].roles, "the test injects");
+
+    match fault {
+        Fault::FullDisk => {
+            fleet.set_disk_faults(victim, "");
+            fleet.restart(victim);
+            sleep(Duration::from_secs(1)).await;
+            fleet.set_disk_faults(victim, "full");
+
+            // An acceptor first uses up the space that it has preallocated.
+            let client = fleet.client();
+            for _ in 0..8 {
+                client.put("filler", vec![0; SEGMENT_BYTES / 2]).await.unwrap();
+            }
+        }
+        Fault::FullStore => {
+            let client = fleet.client();
+            client.put("filler", vec![0; 990]).await.unwrap();
+            client.limit_total_bytes(if host::random() { 500 } else { 1_050 }).await.unwrap();
+            client.put("key", vec![0; 100]).await.unwrap_err();
+        }
+        Fault::OwnName => restart_without_name(fleet, victim, fleet.processes[victim].roles[0]),
+        Fault::PeerName => restart_without_name(fleet, victim, fleet.processes[peer].roles[0]),
+        Fault::Crash => some(fleet.indices(), 1 + below(count / 3)).into_iter().for_each(|it| fleet.kill(it)),
+        Fault::Partition => partition(fleet, &some(fleet.indices(), 1 + below(count / 2))),
+        Fault::LearnersCutOff => partition(fleet, &some(running(fleet, "l"), 2 + below(3) / 2)),
+        Fault::OneWayCuts => {
+            for _ in 0..=below(count * count / 4) {
+                let ends = some(fleet.indices(), 2);
+                cut(fleet, ends[0], ends[1]);
+            }
+        }
+    }
+}
+
+/// A cluster that may have grown or replaced a member, which leaves stale cluster files.
+async fn draw_fleet(layout: Layout) -> Fleet {
+    let history = below(6);
+    let mut fleet = Fleet::form(layout, if history == 0 { 1 } else { 3 }).await;
+    match history {
+        0 => fleet.grow(3).await,
+        1 => fleet.grow(4).await,
+        2 => {
+            fleet.grow(4).await;
+            fleet.remove_first().await;
+        }
+        _ => {}
+    }
+    until_healthy(&fleet).await;
+    fleet
+}
+
+async fn until_healthy(fleet: &Fleet) {
+    let began = Instant::now();
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        let seen = overview(&fleet.file).await;
+        let is_clear = seen.assessment.problems.iter().all(|problem| problem.kind == ProblemKind::StaleFile);
+        if is_clear && fleet.are_all_healthy().await {
+            let is_redundant = seen.assessment.spare.hosts > Some(0);
+            return assert!(is_redundant || !seen.assessment.problems.is_empty(), "a false alarm:\n{seen}");
+        }
+        assert!(began.elapsed() < RECOVERY, "a false alarm: {:?}\n{seen}", seen.defects());
+    }
+}
+
+async fn mood(file: &synod_protocol::Cluster) -> Severity {
+    let monitor = Monitor::start(file.clone());
+    sleep(Duration::from_millis(1_200)).await;
+    monitor.dashboard().verdict.mood
+}
+
+/// Sets of processes that may fail according to `synod status`.
+fn dispensable(fleet: &Fleet, seen: &Overview) -> Vec<Vec<usize>> {
+    let assessment = &seen.assessment;
+    let host_of = |node: &NodeId| fleet.file.address(*node).unwrap().split(':').next().unwrap().to_string();
+    let is_named =
+        |index: &usize| assessment.hosts_may_fail.contains(&host_of(&fleet.processes[*index].roles[0]));
+
+    let mut sets = Vec::new();
+    if fleet.layout == Layout::Daemons {
+        // Without any proposer or learner, this count is only about the quorum.
+        sets.push(some(
+            running(fleet, "a"),
+            seen.status.acceptors.more_failures.min(assessment.may_fail.len()),
+        ));
+        sets.push(some(running(fleet, "p"), assessment.spare.proposers));
+        sets.push(some(running(fleet, "l"), seen.status.learners.more_failures));
+    }
+    // The assessment takes two names for two hosts.
+    if fleet.layout != Layout::TwoNames {
+        sets.push(some(fleet.indices().filter(is_named), 1));
+        sets.push(some(running(fleet, ""), assessment.spare.hosts.unwrap()));
+    }
+    sets.retain(|set| !set.is_empty());
+    sets
+}
+
+/// Kills the `victims`, and checks that the others serve, perhaps after a restart.
+async fn act_on(fleet: &mut Fleet, claim: &str, victims: &[usize], may_restart: bool) {
+    let roles = Vec::from_iter(victims.iter().flat_map(|index| fleet.processes[*index].roles.clone()));
+    let restarts = may_restart && host::random();
+    info!(?roles, restarts, "the test kills");
+    victims.iter().for_each(|index| fleet.kill(*index));
+    if restarts {
+        running(fleet, "").into_iter().for_each(|index| fleet.restart(index));
+    }
+
+    // Even a full store accepts a delete.
+    let client = fleet.client();
+    let written = client.delete("key").await;
+    assert!(written.is_ok(), "no write without {roles:?} (restart: {restarts}), although {claim}");
+    let read = client.get("key").await;
+    assert!(read.is_ok(), "no read without {roles:?} (restart: {restarts}), although {claim}");
+}
+
+async fn check_claims(mut fleet: Fleet, faults: &[Fault]) {
+    for fault in faults {
+        inject(&mut fleet, *fault).await;
+    }
+    sleep(SETTLING).await;
+
+    let (seen, mood, all_pass) =
+        tokio::join!(biased; overview(&fleet.file), mood(&fleet.file), fleet.are_all_healthy());
+    let state = format!("{faults:?}\n{seen}");
+    if seen.assessment.reads {
+        assert!(fleet.client().get("key").await.is_ok(), "reads are said to work: {state}");
+    }
+    if seen.assessment.writes || mood != Severity::Bad {
+        assert!(fleet.client().put("key", vec![0; 100]).await.is_ok(), "writes are said to work: {state}");
+    }
+
+    // The promise of the probes assumes intact links, and doesn't cover stale files.
+    let has_all_links = faults
+        .iter()
+        .all(|it| matches!(it, Fault::FullDisk | Fault::FullStore | Fault::OwnName | Fault::Crash));
+    let has_current_files =
+        fleet.layout != Layout::Daemons || fleet.processes.iter().all(|it| it.file.acceptors.len() > 1);
+    if all_pass && has_all_links && (fleet.layout == Layout::TwoNames || host::random()) {
+        let victim = some(fleet.indices(), 1);
+        act_on(&mut fleet, &format!("every probe passes: {state}"), &victim, has_current_files).await;
+    } else if let Some(victims) = some(dispensable(&fleet, &seen), 3).into_iter().max_by_key(Vec::len) {
+        // Larger sets are preferred, because they are the likeliest to be wrong.
+        act_on(&mut fleet, &format!("they may fail: {state}"), &victims, true).await;
+    }
+
+    info!("the test repairs");
+    fleet.repair();
+    if faults.contains(&Fault::FullStore) {
+        fleet.client().limit_total_bytes(0).await.unwrap();
+    }
+    until_healthy(&fleet).await;
+}
+
+#[test]
+fn health_claims_hold_when_acted_on() {
+    use Fault::*;
+    for_several_seeds(28, async || {
+        let layout = each_of("LAYOUT", &[Layout::Daemons, Layout::Servers, Layout::TwoNames, Layout::Etcd]);
+        let mut kinds = vec![FullDisk, FullStore, Crash, Partition, OneWayCuts];
+        kinds.extend(match layout {
+            Layout::Daemons => vec![PeerName, LearnersCutOff, LearnersCutOff, OneWayCuts],
+            Layout::Servers => vec![PeerName, OwnName],
+            Layout::TwoNames => vec![PeerName, OwnName, OwnName, OwnName],
+            Layout::Etcd => vec![],
+        });
+        let mut faults = some(kinds, [0, 1, 1, 1, 1, 2, 2, 3][below(8)]);
+        faults.sort();
+        faults.dedup();
+
+        check_claims(draw_fleet(layout).await, &faults).await;
+    });
+}
+
+#[test]
+fn only_its_own_unresolved_role_makes_a_server_unhealthy() {
+    for_seeds(async || {
+        let mut fleet = Fleet::form(Layout::TwoNames, 3).await;
+        until_healthy(&fleet).await;
+        for index in [0, 1] {
+            restart_without_name(&mut fleet, index, AcceptorId(1).into());
+        }
+        sleep(SETTLING).await;
+        assert!(page("s1.test:2379", "/health").await.1.contains("a1 isn't ready: its host name"));
+        assert!(fleet.is_healthy(1).await, "a peer's name fails the probe");
+
+        fleet.repair();
+        until_healthy(&fleet).await;
+    });
+}
+
+#[test]
+fn cut_off_daemons_are_reported_as_such() {
+    for_seeds(async || {
+        let fleet = Fleet::form(Layout::Daemons, 3).await;
+        until_healthy(&fleet).await;
+        partition(&fleet, &[running(&fleet, "a1"), running(&fleet, "l")].concat());
+        sleep(SETTLING).await;
+
+        assert_eq!(page("a1.test:7101", "/readyz").await.0, 200);
+        assert_eq!(page("a1.test:7101", "/readyz?strict").await.0, 503);
+        assert_eq!(page("a2.test:7101", "/readyz?strict").await.0, 200);
+        assert_eq!(mood(&fleet.file).await, Severity::Bad);
+
+        let text = overview(&fleet.file).await.to_string();
+        assert_eq!(text.lines().filter(|line| line.starts_with("cut")).count(), 1, "{text}");
+        let error = fleet.client().with_deadline(Duration::from_secs(5)).put("a", "b").await.unwrap_err();
+        assert!(error.to_string().contains("cut off from the leader"), "{error}");
+    });
+}
+
+#[test]
+fn an_old_file_fails_the_check_only_if_it_leads_to_another_cluster_too() {
+    for_seeds(async || {
+        let mut fleet = Fleet::form(Layout::Servers, 3).await;
+        let old = fleet.file.clone();
+        fleet.grow(4).await;
+        fleet.remove_first().await;
+        until_healthy(&fleet).await;
+        assert_eq!(overview(&old).await.defects(), [""; 0]);
+        assert_eq!(mood(&old).await, Severity::Good, "the dashboard misses a former member");
+
+        let other = Layout::Servers.file(1);
+        let host = Host::add();
+        host.add_name("s1.test");
+        host.spawn(run_server(other.clone(), folder().join("other")));
+        sleep(Duration::from_secs(1)).await;
+        synod_operator::bootstrap::form(&other, RECOVERY, |_, _| {}).await.unwrap();
+
+        assert!(overview(&old).await.defects().concat().contains("another cluster answers at s1.test"));
+        assert_eq!(overview(&fleet.file).await.defects(), [""; 0]);
+    });
+}

@@ -1,0 +1,286 @@
+//! A cluster of daemons, servers or members in etcd mode, behind one interface.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::FutureExt;
+use synod_client::{Client, Options};
+use synod_daemon::Setup;
+use synod_gateway::composition::{
+    Directories, Engine, HostRoles, RoleFinder, Selection, ServerPlan, serve_found_roles,
+};
+use synod_link::host::{self, Host};
+use synod_operator::membership::{Edit, MemberAddress, current_cluster, reconfigure};
+use synod_proposer::{Config, Proposer};
+use synod_protocol::cluster::{Protection, tables};
+use synod_protocol::role::NothingToPersist;
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
+
+use crate::parameters::Engines;
+use crate::seeds::folder;
+use crate::servers::etcds::{Etcd, found, hosts_of};
+use crate::servers::{Running, page};
+
+/// Longer than the manual allows for service to resume.
+const DEADLINE: Duration = Duration::from_secs(30);
+pub(super) const SEGMENT_BYTES: usize = 65_536;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Layout {
+    /// Each role has a host of its own.
+    Daemons,
+    Servers,
+    /// Servers whose acceptors have host names of their own, which can fail to resolve alone.
+    TwoNames,
+    Etcd,
+}
+
+/// A daemon or a server.
+pub(super) struct Process {
+    pub(super) host: Host,
+    pub(super) roles: Vec<NodeId>,
+    /// The id of its roles.
+    number: u16,
+    /// The cluster file of its next start.
+    pub(super) file: Cluster,
+    running: Option<Running>,
+}
+
+pub(super) struct Fleet {
+    pub(super) layout: Layout,
+    pub(super) processes: Vec<Process>,
+    /// The operator's cluster file, which is current.
+    pub(super) file: Cluster,
+    etcds: [Etcd; 4],
+}
+
+fn roles(number: u16) -> [NodeId; 3] {
+    [AcceptorId(number).into(), ProposerId(number).into(), LearnerId(number).into()]
+}
+
+impl Layout {
+    pub(super) fn name(self, node: NodeId) -> String {
+        match (self, node) {
+            (Layout::Daemons, _) | (Layout::TwoNames, NodeId::Acceptor(_)) => format!("{node}.test"),
+            _ => format!("s{}.test", &node.to_string()[1..]),
+        }
+    }
+
+    pub(super) fn address(self, node: NodeId) -> String {
+        let has_own_port = self == Layout::TwoNames && matches!(node, NodeId::Acceptor(_));
+        format!("{}:{}", self.name(node), if has_own_port { 7102 } else { 7101 })
+    }
+
+    pub(super) fn file(self, count: u16) -> Cluster {
+        let tables = tables((count, count, count), |node| self.address(node));
+        let text = format!(
+            "name = 'x'\ngateways = ['0.0.0.0:2379']\n[tuning]\nsegment_bytes = {SEGMENT_BYTES}\n{tables}"
+        );
+        Cluster { protection: Protection::Insecure, ..Cluster::parse(&text, &[]).unwrap() }
+    }
+}
+
+impl Fleet {
+    /// Forms a cluster with `count` members of each role.
+    pub(super) async fn form(layout: Layout, count: u16) -> Fleet {
+        let mut fleet = Fleet {
+            layout,
+            processes: Vec::new(),
+            file: layout.file(count),
+            etcds: hosts_of(Engines::Memory),
+        };
+        for number in 1..=count {
+            fleet.install(number, &layout.file(count));
+        }
+
+        if layout == Layout::Etcd {
+            found(&fleet.etcds[..count.into()], "").await;
+            fleet.file = fleet.etcds[0].file();
+        } else {
+            fleet.start_stopped();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            synod_operator::bootstrap::form(&fleet.file, DEADLINE, |_, _| {}).await.unwrap();
+        }
+        fleet
+    }
+
+    fn install(&mut self, number: u16, file: &Cluster) {
+        let is_daemon = self.layout == Layout::Daemons;
+        for roles in roles(number).chunks(if is_daemon { 1 } else { 3 }) {
+            let host = if is_daemon { Host::add() } else { self.etcd(number).host.clone() };
+            roles.iter().for_each(|node| host.add_name(&self.layout.name(*node)));
+            self.processes.push(Process {
+                host,
+                roles: roles.into(),
+                number,
+                file: file.clone(),
+                running: None,
+            });
+        }
+    }
+
+    /// Adds members up to this `count`. The earlier ones keep their cluster files.
+    pub(super) async fn grow(&mut self, count: u16) {
+        let numbers = self.file.acceptors.len() as u16 + 1..=count;
+        // A new daemon can be told where to listen, and so can start with the old file too.
+        let file = if self.layout == Layout::Daemons && host::random() {
+            self.file.clone()
+        } else {
+            self.layout.file(count)
+        };
+        numbers.clone().for_each(|number| self.install(number, &file));
+
+        if self.layout == Layout::Etcd {
+            for number in numbers {
+                self.etcds[0].bring_in(self.etcd(number)).await;
+            }
+        } else {
+            self.start_stopped();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let add = numbers
+                .flat_map(roles)
+                .map(|node| MemberAddress { node, address: self.layout.address(node) });
+            reconfigure(&self.file, &Edit { add: add.collect(), ..Edit::default() }, DEADLINE, |_| {})
+                .await
+                .unwrap();
+        }
+        self.file = current_cluster(&self.file).await.with_attachment(None);
+    }
+
+    /// Removes the first member of each role.
+    pub(super) async fn remove_first(&mut self) {
+        if self.layout == Layout::Etcd {
+            self.etcds[1].insist("remove", self.etcds[1].id_of(&self.etcds[0]).await).await;
+        } else {
+            reconfigure(&self.file, &Edit { remove: roles(1).into(), ..Edit::default() }, DEADLINE, |_| {})
+                .await
+                .unwrap();
+        }
+
+        while self.processes[0].number == 1 {
+            self.kill(0);
+            self.processes.remove(0);
+        }
+        self.file = current_cluster(&self.file).await.with_attachment(None);
+    }
+
+    fn etcd(&self, number: u16) -> &Etcd {
+        &self.etcds[usize::from(number) - 1]
+    }
+
+    pub(super) fn indices(&self) -> std::ops::Range<usize> {
+        0..self.processes.len()
+    }
+
+    pub(super) fn is_running(&self, index: usize) -> bool {
+        let process = &self.processes[index];
+        let etcd = self.etcd(process.number);
+        process.running.as_ref().is_some_and(|it| it.end.borrow().is_none())
+            || (etcd.is_started() && etcd.error().is_none())
+    }
+
+    pub(super) fn kill(&mut self, index: usize) {
+        let process = &mut self.processes[index];
+        assert!(!process.host.has_panicked(), "{:?} has panicked", process.roles);
+        process.host.crash();
+        process.running = None;
+        self.etcd(self.processes[index].number).kill();
+    }
+
+    pub(super) fn restart(&mut self, index: usize) {
+        self.kill(index);
+        let Process { host, roles, number, file, .. } = &self.processes[index];
+        let node = roles[0];
+        let file = file.clone();
+        let directory = self.directory(index);
+
+        let running = match self.layout {
+            Layout::Etcd => return self.etcd(*number).restart(""),
+            Layout::Daemons => Running::start(host, |_| run_daemon(node, file, directory).boxed()),
+            Layout::Servers | Layout::TwoNames => {
+                Running::start(host, |_| run_server(file, directory).boxed())
+            }
+        };
+        self.processes[index].running = Some(running);
+    }
+
+    pub(super) fn start_stopped(&mut self) {
+        for index in self.indices() {
+            if !self.is_running(index) {
+                self.restart(index);
+            }
+        }
+    }
+
+    /// The parent of its roles' directories.
+    fn directory(&self, index: usize) -> PathBuf {
+        folder().join(format!("m{}/member", self.processes[index].number))
+    }
+
+    /// Sets the faults of its disks. It must restart once after the first call.
+    pub(super) fn set_disk_faults(&self, index: usize, faults: &str) {
+        for node in &self.processes[index].roles {
+            std::fs::write(self.directory(index).join(format!("{node}.harsh")), faults).unwrap();
+        }
+    }
+
+    /// Repairs the network, the name server and the disks, and starts whatever is down.
+    pub(super) fn repair(&mut self) {
+        for index in self.indices() {
+            self.processes[index].host.mend_routes();
+            self.processes[index].host.set_failing_names(BTreeSet::new());
+            self.set_disk_faults(index, "");
+        }
+        self.start_stopped();
+    }
+
+    /// The probe on which a rollout waits.
+    pub(super) async fn is_healthy(&self, index: usize) -> bool {
+        let (port, path) =
+            if self.layout == Layout::Daemons { (7101, "/readyz?strict") } else { (2379, "/health") };
+        page(&format!("{}:{port}", self.processes[index].host.address()), path).await.0 == 200
+    }
+
+    pub(super) async fn are_all_healthy(&self) -> bool {
+        futures::future::join_all(self.indices().map(|index| self.is_healthy(index)))
+            .await
+            .into_iter()
+            .all(|it| it)
+    }
+
+    pub(super) fn client(&self) -> Client {
+        Client::connect(self.file.clone(), Options { deadline: DEADLINE })
+    }
+}
+
+async fn run_daemon(node: NodeId, file: Cluster, parent: PathBuf) -> anyhow::Result<()> {
+    let directory = parent.join(node.to_string());
+    let setup = Setup::embedded(node, file, Default::default(), "0.0.0.0:7101".into());
+    let service = match node {
+        NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, &directory)?,
+        NodeId::Proposer(id) => {
+            let proposer = Proposer::new(Config::new(id, host::random(), &setup.cluster));
+            setup.service(proposer, NothingToPersist)
+        }
+        _ => synod_learner::daemon::open(setup, &directory, Engine::Memory)?,
+    };
+    Ok(service.serve(std::future::pending()).await?)
+}
+
+pub(super) async fn run_server(file: Cluster, data: PathBuf) -> anyhow::Result<()> {
+    let directories = Directories { data: Some(data), ..Directories::default() };
+    let finder = RoleFinder::new(file.clone(), Selection::default(), directories).await;
+    let plan = move |HostRoles { roles, gateway }| {
+        Ok(ServerPlan {
+            cluster: file.clone(),
+            settings: Default::default(),
+            roles,
+            engine: Engine::Memory,
+            gateway,
+            gateway_settings: Default::default(),
+            is_new_cluster: false,
+        })
+    };
+    serve_found_roles(finder, plan, std::future::pending().boxed()).await
+}
