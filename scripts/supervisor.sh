@@ -7,6 +7,7 @@
 #   scripts/supervisor.sh --help    everything else
 # up, chaos and soak build a release; with --quick they use the demo's build. Beside up or chaos, these build nothing:
 #   scripts/supervisor.sh ps | kill a1 a2 | start a1 | restart a3 | pause p1 | resume p1 | cut a1,a2,p1 | heal
+#   scripts/supervisor.sh logs -f | exec a1 synod get greeting | down
 # Works from any directory; CARGO_TARGET_DIR is respected.
 set -euo pipefail
 
@@ -53,7 +54,7 @@ torture)
     profile=dev programs+=(synod)
     [[ " $*" != *" --servers"* ]] || programs+=(synod-server)
     ;;
-ps | status | kill | stop | start | restart | pause | resume | cut | heal)
+ps | status | kill | stop | start | restart | pause | resume | cut | heal | down | logs | exec)
     run_without_build "$@"
     echo "no supervisor is built in $target; nothing was done; start one with: $0 up --quick" >&2
     exit 1

@@ -1,16 +1,18 @@
 //! What all programs share: the flags that name a cluster, printing, logging and graceful shutdown.
 //!
 //! [`println!`] and [`eprintln!`] replace std's, which panic when the reader has closed the pipe
-//! (`synod status | head -1`). Here, a closed pipe asks the program to stop, as Ctrl-C does. The
-//! program ends at once, or first cleans up if it listens to [`Shutdown`]. Log lines have colours
-//! only on a terminal.
+//! (`synod status | head -1`). Here, data that nobody reads asks the program to stop, as Ctrl-C
+//! does. The program ends at once, or first cleans up if it listens to [`Shutdown`]. A message that
+//! nobody reads is dropped. Log lines have colours only on a terminal.
 
 pub mod cluster;
+mod cluster_source;
 mod compat;
 pub mod duration;
 #[cfg(unix)]
 pub mod file_limit;
 pub mod host_check;
+mod line_queue;
 pub mod local_cluster;
 pub mod log;
 #[doc(hidden)]
@@ -29,11 +31,16 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
 
+#[doc(hidden)]
+pub use cluster_source::{ClusterSource, ConflictingFlags};
 pub use compat::*;
 use log::Log;
 pub use metrics::MetricsPage;
 #[cfg(unix)]
 pub use notify::{ready, still_starting};
+#[cfg(unix)]
+#[doc(hidden)]
+pub use shutdown::ignore_hangups;
 pub use shutdown::{Shutdown, on_end_of_input};
 
 /// The release of this program and its commit, such as `0.1.1 (1a2b3c4d)`.
@@ -71,17 +78,21 @@ impl Write for Output {
 
 /// Prints a line to standard output, for [`println!`].
 pub fn print(text: Arguments<'_>) {
-    // After an error, the program was asked to stop already.
-    let _handled = Output.write_all(format!("{text}\n").as_bytes());
+    let line = format!("{text}\n");
+    match log::stdout_queue() {
+        Some(queue) => queue.push_in_order(line.as_bytes()),
+        // After an error, the program was asked to stop already.
+        None => drop(Output.write_all(line.as_bytes())),
+    }
 }
 
 /// Prints a line to standard error, for [`eprintln!`]. Invisible marks in it are escaped.
 pub fn eprint(text: Arguments<'_>) {
-    let to: &mut dyn Write = if log::is_detached() { &mut Log } else { &mut io::stderr() };
-    match to.write_all(printable(&format!("{text}\n")).as_bytes()) {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => on_write_error(&error),
+    let line = format!("{}\n", printable(&text.to_string()));
+    match log::stderr_queue() {
+        Some(queue) => queue.push_in_order(line.as_bytes()),
         // If standard error doesn't work, the failure can't be reported anywhere.
-        Ok(()) | Err(_) => {}
+        None => drop(io::stderr().write_all(line.as_bytes())),
     }
 }
 

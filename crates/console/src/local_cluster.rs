@@ -48,8 +48,7 @@ pub fn claim(directory: &Path) -> io::Result<Option<File>> {
 pub fn find() -> Option<PathBuf> {
     let [dev, regular, server] =
         [directory(true), directory(false), server_directory()].map(|directory| Some(directory?.join(FILE)));
-    let here = std::env::current_dir().unwrap_or_default();
-    let example = here.ancestors().map(|directory| directory.join(EXAMPLE)).find(|file| file.is_file());
+    let example = surrounding_clone().map(|clone| clone.join(EXAMPLE));
 
     // In `synod-supervisor up & synod put ..`, the second command may be the quicker one.
     let running = retry_for_a_second(|| {
@@ -59,7 +58,16 @@ pub fn find() -> Option<PathBuf> {
     running.or_else(|| [regular, dev, server].into_iter().flatten().find(|file| file.is_file()))
 }
 
-fn is_running(directory: &Path) -> bool {
+/// The top of the clone that contains the working directory.
+#[doc(hidden)]
+pub fn surrounding_clone() -> Option<PathBuf> {
+    let here = std::env::current_dir().ok()?;
+    here.ancestors().find(|directory| directory.join(EXAMPLE).is_file()).map(PathBuf::from)
+}
+
+/// Whether somebody has a [`claim`] on the directory.
+#[doc(hidden)]
+pub fn is_running(directory: &Path) -> bool {
     File::open(directory).is_ok_and(|open| matches!(open.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 

@@ -3,32 +3,24 @@
 //! After [`detach`], lines wait in memory for a thread that writes them. Lines that overflow that
 //! queue, or can't be written, are dropped. The log reports how many once it works again.
 
-use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use synod_protocol::printable;
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
 
-/// Maximum size of the queue, in bytes.
-const MAX_QUEUED_BYTES: usize = 1 << 20;
+use crate::line_queue::LineQueue;
+
 /// How long the end of a process waits for its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The target of the line that says why a server ends. No filter hides it.
 const EXIT_TARGET: &str = "exit";
 
-struct Queue {
-    lines: VecDeque<Vec<u8>>,
-    /// Bytes of these lines, and of the one that is being written.
-    bytes: usize,
-    /// Lines dropped since the last report of dropped lines.
-    lost: u64,
-}
-
-static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, lost: 0 });
-static CHANGED: Condvar = Condvar::new();
+static STDERR: LineQueue = LineQueue::new();
+static STDOUT: LineQueue = LineQueue::new();
+static HAS_STDOUT_THREAD: OnceLock<bool> = OnceLock::new();
 static HAS_THREAD: OnceLock<bool> = OnceLock::new();
 static DESTINATION: Mutex<Option<Destination>> = Mutex::new(None);
 /// Set once a server's log has begun.
@@ -56,14 +48,7 @@ impl Write for Log {
             let _lost = io::stderr().write_all(line);
             return Ok(line.len());
         }
-        let mut queue = queue();
-        if queue.bytes < MAX_QUEUED_BYTES {
-            queue.bytes += line.len();
-            queue.lines.push_back(line.into());
-            CHANGED.notify_all();
-        } else {
-            queue.lost += 1;
-        }
+        STDERR.push(line);
         Ok(line.len())
     }
 
@@ -82,6 +67,21 @@ pub fn detach() {
             let _handled = tokio::signal::unix::signal(rustix::process::Signal::XFSZ.as_raw().into());
         }
         std::thread::Builder::new().name("log".into()).spawn(write_lines).is_ok()
+    });
+}
+
+/// Lets a thread write the lines of [`println!`](crate::println), for a program whose standard
+/// output carries messages instead of data. Call [`flush`] before the end.
+#[doc(hidden)]
+pub fn detach_stdout() {
+    let write = |line: &[u8]| io::stdout().write_all(line).is_ok();
+    let report_loss =
+        |lines| STDOUT.push(format!("(lines lost while nobody read this output: {lines})\n").as_bytes());
+    HAS_STDOUT_THREAD.get_or_init(|| {
+        std::thread::Builder::new()
+            .name("stdout".into())
+            .spawn(move || STDOUT.drain(write, report_loss))
+            .is_ok()
     });
 }
 
@@ -120,7 +120,8 @@ pub fn redirect(destination: Destination) {
 
 /// Waits a moment until all lines are written.
 pub fn flush() {
-    drop(CHANGED.wait_timeout_while(queue(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
+    STDOUT.flush(FLUSH_TIMEOUT);
+    STDERR.flush(FLUSH_TIMEOUT);
 }
 
 /// Says a line for which scripts wait. As text, it goes bare to standard output, and to a
@@ -148,30 +149,26 @@ fn is_redirected() -> bool {
     DESTINATION.lock().is_ok_and(|destination| destination.is_some())
 }
 
-pub(crate) fn is_detached() -> bool {
+fn is_detached() -> bool {
     HAS_THREAD.get() == Some(&true)
 }
 
-fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+/// The queue of standard error, if that is detached.
+pub(crate) fn stderr_queue() -> Option<&'static LineQueue> {
+    is_detached().then_some(&STDERR)
+}
+
+/// The queue of standard output, if that is detached.
+pub(crate) fn stdout_queue() -> Option<&'static LineQueue> {
+    (HAS_STDOUT_THREAD.get() == Some(&true)).then_some(&STDOUT)
 }
 
 fn write_lines() {
-    loop {
-        let waiting = CHANGED.wait_while(queue(), |queue| queue.lines.is_empty());
-        let line = waiting.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
-        let is_written = match &mut *DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(destination) => destination(&line).is_ok(),
-            None => io::stderr().write_all(&line).is_ok(),
-        };
-        let mut queue = queue();
-        queue.bytes -= line.len();
-        queue.lost += u64::from(!is_written);
-        CHANGED.notify_all();
-        if is_written && queue.lost > 0 && queue.bytes < MAX_QUEUED_BYTES / 2 {
-            let lines = std::mem::take(&mut queue.lost);
-            drop(queue);
-            tracing::warn!(lines, "the log couldn't be written for a while: lines are lost");
-        }
-    }
+    let write = |line: &[u8]| match &mut *DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) {
+        Some(destination) => destination(line).is_ok(),
+        None => io::stderr().write_all(line).is_ok(),
+    };
+    STDERR.drain(write, |lines| {
+        tracing::warn!(lines, "the log couldn't be written for a while: lines are lost")
+    });
 }

@@ -53,10 +53,20 @@ impl Shutdown {
 
     /// Completes at the next request to stop.
     pub async fn requested(&mut self) {
+        self.next_cause().await;
+    }
+
+    /// Completes at the next request to stop, and describes it for a log.
+    #[doc(hidden)]
+    pub async fn next_cause(&mut self) -> &'static str {
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            () = REQUESTED.notified() => {}
+            _ = self.interrupt.recv() => "received SIGINT (Ctrl-C)",
+            _ = self.terminate.recv() => "received SIGTERM",
+            () = REQUESTED.notified() => if BROKEN_PIPE.load(Ordering::Relaxed) {
+                "standard output was closed"
+            } else {
+                "standard input was closed (--lifeline)"
+            },
         }
     }
 
@@ -73,6 +83,16 @@ impl Drop for Shutdown {
     fn drop(&mut self) {
         IS_LISTENING.store(false, Ordering::Relaxed);
     }
+}
+
+/// Lets a service outlive its terminal. Call it inside a tokio runtime.
+///
+/// # Errors
+/// If the program can't listen to signals.
+#[cfg(unix)]
+pub fn ignore_hangups() -> io::Result<()> {
+    // The handler outlives the stream.
+    signal(SignalKind::hangup()).map(drop)
 }
 
 /// Calls `ended` when standard input reaches its end, or can't be read.

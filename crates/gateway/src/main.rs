@@ -87,8 +87,14 @@ fn main() -> ExitCode {
         return like_etcd::main("synod-gateway", &arguments);
     }
     let flags = Flags::parse();
-    if flags.command.is_none() {
-        synod_daemon::begin_gateway_log();
+    match flags.command {
+        None => synod_daemon::begin_gateway_log(),
+        // An import follows etcd for days, whether or not somebody reads its progress.
+        Some(Command::Import { .. }) => {
+            log::detach();
+            log::detach_stdout();
+        }
+        Some(Command::Compare { .. }) => {}
     }
     run_program("synod-gateway", run(flags))
 }
@@ -108,6 +114,9 @@ async fn run(flags: Flags) -> Result<()> {
     let (mut cluster, settings) = flags.cluster.load_with_settings(memory.as_slice())?;
     synod_daemon::fit_to_memory(&mut cluster, &settings);
 
+    if !matches!(flags.command, Some(Command::Compare { .. })) {
+        synod_console::ignore_hangups()?;
+    }
     let mut stop = Shutdown::listen()?;
     if flags.lifeline {
         stop.watch_stdin();

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use rustix::fs::Mode;
-use rustix::process::umask;
-use synod_console::{cluster, duration, eprintln};
+use rustix::process::{setsid, umask};
+use synod_console::{ClusterSource, cluster, duration, eprintln, ignore_hangups, local_cluster, log};
 use synod_supervisor::fault::{Chaos, ChaosConfig};
 use synod_supervisor::local_cluster::{EXAMPLE, RoleKind, UserCluster};
 use synod_supervisor::resource_usage::{Size, SizeLimits};
@@ -33,8 +33,8 @@ const AFTER_HELP: &str = "Every process's output is in DIR/logs/, an acceptor's 
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start the cluster, restart processes that die, and stop everything on Ctrl-C. The first
-    /// start forms the cluster
+    /// Start the cluster, restart processes that die, and stop everything on Ctrl-C or `down`. The
+    /// first start forms the cluster
     ///
     /// Without a cluster file, it makes a cluster on this host and keeps it in
     /// ~/.local/share/synod, where `synod` finds it. It prints a line that begins with "ready" when
@@ -110,6 +110,12 @@ enum Command {
         #[arg(long, value_name = "IDS", value_delimiter = ',', conflicts_with = "earlier_bin_dir")]
         servers: Vec<u16>,
     },
+}
+
+impl Command {
+    fn runs_cluster(&self) -> bool {
+        !matches!(self, Command::Control(_))
+    }
 }
 
 /// A run with a new cluster.
@@ -198,6 +204,15 @@ impl SoakFlags {
 
 #[derive(Debug, Args)]
 struct ClusterFlags {
+    /// Run in the background, and return when the cluster serves. `down` stops it
+    #[arg(long, short, conflicts_with = "lifeline")]
+    detach: bool,
+    /// With --detach: fail if the cluster doesn't serve in this time. The supervisor keeps trying
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration::parse, requires = "detach")]
+    wait_timeout: Duration,
+    /// Marks the process that --detach has started.
+    #[arg(long, hide = true)]
+    detached_child: bool,
     /// Stop when standard input ends, so that the cluster doesn't outlive the parent process
     #[arg(long)]
     lifeline: bool,
@@ -219,8 +234,7 @@ struct ClusterFlags {
 impl ClusterFlags {
     /// The cluster file, and its user cluster if the supervisor has generated the file.
     fn file(&self, is_dev: bool) -> Result<(PathBuf, Option<UserCluster>)> {
-        let example = Path::new(EXAMPLE).exists().then(|| EXAMPLE.into());
-        if !is_dev && let Some(file) = self.cluster.clone().or(example) {
+        if !is_dev && let Some(file) = self.cluster.clone().or_else(|| self.example()) {
             return Ok((file, None));
         }
         ensure!(
@@ -230,6 +244,34 @@ impl ClusterFlags {
         let user_cluster = UserCluster::open(self.data_dir.clone(), is_dev)?;
         Ok((user_cluster.file.clone(), Some(user_cluster)))
     }
+
+    /// The example file, at the top of a clone. Below the top, it counts only if its cluster runs
+    /// or is the user's only one: a new, empty cluster would then hide the keys.
+    fn example(&self) -> Option<PathBuf> {
+        if Path::new(EXAMPLE).exists() {
+            return Some(EXAMPLE.into());
+        }
+        if self.data_dir.is_some() {
+            return None;
+        }
+
+        let file = local_cluster::surrounding_clone()?.join(EXAMPLE);
+        let has_data = default_data_dir(&file, &cluster::read(&file, &[]).ok()?.0.name).ok()?.exists();
+        let has_other =
+            local_cluster::directory(false).is_some_and(|other| other.join(local_cluster::FILE).exists());
+        (local_cluster::is_running(file.parent()?) || (has_data && !has_other)).then_some(file)
+    }
+}
+
+/// The data directory of a cluster file. An installed supervisor uses a relative path, so it also
+/// looks for existing data beside the file, and at the top of the example's clone.
+fn default_data_dir(file: &Path, name: &str) -> Result<PathBuf> {
+    let usual = scenario::default_dirs()?.1.join(name);
+    let base = file.ancestors().nth(if file.ends_with(EXAMPLE) { 2 } else { 1 });
+    Ok(match base.map(|base| base.join(&usual)) {
+        Some(earlier) if earlier.exists() && !usual.exists() => earlier,
+        Some(_) | None => usual,
+    })
 }
 
 #[derive(Debug, Args)]
@@ -265,25 +307,33 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
 }
 
 fn main() -> ExitCode {
-    // Data, logs and the timeline are readable for this user alone.
-    umask(Mode::RWXG | Mode::RWXO);
     let flags = Flags::parse();
+    if flags.command.runs_cluster() {
+        // Data, logs and the timeline are readable for this user alone.
+        umask(Mode::RWXG | Mode::RWXO);
+        // The cluster runs whether or not somebody reads about it.
+        log::detach();
+        log::detach_stdout();
+    }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ended = runtime.context("cannot start the tokio runtime").and_then(|runtime| {
         let ended = runtime.block_on(run(flags.command));
         runtime.shutdown_background();
         ended
     });
-    match ended {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("synod-supervisor: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    let code = ended.unwrap_or_else(|error| {
+        eprintln!("synod-supervisor: {error:#}");
+        ExitCode::FAILURE
+    });
+    log::flush();
+    code
 }
 
 async fn run(command: Command) -> Result<ExitCode> {
+    if command.runs_cluster() {
+        ignore_hangups()?;
+    }
     match command {
         Command::Up { flags, only, dev } => up(&flags, dev, only, None, None).await,
         Command::Chaos { flags, kills, seconds } => up(&flags, false, None, Some(kills), seconds).await,
@@ -319,22 +369,35 @@ async fn up(
     kills: Option<ChaosFlags>,
     seconds: Option<u64>,
 ) -> Result<ExitCode> {
+    if flags.detached_child {
+        setsid().context("cannot leave the terminal's session; nothing was started")?;
+    }
     let (file, user_cluster) = flags.file(is_dev)?;
     let (cluster, _) = cluster::read(&file, &[])?;
     let data_dir =
         match user_cluster.as_ref().map(|user_cluster| &user_cluster.directory).or(flags.data_dir.as_ref()) {
             Some(data_dir) => data_dir.clone(),
-            None => scenario::default_dirs()?.1.join(&cluster.name),
+            None => default_data_dir(&file, &cluster.name)?,
         };
     let bin_dir = flags.bin_dir.clone().map_or_else(default_bin_dir, Ok)?;
     let chaos = kills.map(|kills| chaos(kills, &cluster)).transpose()?;
 
     let mut up = Up::check(&file, bin_dir, &data_dir, only).await?;
+    if flags.detach && !flags.detached_child {
+        // The child takes the directory's lock itself.
+        drop(user_cluster);
+        return up.detach(flags.wait_timeout).await;
+    }
+
+    up.is_detached = flags.detached_child;
     up.chaos = chaos;
     up.lasts = seconds.map(Duration::from_secs);
     up.has_lifeline = flags.lifeline;
     up.has_relays = flags.relays;
-    up.is_found_by_synod = user_cluster.is_some() && flags.data_dir.is_none() && flags.cluster.is_none();
+    up.is_found_by_synod = user_cluster.is_some()
+        && flags.data_dir.is_none()
+        && ClusterSource::named(None, None)?.is_none()
+        && local_cluster::find() == Some(file);
     up.run().await
 }
 

@@ -8,6 +8,7 @@
 //! A cluster that stays has `relays` instead, which leave its addresses as they are.
 
 mod callers;
+mod guests;
 mod partition;
 mod pipe;
 mod relays;
@@ -26,6 +27,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 pub use crate::compat::in_network::*;
+pub(crate) use guests::Guests;
 pub(crate) use partition::Partition;
 pub(crate) use relays::Relays;
 

@@ -142,6 +142,8 @@ pub(crate) enum Notice {
     Members { members: Vec<String> },
     /// A file was deleted, and is made again.
     Restored { what: String },
+    /// The formation is tried again.
+    Forming { why: String },
 }
 
 impl Notice {
@@ -150,6 +152,7 @@ impl Notice {
             Notice::ByHand { what } => ("by hand", YELLOW, "", what.clone()),
             Notice::StaysDown { node, why } => ("stays down", RED, node.as_str(), why.clone()),
             Notice::Members { members } => ("members", CYAN, "", members.join(" ")),
+            Notice::Forming { why } => ("forming", YELLOW, "", why.clone()),
             Notice::Restored { what } => ("restored", YELLOW, "", what.clone()),
         };
         aligned(columns, at_s, colour)
@@ -161,6 +164,9 @@ struct Line<'a, E> {
     at_s: f64,
     #[serde(flatten)]
     event: &'a E,
+    /// Why the supervisor stops. The released [`Event::Stopped`] has no field for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<&'a str>,
 }
 
 impl Event {
@@ -294,13 +300,21 @@ impl Timeline {
         if self.verbosity == Verbosity::Everything || event.is_printed_always() {
             println!("{}", event.line(at_s, self.colour));
         }
-        self.write(at_s, event);
+        self.write(at_s, event, None);
+    }
+
+    /// Records the last event, with the reason for the stop.
+    pub(crate) fn record_stop(&mut self, killed: usize, why: &str) {
+        let at_s = self.now_s();
+        let event = Event::Stopped { killed };
+        self.write(at_s, &event, Some(why));
+        println!("{}: {why}", event.line(at_s, self.colour));
     }
 
     pub(crate) fn notice(&mut self, notice: &Notice) {
         let at_s = self.now_s();
         println!("{}", notice.line(at_s, self.colour));
-        self.write(at_s, notice);
+        self.write(at_s, notice, None);
     }
 
     /// Makes the file again after it was deleted. The open file still has all lines.
@@ -316,8 +330,8 @@ impl Timeline {
         (self.started_at.elapsed().as_secs_f64() * 1e3).round() / 1e3
     }
 
-    fn write(&mut self, at_s: f64, event: &impl Serialize) {
-        let json = serde_json::to_string(&Line { at_s, event }).expect("plain data with string keys");
+    fn write(&mut self, at_s: f64, event: &impl Serialize, why: Option<&str>) {
+        let json = serde_json::to_string(&Line { at_s, event, why }).expect("plain data with string keys");
         if let Err(error) = writeln!(self.file, "{json}") {
             tracing::debug!(%error, "part of the timeline was not written");
         }
@@ -348,7 +362,7 @@ mod tests {
     #[test]
     fn events_are_written_as_json_lines() {
         let event = Event::Restarted { node: "a3".into(), pid: 42 };
-        let json = serde_json::to_string(&Line { at_s: 1.25, event: &event }).unwrap();
+        let json = serde_json::to_string(&Line { at_s: 1.25, event: &event, why: None }).unwrap();
         assert_eq!(json, r#"{"at_s":1.25,"event":"restarted","node":"a3","pid":42}"#);
     }
 }

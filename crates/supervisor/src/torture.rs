@@ -182,15 +182,20 @@ async fn run_releases(
         targets.local.disks().try_for_each(|node| targets.local.set_disk_faults(node, faults))?;
         anyhow::Ok(())
     };
-    if stop.run_until_requested(serving).await.transpose()?.is_none() {
+    let serving = supervisor.run_until_stopped(&mut stop, serving).await;
+    if !matches!(serving, Ok(Some(()))) {
         supervisor.stop().await;
-        return Ok(ExitCode::FAILURE);
+        return serving.map(|_| ExitCode::FAILURE);
     }
     let workload = Workload::start(&hosts, torture.round, seed);
     let schedule = targets.releases.is_some().then(|| UpgradeSchedule::new(upgrade_round, torture.lasts));
     let mut rounds = Rounds::new(targets, kinds, schedule, replay, workload, seed, torture.round);
     let started_at = Instant::now();
-    let was_interrupted = stop.run_until_requested(rounds.run(started_at + torture.lasts)).await.is_none();
+    let all_rounds = async {
+        rounds.run(started_at + torture.lasts).await;
+        Ok(())
+    };
+    let was_interrupted = supervisor.run_until_stopped(&mut stop, all_rounds).await?.is_none();
     let elapsed = started_at.elapsed();
     if was_interrupted {
         println!("stopped: the last round isn't counted");

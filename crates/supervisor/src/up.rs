@@ -1,5 +1,6 @@
 //! `up` and `chaos`: a supervised cluster that keeps its data, and takes its user's commands.
 
+mod detach;
 mod upkeep;
 
 use std::future::pending;
@@ -11,10 +12,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use synod_console::{Shutdown, eprintln, local_cluster, println};
 
-use crate::control::{ControlSocket, Executor, SocketPath};
+use crate::control::{ControlSocket, Executor, Registration, SocketPath};
 use crate::fault::{Chaos, kill};
-use crate::local_cluster::{EXAMPLE, LocalCluster, Ports};
-use crate::network::Relays;
+use crate::local_cluster::{EXAMPLE, LocalCluster, Ports, gateway_dir};
+use crate::network::{Guests, Relays};
 use crate::supervision::{
     MemberTracker, Supervisor, announce, form_cluster, predates_rosters, start_gateways,
 };
@@ -39,6 +40,8 @@ pub struct Up {
     pub has_relays: bool,
     /// Whether `synod` finds the cluster from any directory, without flags.
     pub is_found_by_synod: bool,
+    /// Whether this process is the child of [`Up::detach`].
+    pub is_detached: bool,
 }
 
 impl Up {
@@ -49,7 +52,7 @@ impl Up {
     pub async fn check(file: &Path, bin_dir: PathBuf, data_dir: &Path, only: Option<u16>) -> Result<Up> {
         if let Ok(Some(_)) = SocketPath::new(data_dir, only).connect().await {
             bail!(
-                "a supervisor runs in {} already; nothing was started; stop it (Ctrl-C there), or give a second cluster its own \
+                "a supervisor runs in {} already; nothing was started; stop it with `down`, or give a second cluster its own \
                  --cluster and --data-dir",
                 data_dir.display()
             );
@@ -62,7 +65,16 @@ impl Up {
             has_lifeline: false,
             has_relays: false,
             is_found_by_synod: false,
+            is_detached: false,
         })
+    }
+
+    /// Runs this program's command in the background, and returns when the cluster serves.
+    ///
+    /// # Errors
+    /// If the supervisor stops before that, or `timeout` passes.
+    pub async fn detach(self, timeout: Duration) -> Result<ExitCode> {
+        detach::start(&self.local, timeout).await
     }
 
     /// Runs the cluster until it is asked to stop.
@@ -73,6 +85,8 @@ impl Up {
         let chaos = self.chaos.take();
         let local = &self.local;
         let socket = self.open_socket().await?;
+        // Without it, commands still find the default directories and --data-dir.
+        let _registration = Registration::publish(local).ok();
         // The claim keeps a scenario that starts at the same moment off these ports. It may fail:
         // whoever wrote the cluster file may hold the claim for this cluster.
         let mut ports = Ports::default();
@@ -94,7 +108,15 @@ impl Up {
         if self.has_lifeline {
             stop.watch_stdin();
         }
-        let supervisor = self.start(&mut ports).await.context("nothing was started")?;
+        let guests = Guests::default();
+        let supervisor = self.start(&mut ports, guests.clone()).await.context("nothing was started")?;
+
+        let members = MemberTracker::new(&supervisor, &local.cluster);
+        let executor = Executor::new(&supervisor, local, &members, self.has_relays, guests);
+        let commands = async {
+            let Some(socket) = &socket else { return pending().await };
+            socket.serve(&executor).await
+        };
         let supervised = async {
             if self.has_relays {
                 wait_for_daemons(&supervisor).await;
@@ -102,13 +124,25 @@ impl Up {
             if is_new || predates_rosters(&supervisor).await {
                 form_cluster(&supervisor, local).await?;
             }
-            self.supervise(&supervisor, socket.as_ref(), chaos).await
+            executor.on_formed();
+            if socket.is_some() {
+                println!(
+                    "commands for this cluster: ps, logs, down, kill, start, restart, pause, resume, cut, heal, exec"
+                );
+            }
+            self.supervise(&supervisor, &members, chaos).await
         };
-        let ended = tokio::select! {
-            () = stop.requested() => Ok(()),
-            ended = supervised => ended,
-            loss = upkeep.run(&supervisor) => Err(loss),
+        let work = async {
+            let why = tokio::select! {
+                never = commands => match never {},
+                () = executor.down_requested() => "asked by `synod-supervisor down`",
+                ended = supervised => ended.map(|()| "the time of --for is over")?,
+                loss = upkeep.run(&supervisor) => return Err(loss),
+            };
+            supervisor.set_stop_reason(why);
+            Ok(())
         };
+        let ended = supervisor.run_until_stopped(&mut stop, work).await;
 
         let counts = supervisor.counts();
         let killed = supervisor.stop().await;
@@ -146,7 +180,7 @@ impl Up {
     }
 
     /// Starts the processes, behind relays if the user wants them.
-    async fn start(&self, ports: &mut Ports) -> Result<Supervisor> {
+    async fn start(&self, ports: &mut Ports, guests: Guests) -> Result<Supervisor> {
         let mut programs = self.local.programs();
         let mut relays = Relays::default();
         if self.has_relays {
@@ -161,7 +195,7 @@ impl Up {
         let supervisor = Supervisor::start(&self.local, programs, Verbosity::Everything)?;
         let partition = supervisor.state().partition().subscribe();
         let owner = supervisor.clone();
-        relays.start(&partition, move || {
+        relays.start(&partition, guests, move || {
             let fleet = &owner.state().fleet;
             fleet.nodes().filter_map(|node| Some((node, fleet.pid(node)?))).collect()
         });
@@ -172,7 +206,7 @@ impl Up {
     async fn supervise(
         &self,
         supervisor: &Supervisor,
-        socket: Option<&ControlSocket>,
+        members: &MemberTracker,
         chaos: Option<(u64, Chaos)>,
     ) -> Result<()> {
         let local = &self.local;
@@ -183,17 +217,17 @@ impl Up {
         };
         tokio::spawn(announce(supervisor.clone(), local.clone(), format!("synod{flag}")));
 
-        let members = MemberTracker::new(supervisor, &local.cluster);
-        let commands = async {
-            let Some(socket) = socket else { return pending().await };
-            println!(
-                "faults by hand, from another terminal: ps, kill, start, restart, pause, resume, cut, heal"
-            );
-            socket.serve(&Executor::new(supervisor, local, &members, self.has_relays)).await
-        };
+        if self.is_detached {
+            let gateways = if gateway_dir(&local.bin_dir).is_some() { local.gateways().len() } else { 0 };
+            let supervisor = supervisor.clone();
+            tokio::spawn(async move {
+                supervisor.wait_until_ready(gateways).await;
+                detach::report_readiness();
+            });
+        }
+
         tokio::select! {
             never = members.run() => match never {},
-            never = commands => match never {},
             ended = self.run_gateways_and_chaos(supervisor, chaos) => ended,
         }
     }

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 use synod_client::rights::{Access, Rights, RightsChange, Secret};
-use synod_client::{KeyRange, Password};
+use synod_client::{Client, KeyRange, Password};
 use synod_console::eprintln;
 use synod_operator::text;
 use synod_protocol::command::AdminCommand;
@@ -131,11 +131,7 @@ impl User {
             }
             User::Give { user, role } => RightsChange::Give { user, role },
             User::Take { user, role } => RightsChange::Take { user, role },
-            User::Login { required } => {
-                invocation.client().require_login(matches!(required, Switch::On)).await?;
-                eprintln!("done");
-                return Ok(Exit::Ok);
-            }
+            User::Login { required } => Client::login_switch(matches!(required, Switch::On)),
         };
         make(invocation, change).await
     }
@@ -222,8 +218,29 @@ async fn rights(invocation: &Invocation) -> anyhow::Result<Rights> {
 }
 
 async fn make(invocation: &Invocation, change: RightsChange) -> anyhow::Result<Exit> {
+    // The cluster accepts these changes even if they have no effect. It refuses the others.
+    let before = async || invocation.probing_client().rights().await.ok();
+    let no_effect = match &change {
+        RightsChange::Give { user, role } => before().await.and_then(|rights| {
+            rights.users.get(user)?.roles.contains(role).then_some("the user already has this role")
+        }),
+        RightsChange::Grant { role, keys, access } => before().await.and_then(|rights| {
+            (rights.roles.get(role)?.get(keys)? == access).then_some("the role already has this permission")
+        }),
+        RightsChange::RequireLogin { .. } => {
+            before().await.and_then(|rights| rights.login.then_some("login is already on"))
+        }
+        RightsChange::RequireNoLogin => {
+            before().await.and_then(|rights| (!rights.login).then_some("login is already off"))
+        }
+        _ => None,
+    };
+
     invocation.client().change_rights(change).await?;
-    eprintln!("done");
+    match no_effect {
+        Some(why) => eprintln!("nothing to do: {why}"),
+        None => eprintln!("done"),
+    }
     Ok(Exit::Ok)
 }
 

@@ -16,7 +16,7 @@ use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand}
 use rustix::fs::{FileType, fstat};
 use synod_client::{ConnectError, Endpoints};
 use synod_console::cluster::{ClusterFileError, ClusterFlags};
-use synod_console::{duration, fail};
+use synod_console::{ClusterSource, duration, eprintln, fail};
 use synod_protocol::cluster::{Override, Protection, Settings};
 use synod_protocol::tuning::Tuning;
 
@@ -78,13 +78,12 @@ impl Arguments {
     /// Keeps the addresses only if they name the cluster. A flag wins over a variable, and of two
     /// variables the addresses win, unless the command needs the file.
     fn choose_cluster(&mut self, matches: &ArgMatches, needs_file: bool) -> anyhow::Result<()> {
-        let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-        if !is_flag("endpoints") {
-            let file_wins = is_flag("cluster") || (needs_file && self.cluster.cluster.is_some());
-            self.endpoints.take_if(|addresses| addresses.is_empty() || file_wins);
-        } else if is_flag("cluster") {
-            bail!("--cluster and --endpoints both name a cluster; nothing was done; leave one of them out");
+        self.endpoints = ClusterSource::endpoints(matches)?;
+        let is_flag = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
+        if needs_file && !is_flag && self.cluster.cluster.is_some() {
+            self.endpoints = None;
         }
+
         // The supervisor's cluster can't stand in for the file: the addresses may name another.
         if needs_file && self.endpoints.is_some() {
             bail!(admin::NEEDS_FILE);
@@ -187,6 +186,18 @@ pub(crate) fn run() -> ExitCode {
     if let Some(Command::Status(status)) = &mut command {
         status.wait = wait.map(|wait| wait.saturating_sub(began.elapsed()));
     }
+
+    if let Some(command) = &command {
+        command.detach_messages();
+    }
+    // Several local clusters may exist, and the user has named none of them.
+    if arguments.cluster.cluster.is_none()
+        && command.as_ref().is_none_or(Command::is_write)
+        && let Some(file) = &invocation.file
+    {
+        eprintln!("using cluster {:?} of {}", invocation.cluster.name, file.display());
+    }
+
     let ended = runtime.block_on(async {
         let ended = match command {
             Some(command) => command.run(&invocation).await,
@@ -198,6 +209,7 @@ pub(crate) fn run() -> ExitCode {
         exit
     });
     synod_link::host::shut_down(runtime);
+    synod_console::log::flush();
     ended.into()
 }
 
@@ -268,6 +280,22 @@ impl Command {
         }
     }
 
+    /// Keeps a blocked terminal or pipe from stalling a command that runs until it is stopped.
+    fn detach_messages(&self) {
+        match self {
+            Command::Archive(_) | Command::Lock(_) | Command::Watch(_) | Command::Workload(_) => {
+                synod_console::log::detach()
+            }
+            Command::Lease(lease) if lease.keeps() => synod_console::log::detach(),
+            // A candidate's line is a message. An observer prints data, which isn't queued.
+            Command::Elect(_) => {
+                synod_console::log::detach();
+                synod_console::log::detach_stdout();
+            }
+            _ => {}
+        }
+    }
+
     /// Whether the command needs the cluster's own certificate, and not a user's.
     fn is_for_operators(&self) -> bool {
         matches!(self, Command::Archive(_) | Command::Backup(_) | Command::Admin(_))
@@ -276,6 +304,8 @@ impl Command {
     /// Whether the command may have changed something if it is interrupted.
     fn is_write(&self) -> bool {
         match self {
+            Command::User(auth::User::List { .. }) | Command::Role(auth::Role::List { .. }) => false,
+            Command::Lease(lease) if lease.lists() => false,
             Command::Put(_)
             | Command::Delete(_)
             | Command::Txn(_)

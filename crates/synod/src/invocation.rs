@@ -15,6 +15,8 @@ use crate::exit::Usage;
 
 /// Timeout for closing the session. A session that stays open expires by itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest deadline of [`Invocation::probing_client`].
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where commands come from. A prompt or script occupies standard input, so its commands can't read
 /// it.
@@ -53,6 +55,12 @@ impl Invocation {
     pub(crate) fn client(&self) -> Client {
         let connect = || Client::connect(self.cluster.to_cluster(), Options { deadline: self.deadline });
         self.client.get_or_init(connect).with_deadline(self.deadline)
+    }
+
+    /// The client for a read that only decides how a change is reported. Its deadline is short,
+    /// because the change is made even if that read fails.
+    pub(crate) fn probing_client(&self) -> Client {
+        self.client().with_deadline((self.deadline / 5).min(PROBE_TIMEOUT))
     }
 
     /// Standard input, for a command that reads its data there.

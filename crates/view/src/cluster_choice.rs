@@ -1,13 +1,11 @@
-//! Which cluster `synod-view live` watches. The rules are those of the `synod` command: a flag wins
-//! over a variable, of two variables the addresses win, and the user's local cluster comes last.
+//! Which cluster `synod-view live` watches. [`ClusterSource`] has the rules.
 
 use anyhow::{Result, bail};
 use clap::error::ErrorKind;
-use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches};
 use synod_client::Endpoints;
 use synod_console::cluster::{ClusterFileError, ClusterFlags};
-use synod_console::eprintln;
+use synod_console::{ClusterSource, eprintln};
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, printable};
 
@@ -60,15 +58,8 @@ impl Args for ClusterChoice {
 
 impl FromArgMatches for ClusterChoice {
     fn from_arg_matches(matches: &ArgMatches) -> Result<ClusterChoice, Error> {
-        let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-        let mut endpoints = matches.get_one::<String>("endpoints").cloned();
-        if !is_flag("endpoints") {
-            endpoints.take_if(|addresses| addresses.is_empty() || is_flag("cluster"));
-        } else if is_flag("cluster") {
-            let why = "--cluster and --endpoints both name a cluster; leave one of them out";
-            return Err(Error::raw(ErrorKind::ArgumentConflict, why));
-        }
-
+        let endpoints =
+            ClusterSource::endpoints(matches).map_err(|why| Error::raw(ErrorKind::ArgumentConflict, why))?;
         Ok(ClusterChoice { flags: ClusterFlags::from_arg_matches(matches)?, endpoints })
     }
 

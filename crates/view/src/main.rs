@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
-use synod_console::{Shutdown, fail, println};
+use synod_console::{Shutdown, fail, log, println};
 use synod_view::judge::template::{Language, template};
 use synod_view::judge::{JudgeOptions, MANUAL, Role, judge};
 use synod_view::page::Contents;
@@ -90,9 +90,17 @@ fn main() -> ExitCode {
     let flags = Flags::parse();
     // For the judge, 1 means a broken rule.
     let failure = if matches!(flags.command, Command::Judge { .. }) { 2 } else { 1 };
+    if !matches!(flags.command, Command::Judge { .. } | Command::Site { .. } | Command::Template { .. }) {
+        // The page is served whether or not somebody reads the messages.
+        log::detach();
+        log::detach_stdout();
+    }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ended = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(run(flags)));
-    ended.inspect_err(|error| fail("synod-view", error.as_ref())).unwrap_or(failure).into()
+    let code = ended.inspect_err(|error| fail("synod-view", error.as_ref())).unwrap_or(failure);
+    log::flush();
+    code.into()
 }
 
 /// Returns the exit code.

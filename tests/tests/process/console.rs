@@ -1,7 +1,9 @@
 //! Programs as a terminal's user sees them: piped into something that stops reading, interrupted,
 //! given a wrong file, and started as their help says.
 
-use std::io::{BufRead, BufReader, PipeWriter, pipe};
+use std::io::{BufRead, BufReader, PipeWriter, Write, pipe};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -71,27 +73,88 @@ fn ends_quietly(command: &mut Command) {
     assert!(status.code().is_some_and(|code| code != 101), "{command:?}: {status}");
 }
 
+/// A program whose messages nobody reads. It is killed when this is dropped.
+struct Unattended {
+    child: Child,
+    _reader: Option<UnixStream>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Reader {
+    Gone,
+    Blocked,
+}
+
+impl Unattended {
+    fn start(command: &mut Command, reader: Reader) -> Unattended {
+        let (mut output, other_end) = UnixStream::pair().unwrap();
+        output.set_nonblocking(true).unwrap();
+        while output.write(&[0; 1024]).is_ok() {}
+        output.set_nonblocking(false).unwrap();
+
+        let _reader = (reader == Reader::Blocked).then_some(other_end);
+        let output = OwnedFd::from(output);
+        let child =
+            command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
+        Unattended { child, _reader }
+    }
+}
+
+impl Drop for Unattended {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
 #[tokio::test]
-async fn a_supervisor_that_nobody_reads_stops_its_processes() {
-    let daemons = Daemons::prepare("unread-supervisor", (3, 1, 1), "");
-    let mut supervisor = command("synod-supervisor");
-    let data = daemons.folder.join("data");
-    supervisor
-        .args(["chaos", "--interval-ms", "200", "--cluster"])
-        .arg(&daemons.file)
-        .arg("--data-dir")
-        .arg(&data);
-    let mut child = supervisor.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
-    let read = tokio::task::spawn_blocking(move || {
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap().contains("killed")), "nothing was killed");
-        drop(lines);
-        // Nobody reads the line about the next kill.
-        child.wait().unwrap()
-    });
-    assert_eq!(read.await.unwrap().code(), Some(0), "stopped as asked");
-    let timeline = std::fs::read_to_string(data.join("timeline.jsonl")).unwrap();
-    assert!(timeline.lines().last().unwrap().contains("\"event\":\"stopped\""), "{timeline}");
+async fn long_running_programs_go_on_when_nobody_reads_their_messages() {
+    for reader in [Reader::Gone, Reader::Blocked] {
+        let daemons = Daemons::prepare("unread", (3, 1, 1), "");
+        let start = |program, line: &str| {
+            Unattended::start(
+                command(program)
+                    .args(line.split(' '))
+                    .env("SYNOD_CLUSTER", &daemons.file)
+                    .env("SYNOD_DEADLINE_MS", "30s")
+                    .current_dir(&daemons.folder),
+                reader,
+            )
+        };
+        let timeline =
+            || std::fs::read_to_string(daemons.folder.join("data/timeline.jsonl")).unwrap_or_default();
+        let restarts = || timeline().matches("restarted").count();
+        let mut supervisor =
+            start("synod-supervisor", "chaos --interval-ms 200 --downtime-ms 50 --data-dir data");
+        daemons.wait_for("a restart", async |_| (restarts() > 0).then_some(())).await;
+
+        let ports = synod_tests::Block::claim();
+        let address = ports.addresses().next().unwrap();
+        let mut gateway = start("synod-gateway", &format!("--listen {address}"));
+        let mut archive = start("synod", "archive archive");
+        let mut candidate = start("synod", "elect election me");
+        let _lock = start("synod", "lock lock -- touch locked");
+        daemons.wait_for("the lock", async |_| daemons.folder.join("locked").metadata().ok()).await;
+        daemons.wait_for("the archive", async |_| daemons.folder.join("archive").metadata().ok()).await;
+        daemons.wait_for("the gateway", async |_| std::net::TcpStream::connect(&address).ok()).await;
+
+        for service in [&supervisor, &gateway, &archive] {
+            synod_tests::signal(service.child.id(), Signal::HUP);
+        }
+        let before = restarts();
+        daemons.wait_for("more restarts", async |_| (restarts() > before + 1).then_some(())).await;
+        for (name, program) in
+            [("gateway", &mut gateway), ("archive", &mut archive), ("elect", &mut candidate)]
+        {
+            assert_eq!(program.child.try_wait().unwrap(), None, "{name}");
+        }
+
+        interrupt(&supervisor.child);
+        assert_eq!(supervisor.child.wait().unwrap().code(), Some(0), "stopped as asked");
+        let last = timeline().lines().last().unwrap().to_string();
+        assert!(last.contains("\"event\":\"stopped\"") && last.contains("SIGINT"), "{last}");
+    }
 }
 
 #[tokio::test]

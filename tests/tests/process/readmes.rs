@@ -20,6 +20,8 @@ const NOT_RUN: &str = "<!-- not run: ";
 const NEEDS: &str = "<!-- needs: ";
 pub(crate) const README: &str = include_str!("../../../README.md");
 const INSTALL: &str = include_str!("../../../deploy/docs/install.md");
+/// A test of its own runs this page, and checks what its commands print.
+const LEARN: &str = include_str!("../../../deploy/docs/learn.md");
 /// The link to the cluster that the manual's examples use, and the heading that it leads to.
 const BY_HAND: (&str, &str) = ("(install.md#start-a-cluster-by-hand)", "Start a cluster by hand\n");
 
@@ -141,10 +143,22 @@ pub(crate) fn run(name: &str, page: &str) {
     // Stop everything that the page has started and left running.
     let group = Pid::from_raw(shell.id() as i32).unwrap();
     let _all_gone = kill_process_group(group, Signal::KILL);
+    stop_detached_supervisors(&folder);
     let printed = std::fs::read_to_string(folder.join("page.log")).unwrap();
     assert!(ended.success(), "{name}: {ended}; in {}:\n{printed}", folder.display());
     // A supervisor's daemons may still write while they end.
     let _left = std::fs::remove_dir_all(folder);
+}
+
+/// A detached supervisor has left the shell's process group, so its socket must lead to it.
+fn stop_detached_supervisors(folder: &Path) {
+    if folder.join("supervisor.sock").exists() && folder.join("logs/supervisor.log").exists() {
+        synod_tests::command("synod-supervisor").args(["down", "--data-dir"]).arg(folder).output().unwrap();
+    }
+    let entries = folder.read_dir().into_iter().flatten().flatten();
+    for entry in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
+        stop_detached_supervisors(&entry.path());
+    }
 }
 
 /// The pages in and below `folder`, without build output and version control.
@@ -174,8 +188,8 @@ pub(crate) fn from_nothing(name: &str, first: &str) {
     static TAKEN: OnceLock<Option<TcpListener>> = OnceLock::new();
     TAKEN.get_or_init(|| TcpListener::bind("127.0.0.1:7303").ok());
     let [_, up, put, get] = installed()[..] else { panic!("the README has other than four commands") };
-    let ready = "until grep -q ^ready: up.log; do kill -0 $!; sleep 0.1; done";
-    let checks = "[ $(synod get greeting) = hello ]\nkill $!\nwait $!";
+    let ready = "grep -q ^ready: up.log";
+    let checks = "[ $(synod get greeting) = hello ]\nsynod-supervisor down | grep 'is stopped'";
     let before =
         "mkdir elsewhere; cd elsewhere; exec >up.log; export URL=file:///synod SYNOD_DEADLINE_MS=30s";
     run(name, &["```sh", before, first, up, ready, put, get, checks, "```"].join("\n"));
@@ -221,13 +235,26 @@ fn every_page_does_what_it_says() {
     assert!(pages.len() > 10, "the walk found only {pages:?}");
     for path in pages {
         let page = std::fs::read_to_string(&path).unwrap();
-        if page == THREE_HOSTS {
+        if page == THREE_HOSTS || page == LEARN {
             continue;
         }
         let first = if page.contains(BY_HAND.0) { by_hand() } else { "" };
         let name = path.strip_prefix(project).unwrap().to_str().unwrap().replace('/', "-");
         run(&name, &format!("{first}\n{page}"));
     }
+}
+
+#[test]
+fn only_the_majority_of_a_partition_serves_its_clients() {
+    let before = r#"```sh
+        PATH=$PWD/target/quick:$PATH
+        exec >printed
+    ```"#;
+    let checks = r#"```sh
+        cat printed >&2
+        tr -d '\n' <printed | grep -E 'no writeno readtea.*healed.*(coffeecoffee|water)cluster'
+    ```"#;
+    run("learn", &[before, LEARN, checks].join("\n"));
 }
 
 #[test]

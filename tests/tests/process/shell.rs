@@ -30,3 +30,13 @@ fn nothing_that_a_lock_has_started_outlives_it() {
 fn habits_from_other_tools_work_or_get_a_tip() {
     run("shell-habits", include_str!("shell/habits.sh"));
 }
+
+#[test]
+fn the_supervisors_commands_act_on_the_cluster_that_synod_uses() {
+    run("shell-supervisor", include_str!("shell/supervisor.sh"));
+}
+
+#[test]
+fn a_change_without_effect_is_reported_as_such() {
+    run("shell-effects", include_str!("shell/effects.sh"));
+}

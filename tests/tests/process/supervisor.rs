@@ -3,6 +3,7 @@
 
 mod by_hand;
 mod changes;
+mod starved;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -33,7 +34,7 @@ impl Supervisor {
         Supervisor { child, printed, data_dir }
     }
 
-    async fn ready(daemons: &Daemons, arguments: &[&str]) -> Supervisor {
+    pub(crate) async fn ready(daemons: &Daemons, arguments: &[&str]) -> Supervisor {
         let supervisor = Supervisor::start(daemons, arguments);
         supervisor.prints(daemons, "ready: ").await;
         supervisor
@@ -44,7 +45,7 @@ impl Supervisor {
     }
 
     /// Runs a command beside it, which must exit with `code` and print `words`.
-    async fn control(&self, line: &str, code: i32, words: &str) -> String {
+    pub(crate) async fn control(&self, line: &str, code: i32, words: &str) -> String {
         let mut control = command("synod-supervisor");
         control.args(line.split(' ')).arg("--data-dir").arg(&self.data_dir);
         let output = tokio::task::spawn_blocking(move || control.output()).await.unwrap().unwrap();

@@ -55,6 +55,10 @@ impl From<TraceReply> for Health {
     }
 }
 
+fn in_days(days: u64) -> String {
+    format!("{days} day{}", if days == 1 { "" } else { "s" })
+}
+
 /// The lines of `synod status` that summarize the health of all processes that answered.
 pub(super) struct Summary<'a>(pub(super) &'a ClusterStatus, pub(super) &'a Diagnosis);
 
@@ -77,7 +81,7 @@ impl Display for Summary<'_> {
         match ends.first() {
             Some((end, id)) => {
                 let when = match end.checked_sub(now) {
-                    Some(left_s) => format!("ends in {} days", left_s / DAY_S),
+                    Some(left_s) => format!("ends in {}", in_days(left_s / DAY_S)),
                     None => "has expired".into(),
                 };
                 let links =
@@ -91,7 +95,7 @@ impl Display for Summary<'_> {
             ending.entry(end.checked_sub(now).map(|left| left / DAY_S)).or_default().push(owner);
         }
         for (days, owner) in ending {
-            let when = days.map_or("have expired".into(), |days| format!("end in {days} days"));
+            let when = days.map_or("have expired".into(), |days| format!("end in {}", in_days(days)));
             let advice = "renew them with `synod admin certificates`, or with whatever else issued them, and copy them. \
                           A process's log names the certificate or authority";
             writeln!(f, "warning    these certificates {when}: {}; {advice}", owner.join(", "))?;
@@ -105,5 +109,13 @@ impl Display for Summary<'_> {
             writeln!(f, "disks      {syncs}least room {gib:.1} GiB ({full})")?;
         }
         self.1.write_memory(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn one_day_is_singular() {
+        assert_eq!([0, 1, 2].map(super::in_days), ["0 days", "1 day", "2 days"]);
     }
 }

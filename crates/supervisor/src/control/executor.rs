@@ -7,16 +7,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use synod_protocol::NodeId;
 use synod_protocol::message::Status;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::time::timeout;
 
-use super::process_table::process_table;
+use super::process_table::{process_json, process_table};
 use super::request::Request;
 use crate::fault::kill::Kill;
 use crate::fault::pause::Pause;
 use crate::fault::{Fault, names, names_with_verb};
-use crate::local_cluster::LocalCluster;
-use crate::network::Partition;
+use crate::local_cluster::{LocalCluster, ProcessStat};
+use crate::network::{Guests, Partition};
 use crate::supervision::{ClusterState, Hold, MemberTracker, Supervisor, Tolerance, serves};
 use crate::timeline::Notice;
 
@@ -28,12 +28,20 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that a fault by hand waits for the victims of chaos to answer again.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time that `ps` waits for the formation, before it shows a cluster that isn't formed.
+const PS_FORMATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time that a fault waits for the formation, which needs every acceptor.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(45);
+
 /// Acts on a supervised cluster for its user.
 pub(crate) struct Executor<'a> {
     supervisor: &'a Supervisor,
     local: &'a LocalCluster,
     members: &'a MemberTracker,
     has_relays: bool,
+    guests: Guests,
+    is_formed: watch::Sender<bool>,
+    down: Notify,
     turn: Mutex<()>,
 }
 
@@ -43,16 +51,90 @@ impl<'a> Executor<'a> {
         local: &'a LocalCluster,
         members: &'a MemberTracker,
         has_relays: bool,
+        guests: Guests,
     ) -> Self {
-        Executor { supervisor, local, members, has_relays, turn: Mutex::new(()) }
+        Executor {
+            supervisor,
+            local,
+            members,
+            has_relays,
+            guests,
+            is_formed: watch::Sender::new(false),
+            down: Notify::new(),
+            turn: Mutex::new(()),
+        }
     }
 
-    /// Returns what has happened, and what the cluster can still bear.
-    pub(super) async fn execute(&self, request: Request) -> Result<String> {
-        // `ps` changes nothing, and so doesn't wait for a slow start.
-        let _turn = match request {
-            Request::Ps => None,
-            _ => Some(self.turn.lock().await),
+    /// Admits the requests that need a formed cluster.
+    pub(crate) fn on_formed(&self) {
+        self.is_formed.send_replace(true);
+    }
+
+    /// Completes when the user asks for `down`.
+    pub(crate) async fn down_requested(&self) {
+        self.down.notified().await;
+    }
+
+    /// Carries out the request of the process `sender`, and returns the reply.
+    pub(super) async fn execute(&self, request: Request, sender: Option<ProcessStat>) -> Result<String> {
+        let _turn = self.prepare(&request).await?;
+        let cluster = format!("cluster {:?} in {}", self.local.cluster.name, self.local.data_dir.display());
+
+        let done = match &request {
+            Request::Ps => {
+                let tolerance = Tolerance::ask(self.supervisor).await;
+                return Ok(format!("{}{tolerance}", process_table(&self.supervisor.state(), self.local)));
+            }
+            Request::PsJson => return Ok(process_json(&self.supervisor.state(), self.local)?),
+            Request::Down => {
+                self.down.notify_one();
+                return Ok(cluster);
+            }
+            Request::Place(name) => return self.place(name, sender).await,
+            Request::Kill(names) => self.kill(&self.resolve(names).await?).await,
+            Request::Start(names) => {
+                self.start(&self.resolve_held(&self.expand_all(names, is_paused), Hold::Killed).await?)
+                    .await?
+            }
+            Request::Restart(names) => self.restart(&self.resolve(names).await?).await?,
+            Request::Pause(names) => {
+                self.pause(&self.resolve(&self.expand_all(names, stays_down)).await?).await?
+            }
+            Request::Resume(names) => {
+                self.resume(&self.resolve_held(&self.expand_all(names, stays_down), Hold::Paused).await?)
+                    .await?
+            }
+            Request::Cut(names) => self.cut(&self.resolve(names).await?)?,
+            Request::Heal => self.heal(),
+        };
+
+        let tolerance = Tolerance::ask(self.supervisor).await;
+        let what = format!("{done}; {tolerance}");
+        self.supervisor.notice(&Notice::ByHand { what: what.clone() });
+
+        let sides = if matches!(request, Request::Cut(_)) { self.describe_sides() } else { String::new() };
+        Ok(format!("{what} ({cluster}){sides}"))
+    }
+
+    /// Waits until `request` can be carried out. A fault holds the returned lock meanwhile.
+    async fn prepare(&self, request: &Request) -> Result<Option<MutexGuard<'_, ()>>> {
+        let is_formed_within = async |limit| {
+            timeout(limit, self.is_formed.subscribe().wait_for(|is_formed| *is_formed)).await.is_ok()
+        };
+        let turn = match request {
+            Request::Down | Request::Place(_) => return Ok(None),
+            // `ps` changes nothing, and so doesn't wait for a slow start.
+            Request::Ps | Request::PsJson => {
+                is_formed_within(PS_FORMATION_TIMEOUT).await;
+                None
+            }
+            _ => {
+                ensure!(
+                    is_formed_within(FORMATION_TIMEOUT).await,
+                    "the cluster isn't formed yet; nothing was done; see `ps` and `logs`"
+                );
+                Some(self.turn.lock().await)
+            }
         };
         self.members.refresh().await;
         self.supervisor.wait_for(|state| state.has_polled_all().then_some(())).await;
@@ -61,25 +143,64 @@ impl<'a> Executor<'a> {
         if matches!(request, Request::Kill(_) | Request::Pause(_) | Request::Cut(_)) {
             self.end_random_kills().await;
         }
+        Ok(turn)
+    }
 
-        let done = match request {
-            Request::Ps => {
-                let tolerance = Tolerance::ask(self.supervisor).await;
-                return Ok(format!("{}{tolerance}", process_table(&self.supervisor.state(), self.local)));
-            }
-            Request::Kill(names) => self.kill(&self.resolve(&names).await?).await,
-            Request::Start(names) => self.start(&self.resolve_held(&names, Hold::Killed).await?).await?,
-            Request::Restart(names) => self.restart(&self.resolve(&names).await?).await?,
-            Request::Pause(names) => self.pause(&self.resolve(&names).await?).await?,
-            Request::Resume(names) => self.resume(&self.resolve_held(&names, Hold::Paused).await?).await?,
-            Request::Cut(names) => self.cut(&self.resolve(&names).await?)?,
-            Request::Heal => self.heal(),
+    async fn place(&self, name: &str, sender: Option<ProcessStat>) -> Result<String> {
+        let [node] = self.resolve(&[name.into()]).await?[..] else {
+            bail!("name one process; nothing was done")
         };
+        let sender = sender.context("the supervisor can't see this process in /proc; nothing was done")?;
+        self.guests.place(sender, node);
+        Ok(self.supervisor.state().cluster_file().display().to_string())
+    }
 
-        let tolerance = Tolerance::ask(self.supervisor).await;
-        let what = format!("{done}; {tolerance}");
-        self.supervisor.notice(&Notice::ByHand { what: what.clone() });
-        Ok(what)
+    fn sides(&self) -> BTreeSet<Vec<NodeId>> {
+        let state = self.supervisor.state();
+        let members = Vec::from_iter(state.members().nodes().map(|(node, _)| node));
+        state.partition().borrow().sides(&members)
+    }
+
+    /// A line for each side, with the command that places a client there.
+    fn describe_sides(&self) -> String {
+        let exec = format!("synod-supervisor exec --data-dir {}", self.local.data_dir.display());
+        let line =
+            |side: &Vec<NodeId>| format!("\n  a client beside {}: {exec} {} COMMAND", names(side), side[0]);
+        self.sides().iter().map(line).collect()
+    }
+
+    /// Replaces the name `all` with the supervised members, except those that the command would
+    /// refuse. If it would refuse them all, they stay, so that the user learns why.
+    fn expand_all(&self, typed: &[String], is_unfit: fn(&ClusterState, NodeId) -> bool) -> Vec<String> {
+        let state = self.supervisor.state();
+        let mut all = Vec::from_iter(state.fleet.nodes().filter(|node| state.is_supervised(*node)));
+        if !all.iter().all(|node| is_unfit(&state, *node)) {
+            all.retain(|node| !is_unfit(&state, *node));
+        }
+
+        let expand = |name: &String| {
+            if name.trim() == "all" {
+                all.iter().map(NodeId::to_string).collect()
+            } else {
+                vec![name.clone()]
+            }
+        };
+        typed.iter().flat_map(expand).collect()
+    }
+
+    /// Says which of `nodes` a command is about to change, and which of them it leaves as they are.
+    fn describe(
+        &self,
+        nodes: &[NodeId],
+        changes: fn(&ClusterState, NodeId) -> bool,
+        done: &str,
+        otherwise: &str,
+    ) -> String {
+        let state = self.supervisor.state();
+        let (changed, unchanged): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| changes(&state, **node));
+        let groups =
+            [(changed, done), (unchanged, otherwise)].into_iter().filter(|(group, _)| !group.is_empty());
+        Vec::from_iter(groups.map(|(group, what)| format!("{} {what}", names_with_verb(&group)))).join("; ")
     }
 
     /// Starts what chaos has killed, and waits for it.
@@ -118,6 +239,7 @@ impl<'a> Executor<'a> {
 
     /// The supervisor's processes with these names.
     async fn resolve(&self, typed: &[String]) -> Result<Vec<NodeId>> {
+        let typed = self.expand_all(typed, |_, _| false);
         let own = Vec::from_iter(self.supervisor.state().fleet.nodes());
         let members = self.supervisor.state().members();
         let known = || members.nodes().map(|(node, _)| node).chain(own.iter().copied());
@@ -132,7 +254,7 @@ impl<'a> Executor<'a> {
                 }
                 _ => known().find(|node| node.to_string() == name).with_context(|| {
                     format!(
-                        "no process is called {name:?}; nothing was done; there are `leader`, {}",
+                        "no process is called {name:?}; nothing was done; there are `all`, `leader`, {}",
                         names(&own)
                     )
                 })?,
@@ -157,22 +279,21 @@ impl<'a> Executor<'a> {
     }
 
     async fn kill(&self, nodes: &[NodeId]) -> String {
+        let done = self.describe(nodes, |state, node| state.fleet.is_up(node), "killed", "down already");
         self.hold(nodes, Some(Hold::Killed));
-        let mut kill = Kill::new(self.supervisor, nodes.to_vec());
-        kill.begin().await;
-        kill.to_string()
+        Kill::new(self.supervisor, nodes.to_vec()).begin().await;
+        done
     }
 
     async fn start(&self, nodes: &[NodeId]) -> Result<String> {
         self.refuse(nodes, is_paused, "paused; nothing was done; use `resume` or `restart`")?;
-        let were_up = nodes.iter().all(|node| self.supervisor.state().fleet.is_up(*node));
+        let done = self.describe(nodes, |state, node| !state.fleet.is_up(node), "started", "up already");
 
         self.hold(nodes, None);
         Kill::new(self.supervisor, nodes.to_vec()).end().await;
         self.wait_for_answers(nodes).await?;
 
-        let done = if were_up { "up already" } else { "started" };
-        Ok(format!("{} {done}{}", names_with_verb(nodes), self.caveats(nodes)))
+        Ok(format!("{done}{}", self.caveats(nodes)))
     }
 
     /// Why some of these processes are of no use, although they run.
@@ -202,27 +323,27 @@ impl<'a> Executor<'a> {
         Kill::new(self.supervisor, nodes.to_vec()).end().await;
         self.wait_for_all(nodes, |state, node| state.fleet.is_up(node)).await?;
 
+        let done = self.describe(nodes, |state, node| !is_paused(state, node), "paused", "paused already");
         self.hold(nodes, Some(Hold::Paused));
-        let mut pause = Pause::new(self.supervisor, nodes.to_vec());
-        pause.begin().await;
+        Pause::new(self.supervisor, nodes.to_vec()).begin().await;
         self.wait_for_all(nodes, |state, node| state.fleet.pid(node).is_some_and(is_stopped)).await?;
-        Ok(pause.to_string())
+        Ok(done)
     }
 
     async fn resume(&self, nodes: &[NodeId]) -> Result<String> {
         self.refuse(nodes, stays_down, "down; nothing was done; use `start`")?;
-        let were_paused = nodes.iter().any(|node| is_paused(&self.supervisor.state(), *node));
+        let done = self.describe(nodes, is_paused, "resumed", "not paused");
 
         self.hold(nodes, None);
         Pause::new(self.supervisor, nodes.to_vec()).end().await;
         self.wait_for_answers(nodes).await?;
-        Ok(format!("{} {}", names_with_verb(nodes), if were_paused { "resumed" } else { "not paused" }))
+        Ok(done)
     }
 
     fn cut(&self, nodes: &[NodeId]) -> Result<String> {
         ensure!(
             self.has_relays,
-            "a cut needs relays; nothing was done; stop the supervisor, and start it again with --relays, which keeps the data"
+            "a cut needs relays; nothing was done; run `down`, and start it again with --relays, which keeps the data"
         );
         let members = Vec::from_iter(self.supervisor.state().members().nodes().map(|(node, _)| node));
         self.refuse(
@@ -236,8 +357,10 @@ impl<'a> Executor<'a> {
             "these are all members, so there is no other side; nothing was done"
         );
 
+        let before = self.sides();
         self.supervisor.state().partition().send_modify(|partition| partition.cut(nodes));
-        Ok(format!("{} cut off from the rest", names_with_verb(nodes)))
+        let already = if self.sides() == before { " already" } else { "" };
+        Ok(format!("{} cut off from the rest{already}", names_with_verb(nodes)))
     }
 
     fn heal(&self) -> String {
@@ -309,6 +432,5 @@ fn stays_down(state: &ClusterState, node: NodeId) -> bool {
 
 /// Whether SIGSTOP has taken effect.
 fn is_stopped(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['T', 't']))
+    ProcessStat::read(pid).is_some_and(|process| process.is_stopped)
 }

@@ -2,43 +2,96 @@
 
 use std::path::Path;
 
+use serde::Serialize;
 use synod_protocol::NodeId;
 use synod_protocol::message::Status;
 
 use crate::local_cluster::LocalCluster;
 use crate::supervision::{ClusterState, Hold, serves};
 
+/// One process. Its fields are those of `ps --output json`.
+#[derive(Serialize)]
+struct Row {
+    id: String,
+    pid: Option<u32>,
+    state: &'static str,
+    cut_off: bool,
+    supervised: bool,
+    restarts: Option<u64>,
+    address: String,
+    log: Option<String>,
+}
+
+impl Row {
+    fn columns(self) -> [String; 5] {
+        let cut = if self.cut_off { ", cut off" } else { "" };
+        let foreign = if self.supervised { "" } else { ", not supervised" };
+        [
+            self.id,
+            or_dash(self.pid),
+            format!("{}{cut}{foreign}", self.state),
+            or_dash(self.restarts),
+            or_dash(self.log),
+        ]
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or("-".into(), |value| value.to_string())
+}
+
 /// A row for each process and each other member.
-pub(super) fn process_table(state: &ClusterState, local: &LocalCluster) -> String {
-    let mut rows = vec![["id", "pid", "state", "restarts", "log"].map(String::from)];
-    let mut add = |id: String, pid: Option<u32>, state: String, restarts: u64, log: &Path| {
-        // A process goes on writing to a deleted log, and this path leads there.
-        let log = match pid {
-            Some(pid) if !log.exists() => format!("/proc/{pid}/fd/2"),
-            _ => log.display().to_string(),
-        };
-        rows.push([id, pid.map_or("-".into(), |pid| pid.to_string()), state, restarts.to_string(), log]);
+fn rows(state: &ClusterState, local: &LocalCluster) -> Vec<Row> {
+    // A process goes on writing to a deleted log, and this path leads there.
+    let log = |pid: Option<u32>, log: &Path| match pid {
+        Some(pid) if !log.exists() => format!("/proc/{pid}/fd/2"),
+        _ => log.display().to_string(),
     };
 
-    for node in state.fleet.nodes() {
-        let cut = if state.partition().borrow().names(node) { ", cut off" } else { "" };
-        let condition = format!("{}{cut}", condition(state, node));
-        add(
-            node.to_string(),
-            state.fleet.pid(node),
-            condition,
-            state.fleet.restarts(node),
-            &local.log_of(node),
-        );
-    }
-    for gateway in state.gateways().values() {
-        let condition = if gateway.pid.is_some() { "up" } else { "restarting" };
-        add("gateway".into(), gateway.pid, condition.into(), gateway.starts - 1, &local.gateway_log());
-    }
-    for (node, _) in state.members().nodes().filter(|(node, _)| !state.is_supervised(*node)) {
-        let condition = format!("{}, not supervised", service(state, node));
-        rows.push([node.to_string(), "-".into(), condition, "-".into(), "-".into()]);
-    }
+    let daemons = state.fleet.nodes().map(|node| Row {
+        id: node.to_string(),
+        pid: state.fleet.pid(node),
+        state: condition(state, node),
+        cut_off: state.partition().borrow().names(node),
+        supervised: true,
+        restarts: Some(state.fleet.restarts(node)),
+        address: local.cluster.address(node).unwrap_or_default().into(),
+        log: Some(log(state.fleet.pid(node), &local.log_of(node))),
+    });
+    let gateways = state.gateways().iter().map(|(address, gateway)| Row {
+        id: "gateway".into(),
+        pid: gateway.pid,
+        state: if gateway.pid.is_some() { "up" } else { "restarting" },
+        cut_off: false,
+        supervised: true,
+        restarts: Some(gateway.starts - 1),
+        address: address.clone(),
+        log: Some(log(gateway.pid, &local.gateway_log())),
+    });
+    let members = state.members();
+    let others = members.nodes().filter(|(node, _)| !state.is_supervised(*node)).map(|(node, address)| Row {
+        id: node.to_string(),
+        pid: None,
+        state: service(state, node),
+        cut_off: false,
+        supervised: false,
+        restarts: None,
+        address: address.into(),
+        log: None,
+    });
+    daemons.chain(gateways).chain(others).collect()
+}
+
+/// The rows as JSON lines.
+pub(super) fn process_json(state: &ClusterState, local: &LocalCluster) -> serde_json::Result<String> {
+    let lines: Result<Vec<_>, _> = rows(state, local).iter().map(serde_json::to_string).collect();
+    Ok(lines?.join("\n"))
+}
+
+/// The rows in aligned columns.
+pub(super) fn process_table(state: &ClusterState, local: &LocalCluster) -> String {
+    let heading = ["id", "pid", "state", "restarts", "log"].map(String::from);
+    let rows = Vec::from_iter([heading].into_iter().chain(rows(state, local).into_iter().map(Row::columns)));
 
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let [ids, pids, states] = [0, 1, 2].map(width);

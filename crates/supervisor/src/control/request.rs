@@ -14,6 +14,10 @@ pub(super) enum Request {
     Resume(Vec<String>),
     Cut(Vec<String>),
     Heal,
+    PsJson,
+    Down,
+    /// Places the sender's process beside a member. The reply is the path of the cluster file.
+    Place(String),
 }
 
 /// The text to print, or the error.

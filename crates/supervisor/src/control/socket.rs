@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::executor::Executor;
 use super::request::{Reply, Request};
+use crate::local_cluster::ProcessStat;
 
 /// Bytes of a request that are read, at most.
 const MAX_REQUEST_BYTES: u64 = 64 << 10;
@@ -132,12 +133,17 @@ async fn answer(mut stream: UnixStream, executor: &Executor<'_>) -> io::Result<(
     (&mut stream).take(MAX_REQUEST_BYTES).read_to_end(&mut bytes).await?;
 
     let reply: Reply = match serde_json::from_slice(&bytes) {
-        Ok(request) => executor.execute(request).await.map_err(|error| format!("{error:#}")),
+        Ok(request) => executor.execute(request, peer(&stream)).await.map_err(|error| format!("{error:#}")),
         Err(error) => {
             Err(format!("the running supervisor doesn't know this request ({error}); nothing was done"))
         }
     };
     stream.write_all(&serde_json::to_vec(&reply)?).await
+}
+
+/// The process at the other end, unless it is hidden in another PID namespace.
+pub(super) fn peer(stream: &UnixStream) -> Option<ProcessStat> {
+    ProcessStat::read(stream.peer_cred().ok()?.pid()?.try_into().ok()?)
 }
 
 /// Sends a request, and waits until the supervisor has carried it out.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `a1/`, `l1/` | an acceptor's journal; a learner's state |
 //! | `logs/a1.log` | a process's output |
+//! | `logs/supervisor.log` | the output of a detached supervisor |
 //! | `timeline.jsonl` | the supervisor's events |
 //! | `supervisor.sock` | the socket for faults by hand |
 //! | `forming` | present until formation has finished |

@@ -49,7 +49,7 @@ pub enum LayoutError {
     /// Other processes use the cluster's ports.
     #[error(
         "addresses of cluster file {} can't be listened on:\n{taken}nothing was started; if that is an earlier cluster, stop its supervisor \
-         (Ctrl-C there); `ss -ltnp` names the process behind a port; or copy the cluster file and give it other ports (--cluster)",
+         (`synod-supervisor down`); `ss -ltnp` names the process behind a port; or copy the cluster file and give it other ports (--cluster)",
         path.display()
     )]
     Ports {

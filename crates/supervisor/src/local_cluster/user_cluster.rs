@@ -37,8 +37,9 @@ impl UserCluster {
         let shown = directory.display();
         let claim =
             local_cluster::claim(&directory).with_context(|| format!("cannot make {shown}; {advice}"))?;
-        let claim = claim
-            .with_context(|| format!("the cluster in {shown} runs already; {advice} for a second one"))?;
+        let claim = claim.with_context(|| {
+            format!("the cluster in {shown} runs already; {advice} for a second one, or stop it with `down`")
+        })?;
         let file = directory.join(FILE);
         let mut ports = Ports::default();
         if !file.exists() {

@@ -10,6 +10,8 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use super::guests::Guests;
+
 /// The kernel's table may skip a socket while others come and go, so it is read this often.
 const ATTEMPTS: usize = 3;
 
@@ -23,7 +25,8 @@ pub(super) struct Ends {
 /// Who has dialed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Caller {
-    Daemon(NodeId),
+    /// A member's daemon, or a client that was placed beside it.
+    Member(NodeId),
     /// Any other process.
     Client,
 }
@@ -34,6 +37,7 @@ pub(super) type Pids = BTreeMap<NodeId, u32>;
 /// Looks up callers. Reading the table takes milliseconds, so all who wait share one reading.
 pub(super) struct Callers {
     pids: Box<dyn Fn() -> Pids + Send + Sync>,
+    guests: Guests,
     table: Mutex<Table>,
 }
 
@@ -43,9 +47,9 @@ struct Table {
 }
 
 impl Callers {
-    pub(super) fn new(pids: impl Fn() -> Pids + Send + Sync + 'static) -> Callers {
+    pub(super) fn new(guests: Guests, pids: impl Fn() -> Pids + Send + Sync + 'static) -> Callers {
         let table = Table { begun_at: Instant::now(), callers: BTreeMap::new() };
-        Callers { pids: Box::new(pids), table: Mutex::new(table) }
+        Callers { pids: Box::new(pids), guests, table: Mutex::new(table) }
     }
 
     /// None if the caller has closed its socket.
@@ -57,7 +61,11 @@ impl Callers {
             if table.begun_at <= stale_until {
                 let begun_at = Instant::now();
                 let pids = (self.pids)();
-                *table = Table { begun_at, callers: spawn_blocking(move || read_table(&pids)).await.ok()? };
+                let guests = self.guests.clone();
+                *table = Table {
+                    begun_at,
+                    callers: spawn_blocking(move || read_table(&pids, &guests)).await.ok()?,
+                };
             }
             if let Some(caller) = table.callers.get(&ends) {
                 return Some(*caller);
@@ -68,14 +76,17 @@ impl Callers {
     }
 }
 
-fn read_table(pids: &Pids) -> BTreeMap<Ends, Caller> {
+fn read_table(pids: &Pids, guests: &Guests) -> BTreeMap<Ends, Caller> {
+    let mut members = guests.members();
+    members.extend(pids.iter().map(|(node, pid)| (*pid, *node)));
+
     // The owners come first: a socket that a daemon closes in between must not pass for a client's.
-    let owners = pids.iter().flat_map(|(node, pid)| sockets_of(*pid).map(|inode| (inode, *node)));
+    let owners = members.iter().flat_map(|(pid, node)| sockets_of(*pid).map(|inode| (inode, *node)));
     let owners = BTreeMap::from_iter(owners);
 
     let text = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let sockets = text.iter().flat_map(|text| text.lines()).filter_map(parse_socket);
-    let caller = |inode| owners.get(&inode).copied().map_or(Caller::Client, Caller::Daemon);
+    let caller = |inode| owners.get(&inode).copied().map_or(Caller::Client, Caller::Member);
     sockets.map(|(ends, inode)| (ends, caller(inode))).collect()
 }
 

@@ -21,6 +21,13 @@ impl Partition {
         self.0.iter().any(|side| side.contains(&one) != side.contains(&other))
     }
 
+    /// The groups of `nodes` that still reach each other.
+    pub(crate) fn sides(&self, nodes: &[NodeId]) -> BTreeSet<Vec<NodeId>> {
+        let side_of =
+            |one: &NodeId| nodes.iter().copied().filter(|other| !self.separates(*one, *other)).collect();
+        nodes.iter().map(side_of).collect()
+    }
+
     /// Whether a cut has named `node`.
     pub(crate) fn names(&self, node: NodeId) -> bool {
         self.0.iter().any(|side| side.contains(&node))

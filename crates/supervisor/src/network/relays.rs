@@ -3,20 +3,33 @@
 //!
 //! The torture gives each caller proxies of its own, and a roster of addresses that lead nowhere.
 //! That doesn't suit a cluster that was formed earlier, or whose clients learn the addresses from
-//! the roster. So a relay finds out who calls. Clients reach both sides of a partition.
+//! the roster. So a relay finds out who calls. A client reaches all sides of a partition, unless it
+//! is one of the [`Guests`].
+//!
+//! Callers redial a daemon that is paused or starved, and such a daemon closes nothing. So only a
+//! bounded number of connections may outlast their callers.
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use synod_console::{eprintln, file_limit};
 use synod_protocol::NodeId;
+use tokio::io::{AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::callers::{Caller, Callers, Ends, Pids};
 use super::partition::Partition;
-use super::{ACCEPT_RETRY_DELAY, Conditions, Proxy};
+use super::{ACCEPT_RETRY_DELAY, Guests};
+
+/// Connections that a relay sets up at once. Further callers wait in the kernel's backlog.
+const MAX_OPENING: usize = 16;
+/// Connections that a relay keeps for a last reply, after their callers have finished sending.
+const MAX_HALF_CLOSED: usize = 8;
+/// How long a daemon may take to accept a connection, or to send that last reply.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Relays that listen, but don't forward yet.
 #[derive(Default)]
@@ -27,12 +40,18 @@ struct Relay {
     listener: TcpListener,
     /// Where the daemon listens.
     target: String,
+    half_closed: Semaphore,
 }
 
 impl Relays {
     /// Listens at `address` for `node`, whose daemon listens at `target`.
     pub(crate) async fn add(&mut self, node: NodeId, address: &str, target: String) -> io::Result<()> {
-        self.0.push(Relay { node, listener: TcpListener::bind(address).await?, target });
+        self.0.push(Relay {
+            node,
+            listener: TcpListener::bind(address).await?,
+            target,
+            half_closed: Semaphore::new(MAX_HALF_CLOSED),
+        });
         Ok(())
     }
 
@@ -40,12 +59,13 @@ impl Relays {
     pub(crate) fn start(
         self,
         partition: &watch::Receiver<Partition>,
+        guests: Guests,
         pids: impl Fn() -> Pids + Send + Sync + 'static,
     ) {
         // Each connection of the whole cluster takes two descriptors here.
         file_limit::raise_limit();
 
-        let callers = Arc::new(Callers::new(pids));
+        let callers = Arc::new(Callers::new(guests, pids));
         for relay in self.0 {
             tokio::spawn(Arc::new(relay).serve(partition.clone(), Arc::clone(&callers)));
         }
@@ -55,10 +75,16 @@ impl Relays {
 impl Relay {
     async fn serve(self: Arc<Relay>, partition: watch::Receiver<Partition>, callers: Arc<Callers>) {
         let mut has_warned = false;
-        loop {
+        let opening = Arc::new(Semaphore::new(MAX_OPENING));
+        while let Ok(permit) = Arc::clone(&opening).acquire_owned().await {
             match self.listener.accept().await {
                 Ok((dialer, _)) => {
-                    tokio::spawn(Arc::clone(&self).forward(dialer, partition.clone(), Arc::clone(&callers)));
+                    tokio::spawn(Arc::clone(&self).forward(
+                        dialer,
+                        permit,
+                        partition.clone(),
+                        Arc::clone(&callers),
+                    ));
                 }
                 Err(error) => {
                     if !has_warned {
@@ -79,6 +105,7 @@ impl Relay {
     async fn forward(
         self: Arc<Relay>,
         mut dialer: TcpStream,
+        opening: OwnedSemaphorePermit,
         mut partition: watch::Receiver<Partition>,
         callers: Arc<Callers>,
     ) -> Option<()> {
@@ -93,7 +120,7 @@ impl Relay {
                     return Some(false);
                 }
                 let caller = callers.find(ends, accepted_at).await?;
-                Some(matches!(caller, Caller::Daemon(from) if partition.separates(from, node)))
+                Some(matches!(caller, Caller::Member(from) if partition.separates(from, node)))
             }
         };
 
@@ -101,25 +128,52 @@ impl Relay {
         // only until the caller gives up.
         let present = partition.borrow_and_update().clone();
         if is_cut_by(present).await? {
+            drop(opening);
             let mut nowhere = tokio::io::sink();
             tokio::select! {
-                _ = tokio::io::copy(&mut dialer, &mut nowhere) => return None,
+                _ = copy(&mut dialer, &mut nowhere) => return None,
                 _ = partition.changed() => return None,
             }
         }
 
-        let (conditions, forward) = watch::channel(Conditions::default());
-        let proxy = Proxy { target: self.target.clone(), backward: forward.clone(), forward, seed: 0 };
-        let mut forwarding = std::pin::pin!(proxy.connect(dialer));
+        let Ok(Ok(daemon)) = timeout(DAEMON_TIMEOUT, TcpStream::connect(&self.target)).await else {
+            // A reset is the closest thing to a refused connection.
+            return dialer.set_zero_linger().ok();
+        };
+        drop(opening);
+
+        let mut forwarding = std::pin::pin!(self.copy_both_ways(dialer, daemon));
+        let mut is_cut = false;
         loop {
             tokio::select! {
                 biased;
                 changed = partition.changed() => changed.ok()?,
-                () = &mut forwarding => return Some(()),
+                ended = &mut forwarding, if !is_cut => return ended.ok(),
             }
             let present = partition.borrow_and_update().clone();
-            conditions
-                .send_replace(Conditions { silent: is_cut_by(present).await?, ..Conditions::default() });
+            is_cut = is_cut_by(present).await?;
+        }
+    }
+
+    /// Copies bytes until either end has closed its connection.
+    async fn copy_both_ways(&self, mut dialer: TcpStream, mut daemon: TcpStream) -> io::Result<()> {
+        dialer.set_nodelay(true)?;
+        daemon.set_nodelay(true)?;
+        let (mut from_dialer, mut to_dialer) = dialer.split();
+        let (mut from_daemon, mut to_daemon) = daemon.split();
+
+        let requests = async {
+            copy(&mut from_dialer, &mut to_daemon).await?;
+            to_daemon.shutdown().await?;
+            if let Ok(_permit) = self.half_closed.try_acquire() {
+                sleep(DAEMON_TIMEOUT).await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            replies = copy(&mut from_daemon, &mut to_dialer) => replies.map(drop),
+            ended = requests => ended,
         }
     }
 }

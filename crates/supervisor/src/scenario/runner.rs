@@ -30,10 +30,10 @@ pub(super) async fn run_scenario(
     let mut stop = Shutdown::listen()?;
     let supervisor =
         Supervisor::start(local, local.programs(), Verbosity::Everything).context("nothing was started")?;
-    let findings = stop.run_until_requested(body(&supervisor)).await.transpose()?;
+    let findings = supervisor.run_until_stopped(&mut stop, body(&supervisor)).await;
     let counts = supervisor.counts();
     supervisor.stop().await;
-    let Some(findings) = findings else {
+    let Some(findings) = findings? else {
         println!("\nverdict: FAIL: stopped before its end; logs are in {}", local.log_dir().display());
         return Ok(ExitCode::FAILURE);
     };

@@ -3,16 +3,21 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use synod_protocol::NodeId;
+use synod_operator::bootstrap::FormError;
 use synod_protocol::message::{Formation, Status};
-use tokio::time::timeout;
+use synod_protocol::{ClusterId, NodeId};
+use tokio::time::{sleep, timeout};
 
 use super::supervisor::{ClusterState, Supervisor};
 use crate::local_cluster::LocalCluster;
-use crate::timeline::Event;
+use crate::timeline::{Event, Notice};
 
-/// Time for new acceptors to answer and to be formed.
-const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for new acceptors to listen, before the user is told that some are missing.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for the first acceptor to report its state.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pause between two attempts to form the cluster.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Whether the acceptors' data comes from a release without rosters. Then the cluster must be
 /// formed once more.
@@ -23,20 +28,20 @@ pub async fn predates_rosters(supervisor: &Supervisor) -> bool {
             Status::Proposer(_) | Status::Learner(_) => None,
         })
     };
-    timeout(FORMATION_TIMEOUT, supervisor.wait_for(is_earlier)).await.unwrap_or(false)
+    timeout(STATUS_TIMEOUT, supervisor.wait_for(is_earlier)).await.unwrap_or(false)
 }
 
 /// Forms a new cluster, like `synod admin form`.
 ///
 /// # Errors
-/// If the cluster can't be formed in time. The processes keep running.
+/// If an acceptor doesn't start, or refuses. The processes keep running.
 pub async fn form_cluster(supervisor: &Supervisor, local: &LocalCluster) -> Result<()> {
     let acceptors = || local.cluster.acceptors.keys().map(|id| NodeId::from(*id));
     let failure = supervisor.wait_for(|state| {
         acceptors().find_map(|node| Some(anyhow!("{node} doesn't start: {}", state.fleet.failure(node)?)))
     });
     let formed = tokio::select! {
-        formed = local.form(FORMATION_TIMEOUT) => formed,
+        formed = form_when_answered(supervisor, local) => formed,
         failure = failure => Err(failure),
     };
 
@@ -44,4 +49,23 @@ pub async fn form_cluster(supervisor: &Supervisor, local: &LocalCluster) -> Resu
     local.mark_formed().context("cannot mark the cluster as formed")?;
     supervisor.record(&Event::Formed { cluster: formed.to_string() });
     Ok(())
+}
+
+/// Retries for as long as acceptors are silent, as they are on a busy machine. Each attempt resumes
+/// the one before.
+async fn form_when_answered(supervisor: &Supervisor, local: &LocalCluster) -> Result<ClusterId> {
+    let mut reported = String::new();
+    loop {
+        let formed = local.form(LISTEN_TIMEOUT).await;
+        let Some(FormError::NoAnswer(silent)) = formed.as_ref().err().and_then(|error| error.downcast_ref())
+        else {
+            return formed;
+        };
+
+        if *silent != reported {
+            supervisor.notice(&Notice::Forming { why: format!("still waiting for {silent}") });
+            reported.clone_from(silent);
+        }
+        sleep(RETRY_DELAY).await;
+    }
 }

@@ -40,6 +40,7 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
             );
         }
         println!("ready: {synod} put greeting hello");
+        supervisor.set_ready();
     };
     let tell = async {
         let mut told = Finding::default();

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use synod_console::println;
+use synod_console::{Shutdown, println};
 use synod_protocol::message::{LearnerStatus, Status};
 use synod_protocol::{Ballot, Cluster, LearnerId, NodeId};
 use tokio::sync::{Notify, mpsc, watch};
@@ -74,6 +74,10 @@ pub struct ClusterState {
     /// The gateways, by address.
     gateways: BTreeMap<String, GatewayProcess>,
     cluster_file: PathBuf,
+    /// Whether the line "ready" was printed.
+    is_ready: bool,
+    /// The reason that the last line of the timeline will give.
+    stop_reason: String,
 }
 
 impl ClusterState {
@@ -245,6 +249,8 @@ impl Supervisor {
             partition: watch::Sender::default(),
             gateways: BTreeMap::new(),
             cluster_file: local.cluster_file.clone(),
+            is_ready: false,
+            stop_reason: "the run has ended".into(),
         };
         let supervisor = Supervisor {
             state: Arc::new(Mutex::new(state)),
@@ -386,6 +392,37 @@ impl Supervisor {
         self.state().fleet.counts()
     }
 
+    /// Runs `work` until it ends, or until a stop is requested, which gives `None`. An error or the
+    /// request becomes the reason for the stop in the timeline.
+    pub(crate) async fn run_until_stopped<T>(
+        &self,
+        stop: &mut Shutdown,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<Option<T>> {
+        tokio::select! {
+            ended = work => ended.map(Some).inspect_err(|error| self.set_stop_reason(format!("{error:#}"))),
+            cause = stop.next_cause() => {
+                self.set_stop_reason(cause);
+                Ok(None)
+            }
+        }
+    }
+
+    pub(crate) fn set_stop_reason(&self, why: impl Into<String>) {
+        self.state().stop_reason = why.into();
+    }
+
+    /// Records that the line "ready" was printed.
+    pub(super) fn set_ready(&self) {
+        self.state().is_ready = true;
+        self.wake.notify_one();
+    }
+
+    /// Waits for the line "ready", and until this many gateways listen.
+    pub(crate) async fn wait_until_ready(&self, gateways: usize) {
+        self.wait_for(|state| (state.is_ready && state.gateways.len() >= gateways).then_some(())).await;
+    }
+
     /// Stops every process. Returns how many had to be killed.
     pub async fn stop(&self) -> usize {
         self.state().fleet.terminate();
@@ -399,7 +436,10 @@ impl Supervisor {
             killed = self.state().fleet.kill_rest();
             all_ended().await;
         }
-        self.record(&Event::Stopped { killed });
+
+        let mut state = self.state();
+        let why = state.stop_reason.clone();
+        state.fleet.timeline().record_stop(killed, &why);
         killed
     }
 }

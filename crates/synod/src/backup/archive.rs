@@ -11,7 +11,7 @@ use synod_operator::archive::{self, RecoveryWindow, Settings};
 
 use crate::exit::{Exit, Usage};
 use crate::input::recovery_target;
-use crate::invocation::Invocation;
+use crate::invocation::{Invocation, Source};
 use crate::output::Format;
 
 /// Archive a backup and all later changes, for point-in-time recovery; runs until Ctrl-C
@@ -45,6 +45,11 @@ impl Archive {
         let usual = Duration::from_secs(if carry.is_some() { 60 } else { 3_600 });
         let finish_every = finish_every.unwrap_or(usual.min(keep.unwrap_or(usual)));
         let settings = Settings { directory, base_every, keep, carry, finish_every };
+
+        // A prompt must still end with its terminal.
+        if invocation.source == Source::Arguments {
+            synod_console::ignore_hangups()?;
+        }
         let (client, mut stop) = (invocation.client(), Shutdown::listen()?);
         let ended = archive::run(&invocation.cluster, &client, &settings, stop.requested(), &|line| {
             eprintln!("{line}")

@@ -66,6 +66,11 @@ impl Lease {
         matches!(self.step, Step::Keep { .. })
     }
 
+    /// Whether the command only reads.
+    pub(crate) fn lists(&self) -> bool {
+        matches!(self.step, Step::List { .. })
+    }
+
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let client = invocation.client();
         match self.step {
@@ -78,8 +83,11 @@ impl Lease {
                 Shutdown::listen()?.run_until_requested(keep(&client, lease)).await.transpose()?;
             }
             Step::Revoke { lease } => {
-                client.revoke(lease).await?;
-                eprintln!("revoked");
+                if client.revoke(lease).await? {
+                    eprintln!("revoked");
+                } else {
+                    eprintln!("nothing to do: there is no lease {lease}; it has ended, or never existed");
+                }
             }
             Step::List { output } => {
                 for lease in client.leases().await? {

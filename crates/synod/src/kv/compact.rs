@@ -1,6 +1,7 @@
 //! `synod compact`: compaction of the MVCC history.
 
 use clap::Args;
+use synod_client::{CallError, Failure, KeyRange};
 use synod_console::eprintln;
 use synod_protocol::Revision;
 
@@ -27,8 +28,18 @@ pub(crate) struct Compact {
 
 impl Compact {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        // A repeated compaction succeeds too. Only a read shows whether anything is left to hide.
+        let before = Revision(self.revision.saturating_sub(1));
+        let read = invocation.probing_client().list(KeyRange::one("any")).at(before).next().await;
         invocation.client().compact(Revision(self.revision)).await?;
-        eprintln!("compacted the history before revision {}", self.revision);
+
+        match read {
+            Err(CallError::Failed(Failure::Compacted { oldest })) if oldest > before => {
+                eprintln!("nothing to do: the history already begins at revision {oldest}")
+            }
+            _ if self.revision == 0 => eprintln!("nothing to do: there is no history before revision 0"),
+            _ => eprintln!("compacted the history before revision {}", self.revision),
+        }
         Ok(Exit::Ok)
     }
 }

@@ -70,6 +70,7 @@ async fn the_majority_of_a_partition_serves_in_a_cluster_that_was_formed_without
     let supervisor = Supervisor::ready(&daemons, &["up", "--relays"]).await;
     under_workload(&daemons, async {
         let cut = supervisor.control("cut a1,a2,leader,l1", 0, "are cut off").await;
+        let (cut, _) = cut.split_once("are cut off").unwrap();
         daemons.client().put("k", "v").await.unwrap();
         assert!(!cut.contains(&daemons.wait_for_leader().await.0.to_string()), "{cut}");
 
@@ -115,10 +116,11 @@ async fn commands_may_be_repeated_and_wrong_ones_change_nothing() {
         ("resume a1", 0, "not paused"),
         ("heal", 0, "nothing is cut"),
         ("kill leader", 0, "is killed"),
-        ("kill p1,p2", 0, "p1 and p2 are killed"),
+        ("kill p1,p2", 0, "is killed; p"),
+        ("kill p1,p2", 0, "p1 and p2 are down already"),
         ("pause a1 p1", 1, "p1 is down"),
         ("pause l1", 0, "l1 is paused"),
-        ("pause l1", 0, "l1 is paused"),
+        ("pause l1", 0, "l1 is paused already"),
         ("start l1", 1, "`resume`"),
         ("restart l1", 0, "l1 is restarted"),
         ("pause a1", 0, "no quorum"),

@@ -1,0 +1,145 @@
+//! `logs`: a k-way merge of the daemons' log files by their timestamps. It holds one line of each
+//! file in memory, and needs no running supervisor.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Seek};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use synod_console::println;
+use synod_protocol::printable;
+
+use super::lookup::{Lookup, WhichSupervisor};
+use super::socket::peer;
+
+/// Time between two checks for new lines.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
+/// The log of a detached supervisor. It has no timestamps, so it is shown only on request.
+const SUPERVISOR: &str = "supervisor";
+
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct Logs {
+    /// Names such as a1, `gateway`, or `supervisor` after --detach [default: all daemons]
+    #[arg(value_name = "NAME", value_delimiter = ',')]
+    names: Vec<String>,
+    /// Keep printing new lines until the supervisor stops
+    #[arg(long, short)]
+    follow: bool,
+    #[command(flatten)]
+    supervisor: WhichSupervisor,
+}
+
+impl Logs {
+    pub(super) async fn run(mut self) -> Result<()> {
+        let (directory, supervisor) = match self.supervisor.find().await? {
+            Lookup::Running { data_dir, stream } => (data_dir.join("logs"), peer(&stream)),
+            Lookup::Absent { data_dirs, message } => match &data_dirs[..] {
+                [] => bail!("found no logs (--data-dir names those of a stopped cluster), and {message}"),
+                [data_dir] => (data_dir.join("logs"), None),
+                several => bail!("several directories have logs; name one with --data-dir: {several:?}"),
+            },
+        };
+
+        self.names.retain(|name| !name.is_empty());
+        let known = Vec::from_iter(log_files(&directory).into_keys());
+        ensure!(self.follow || !known.is_empty(), "there are no logs in {}", directory.display());
+        if let Some(name) = self.names.iter().find(|name| *name != "all" && !known.contains(name)) {
+            bail!("there is no log of {name:?} in {}; there are: {}", directory.display(), known.join(", "));
+        }
+
+        let mut readers = BTreeMap::new();
+        loop {
+            // This comes first, so that the last pass sees the lines of the shutdown.
+            let is_last = !(self.follow && supervisor.is_some_and(|process| process.is_alive()));
+            self.open_new_files(&directory, &mut readers)?;
+
+            let width = readers.keys().map(String::len).max().unwrap_or(0);
+            merge(&mut readers, is_last, |name, line| println!("{name:<width$} | {}", printable(line)))?;
+            if is_last {
+                return Ok(());
+            }
+            tokio::time::sleep(FOLLOW_INTERVAL).await;
+        }
+    }
+
+    fn open_new_files(&self, directory: &Path, readers: &mut BTreeMap<String, LogReader>) -> Result<()> {
+        let wants_all = self.names.is_empty() || self.names.iter().any(|name| name == "all");
+        for (name, path) in log_files(directory) {
+            let is_wanted = self.names.contains(&name) || (wants_all && name != SUPERVISOR);
+            if is_wanted
+                && readers.get_mut(&name).is_none_or(|reader| reader.is_rotated(&path).unwrap_or(false))
+            {
+                let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
+                readers.insert(
+                    name,
+                    LogReader { file: BufReader::new(file), line: Vec::new(), time: String::new() },
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+fn log_files(directory: &Path) -> BTreeMap<String, PathBuf> {
+    let entries = directory.read_dir().into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| Some((entry.file_name().to_str()?.strip_suffix(".log")?.into(), entry.path())))
+        .collect()
+}
+
+/// Prints the lines that the files have now, oldest first. An unfinished line waits for its end,
+/// unless this pass is the last.
+fn merge(
+    readers: &mut BTreeMap<String, LogReader>,
+    is_last: bool,
+    print: impl Fn(&str, &str),
+) -> io::Result<()> {
+    readers.values_mut().try_for_each(LogReader::read_line)?;
+    let has_line = |reader: &LogReader| reader.line.last().is_some_and(|last| is_last || *last == b'\n');
+    loop {
+        let waiting = readers.iter_mut().filter(|(_, reader)| has_line(reader));
+        let Some((name, oldest)) = waiting.min_by(|(_, one), (_, other)| one.time.cmp(&other.time)) else {
+            return Ok(());
+        };
+
+        print(name, String::from_utf8_lossy(&oldest.line).trim_end());
+        oldest.line.clear();
+        oldest.read_line()?;
+    }
+}
+
+struct LogReader {
+    file: BufReader<File>,
+    /// The next line, as far as it has been written.
+    line: Vec<u8>,
+    /// The latest timestamp. A line without one, as in a panic, stays with the line before it.
+    time: String,
+}
+
+impl LogReader {
+    fn read_line(&mut self) -> io::Result<()> {
+        self.file.read_until(b'\n', &mut self.line)?;
+        if let Some(time) = timestamp(&String::from_utf8_lossy(&self.line)) {
+            self.time = time.into();
+        }
+        Ok(())
+    }
+
+    /// Whether the file at `path` was replaced or truncated.
+    fn is_rotated(&mut self, path: &Path) -> io::Result<bool> {
+        let named = path.metadata()?;
+        Ok(named.ino() != self.file.get_ref().metadata()?.ino()
+            || named.len() < self.file.stream_position()?)
+    }
+}
+
+/// The time of a text or JSON line. It is UTC with a fixed width, so it sorts as text.
+fn timestamp(line: &str) -> Option<&str> {
+    let time = line.strip_prefix(r#"{"timestamp":""#).unwrap_or(line).split([' ', '"']).next()?;
+    (time.get(10..11) == Some("T") && time.ends_with('Z')).then_some(time)
+}

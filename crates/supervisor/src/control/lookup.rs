@@ -1,0 +1,230 @@
+//! Finds the supervisor of the cluster that `synod` would use with the same flags, variables and
+//! working directory. It never falls back to another cluster, and never guesses among several.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use clap::Args;
+use synod_console::{ClusterSource, cluster, local_cluster};
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep};
+
+use super::registration::{Registration, resolved};
+use super::socket::SocketPath;
+use crate::scenario::default_dirs;
+
+/// Time for a supervisor that is just starting, or whose socket was deleted, to listen.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two searches.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
+
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct WhichSupervisor {
+    /// The supervisor's data directory [default: that of the cluster that `synod` would use]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Without --data-dir: the cluster file [default: SYNOD_CLUSTER]
+    #[arg(long, value_name = "FILE")]
+    cluster: Option<PathBuf>,
+    /// Instead of a cluster file: the addresses of one or more members [default: SYNOD_ENDPOINTS]
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "cluster")]
+    endpoints: Option<String>,
+    /// The running supervisor's --only, if it has one
+    #[arg(long, value_name = "ID")]
+    only: Option<u16>,
+}
+
+/// The result of a search.
+pub(super) enum Lookup {
+    Running {
+        data_dir: PathBuf,
+        stream: UnixStream,
+    },
+    Absent {
+        /// The data directories that an earlier supervisor of the cluster has left.
+        data_dirs: Vec<PathBuf>,
+        /// What was searched for, and what the user can do.
+        message: String,
+    },
+}
+
+/// Where a supervisor may listen. It prints as the flags that select it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    data_dir: PathBuf,
+    only: Option<u16>,
+}
+
+impl Candidate {
+    fn of(registration: &Registration) -> Candidate {
+        Candidate { data_dir: registration.data_dir.clone(), only: registration.only }
+    }
+}
+
+impl fmt::Display for Candidate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "--data-dir {}", self.data_dir.display())?;
+        self.only.map_or(Ok(()), |id| write!(f, " --only {id}"))
+    }
+}
+
+impl WhichSupervisor {
+    pub(super) async fn connect(&self) -> Result<UnixStream> {
+        match self.find().await? {
+            Lookup::Running { stream, .. } => Ok(stream),
+            Lookup::Absent { message, .. } => bail!(message),
+        }
+    }
+
+    /// Whether a flag overrides the variables that name a cluster.
+    pub(super) fn has_flag(&self) -> bool {
+        self.data_dir.is_some() || self.cluster.is_some() || self.endpoints.is_some()
+    }
+
+    pub(super) async fn find(&self) -> Result<Lookup> {
+        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        loop {
+            let source = self.source()?;
+            let candidates = self.candidates(source.as_ref())?;
+            if let Some(running) = connect_to_one(&candidates).await? {
+                return Ok(running);
+            }
+
+            if Instant::now() >= deadline {
+                let data_dirs = candidates.into_iter().map(|candidate| candidate.data_dir);
+                let data_dirs = data_dirs.filter(|directory| directory.join("logs").is_dir()).collect();
+                return Ok(Lookup::Absent { data_dirs, message: self.explain_absence(source.as_ref())? });
+            }
+            sleep(SEARCH_INTERVAL).await;
+        }
+    }
+
+    fn source(&self) -> Result<Option<ClusterSource>> {
+        if self.data_dir.is_some() {
+            return Ok(None);
+        }
+        let named = ClusterSource::named(self.cluster.clone(), self.endpoints.clone())?;
+        Ok(named.or_else(|| local_cluster::find().map(ClusterSource::File)))
+    }
+
+    fn candidates(&self, source: Option<&ClusterSource>) -> Result<BTreeSet<Candidate>> {
+        let candidate = |directory: &PathBuf| Candidate { data_dir: resolved(directory), only: self.only };
+        if let Some(directory) = &self.data_dir {
+            return Ok([candidate(directory)].into());
+        }
+        let Some(source) = source else {
+            // `synod` finds no cluster here, so the only one in a default directory must be meant.
+            let entries =
+                default_parents()?.into_iter().flat_map(|parent| parent.read_dir()).flatten().flatten();
+            return Ok(entries.map(|entry| candidate(&entry.path())).collect());
+        };
+
+        let registered = Registration::all();
+        let mut own = supervisors_of(source, &registered);
+        own.retain(|supervisor| self.only.is_none() || supervisor.only == self.only);
+        match source {
+            // A supervisor isn't registered if it has stopped, or belongs to an earlier release.
+            ClusterSource::File(file) if own.is_empty() => {
+                let is_unclaimed =
+                    |it: &Candidate| registered.iter().all(|other| other.data_dir != it.data_dir);
+                Ok(default_directories(file)?.iter().map(candidate).filter(is_unclaimed).collect())
+            }
+            ClusterSource::File(_) | ClusterSource::Endpoints(_) => {
+                Ok(own.into_iter().map(Candidate::of).collect())
+            }
+        }
+    }
+
+    fn explain_absence(&self, source: Option<&ClusterSource>) -> Result<String> {
+        let place = match (&self.data_dir, source) {
+            (Some(directory), _) => format!("in {}", directory.display()),
+            (None, Some(source)) => format!("for the cluster of {source}"),
+            (None, None) => "in a default directory".into(),
+        };
+        let line =
+            |other: &Registration| format!("\n  {}   (cluster {:?})", Candidate::of(other), other.name);
+        let others = String::from_iter(Registration::all().iter().map(line));
+        let advice = if others.is_empty() {
+            "`up` or `chaos` starts one"
+        } else {
+            "to use another one, add its flags:"
+        };
+
+        if let Some(ClusterSource::File(file)) = source
+            && let Err(error) = cluster::read(file, &[])
+        {
+            bail!("{error}{}{others}", if others.is_empty() { "" } else { "; these supervisors run:" });
+        }
+        Ok(format!("no supervisor runs {place}; nothing was done; {advice}{others}"))
+    }
+}
+
+/// The supervisors whose daemons a client of `source` reaches.
+fn supervisors_of<'a>(source: &ClusterSource, all: &'a [Registration]) -> Vec<&'a Registration> {
+    let select = |fits: &dyn Fn(&Registration) -> bool| Vec::from_iter(all.iter().filter(|it| fits(it)));
+    let file = match source {
+        ClusterSource::Endpoints(addresses) => {
+            return select(&|it| addresses.split(',').any(|address| it.has_address(address)));
+        }
+        ClusterSource::File(file) => file,
+    };
+
+    if let Ok((cluster, _)) = cluster::read(file, &[]) {
+        let reached = select(&|it| {
+            it.name == cluster.name && cluster.nodes().any(|(_, address)| it.has_address(address))
+        });
+        if !reached.is_empty() {
+            return reached;
+        }
+    }
+
+    // The file may have been edited or deleted since the start.
+    select(&|it| it.cluster_file == resolved(file))
+}
+
+async fn connect_to_one(candidates: &BTreeSet<Candidate>) -> Result<Option<Lookup>> {
+    let mut running = Vec::new();
+    let mut refusal = None;
+    for candidate in candidates {
+        let socket = SocketPath::new(&candidate.data_dir, candidate.only);
+        match socket.connect().await {
+            Ok(stream) => running.extend(stream.map(|stream| (candidate, stream))),
+            Err(error) => refusal = Some((socket.path(), error)),
+        }
+    }
+
+    if running.len() > 1 {
+        let flags = running.iter().map(|(candidate, _)| format!("\n  {candidate}"));
+        bail!("several supervisors run; nothing was done; name one:{}", String::from_iter(flags));
+    }
+    match (running.pop(), refusal) {
+        (None, Some((path, error))) => bail!(
+            "cannot use {}: {error}; nothing was done; only the user who started a supervisor can command it",
+            path.display()
+        ),
+        (found, _) => Ok(found.map(|(it, stream)| Lookup::Running { data_dir: it.data_dir.clone(), stream })),
+    }
+}
+
+/// Where `up` may have put the data of this file's cluster without `--data-dir`.
+fn default_directories(file: &Path) -> Result<Vec<PathBuf>> {
+    // A generated file is in its data directory, and its name says nothing.
+    if file.ends_with(local_cluster::FILE) && file.with_file_name("timeline.jsonl").exists() {
+        return Ok(vec![file.with_file_name(".")]);
+    }
+
+    let Ok((cluster, _)) = cluster::read(file, &[]) else { return Ok(Vec::new()) };
+    Ok(default_parents()?.iter().map(|parent| parent.join(&cluster.name)).collect())
+}
+
+/// The directories that hold default data directories. The supervisor may be installed while this
+/// program is in a clone, or the reverse.
+fn default_parents() -> Result<Vec<PathBuf>> {
+    let bases = [PathBuf::new()].into_iter().chain(local_cluster::surrounding_clone());
+    let parents = bases.flat_map(|base| [base.join("target/synod"), base.join("synod-data")]);
+    Ok(parents.chain([default_dirs()?.1]).collect())
+}

@@ -1,0 +1,82 @@
+//! Lets a user's commands list the running supervisors, wherever their data directories are.
+//!
+//! A supervisor describes itself in an anonymous file, and binds an abstract socket whose name
+//! leads to that file. `/proc/net/unix` lists those names. Unlike a PID file, this needs no agreed
+//! directory, ends with its process, and has the same network namespace as the cluster's ports.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::process::geteuid;
+use serde::{Deserialize, Serialize};
+
+use crate::local_cluster::LocalCluster;
+
+/// The name of the file, and the prefix of the socket's name.
+const NAME: &str = "synod-supervisor";
+
+/// What a running supervisor says about itself. The paths are [`resolved`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Registration {
+    pub(super) name: String,
+    pub(super) cluster_file: PathBuf,
+    pub(super) data_dir: PathBuf,
+    pub(super) only: Option<u16>,
+    addresses: Vec<String>,
+}
+
+impl Registration {
+    /// Registers this process until the result is dropped.
+    pub(crate) fn publish(local: &LocalCluster) -> io::Result<(UnixDatagram, File)> {
+        let registration = Registration {
+            name: local.cluster.name.clone(),
+            cluster_file: resolved(&local.cluster_file),
+            data_dir: resolved(&local.data_dir),
+            only: local.only,
+            addresses: local.cluster.nodes().map(|(_, address)| numeric(address)).collect(),
+        };
+        let mut file = File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?);
+        file.write_all(&serde_json::to_vec(&registration)?)?;
+
+        let name = format!("{NAME}/{}/{}", std::process::id(), file.as_raw_fd());
+        Ok((UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name)?)?, file))
+    }
+
+    /// The running supervisors of this user.
+    pub(super) fn all() -> Vec<Registration> {
+        let sockets = fs::read("/proc/net/unix").unwrap_or_default();
+        String::from_utf8_lossy(&sockets).lines().filter_map(Registration::read).collect()
+    }
+
+    fn read(socket: &str) -> Option<Registration> {
+        let (pid, descriptor) = socket.split_once(&format!(" @{NAME}/"))?.1.split_once('/')?;
+        let path = format!("/proc/{}/fd/{}", pid.parse::<u32>().ok()?, descriptor.parse::<u32>().ok()?);
+
+        // Anybody can bind such a name, so it proves nothing about the file.
+        let is_own = fs::symlink_metadata(&path).ok()?.uid() == geteuid().as_raw();
+        if !is_own || !fs::read_link(&path).ok()?.to_str()?.starts_with(&format!("/memfd:{NAME}")) {
+            return None;
+        }
+        serde_json::from_slice(&fs::read(path).ok()?).ok()
+    }
+
+    /// Whether a member of its cluster has this address.
+    pub(super) fn has_address(&self, address: &str) -> bool {
+        self.addresses.contains(&numeric(address))
+    }
+}
+
+fn numeric(address: &str) -> String {
+    address.trim().replace("localhost:", "127.0.0.1:")
+}
+
+/// A path in a form that can be compared, even if its file was deleted.
+pub(super) fn resolved(path: &Path) -> PathBuf {
+    path.canonicalize().or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.into())
+}
