@@ -8,6 +8,8 @@ mod dashboard;
 mod description;
 mod events;
 mod layout;
+mod partitions;
+mod resources;
 mod samples;
 mod throughput;
 mod verdict;
@@ -28,6 +30,10 @@ use crate::scoped_cluster::ScopedCluster;
 use crate::status::versions::Inventory;
 pub use dashboard::*;
 pub use description::format_milliseconds;
+#[doc(hidden)]
+pub use partitions::PartitionSpan;
+#[doc(hidden)]
+pub use resources::Resources;
 use samples::{PollError, PollResult, Sample, Samples};
 
 /// Time between two polls of a process.
@@ -63,7 +69,7 @@ impl Monitor {
         let mut tasks = JoinSet::new();
         let handler = Arc::clone(&shared);
         tasks.spawn(host::inherit(async move {
-            handler.follow_members().await;
+            tokio::join!(biased; handler.follow_members(), handler.track_partitions());
         }));
         Monitor { shared, _tasks: tasks }
     }
@@ -72,6 +78,18 @@ impl Monitor {
     #[doc(hidden)]
     pub fn polled(&self) -> &Cluster {
         &self.shared.cluster
+    }
+
+    /// The partitions of the last five minutes, oldest first.
+    #[doc(hidden)]
+    pub fn partitions(&self) -> Vec<PartitionSpan> {
+        self.shared.samples().partitions.spans(self.shared.now_ms())
+    }
+
+    /// The current use of quota, disk and memory.
+    #[doc(hidden)]
+    pub fn resources(&self) -> Resources {
+        Resources::of(&self.shared.samples())
     }
 
     /// The cluster at this moment, and its last five minutes.
@@ -110,6 +128,13 @@ impl Shared {
         }
     }
 
+    async fn track_partitions(&self) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            self.samples().track_partitions(self.now_ms());
+        }
+    }
+
     fn now_ms(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
     }
@@ -134,15 +159,14 @@ impl Shared {
 impl PollHandler for Shared {
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         let status = connection.status().await?;
+        let reply = connection.counters().await?;
+        let free_bytes = reply.health.free_bytes;
         let counts = match status {
             Status::Acceptor(_) => None,
-            Status::Proposer(_) | Status::Learner(_) => {
-                let reply = connection.counters().await?;
-                Some((reply.life, reply.counts))
-            }
+            Status::Proposer(_) | Status::Learner(_) => Some((reply.life, reply.counts)),
         };
         let report = connection.health().await?;
-        self.record(node, Ok(Sample { status, namesake: connection.namesake(), counts, report }));
+        self.record(node, Ok(Sample { status, namesake: connection.namesake(), counts, report, free_bytes }));
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use synod_operator::explain;
 use synod_operator::explain::SlotTrace;
-use synod_operator::monitor::{Dashboard, Monitor};
+use synod_operator::monitor::{Dashboard, Monitor, PartitionSpan, Resources};
 use synod_protocol::{Cluster, NodeId, Slot};
 use synod_supervisor::supervision::Supervisor;
 
@@ -41,6 +41,8 @@ struct Owned {
 pub(crate) struct Frame {
     #[serde(flatten)]
     scene: Dashboard,
+    partitions: Vec<PartitionSpan>,
+    resources: Resources,
     /// Whether processes can be killed here at all.
     owned: bool,
     /// For how many more seconds the switch is on.
@@ -68,7 +70,13 @@ impl Live {
 
     pub(crate) fn frame(&self) -> Frame {
         let allowed_s = self.owned.as_ref().map_or(0, |owned| owned.remaining().as_secs());
-        Frame { scene: self.watch.dashboard(), owned: self.owned.is_some(), allowed_s }
+        Frame {
+            scene: self.watch.dashboard(),
+            partitions: self.watch.partitions(),
+            resources: self.watch.resources(),
+            owned: self.owned.is_some(),
+            allowed_s,
+        }
     }
 
     /// The way of a slot that was chosen a moment ago.

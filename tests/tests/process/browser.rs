@@ -4,6 +4,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use synod_tests::{Block, DEADLINE};
 
@@ -85,6 +86,14 @@ impl Browser {
         let size = json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false });
         let order = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
         self.ask("/goog/cdp/execute", Some(order)).unwrap();
+    }
+
+    /// Saves a picture of the window in `target/tmp`, for people to look at.
+    pub(crate) fn screenshot(&self, name: &str) {
+        let picture =
+            BASE64_STANDARD.decode(self.ask("/screenshot", None).unwrap().as_str().unwrap()).unwrap();
+        std::fs::create_dir_all(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        std::fs::write(format!("{}/{name}.png", env!("CARGO_TARGET_TMPDIR")), picture).unwrap();
     }
 
     /// Drops a file on the page.

@@ -4,9 +4,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-use synod_tests::{Block, cluster_text, command, new_folder};
+use synod_tests::{Block, Daemons, cluster_text, command, new_folder};
 
 use crate::browser::Browser;
+use crate::supervisor::Supervisor;
 
 const LEFT: char = '\u{E012}';
 const RIGHT: char = '\u{E014}';
@@ -44,7 +45,6 @@ impl View {
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines().map_while(Result::ok);
         let address =
             lines.find_map(|line| Some(line[line.find("http://")?..].split([' ', ')']).next()?.to_string()));
-        // It ends if it has more to print and nobody takes that.
         std::thread::spawn(move || lines.for_each(drop));
         View { process, address: address.expect("synod-view prints its address") }
     }
@@ -346,4 +346,33 @@ fn the_minute_in_which_the_leader_was_killed_is_stepped_through_and_saved() {
     drop(saved.as_str().unwrap());
     browser.wait_until("document.querySelector('#save')");
     assert_eq!(browser.evaluate(list), text);
+}
+
+#[tokio::test]
+async fn a_partition_is_drawn_and_logged_beside_the_use_of_resources() {
+    let Some(browser) = browser() else { return };
+    let daemons = Daemons::prepare("page-partition", (3, 2, 2), "");
+    let supervisor = Supervisor::ready(&daemons, &["up", "--relays"]).await;
+    daemons.client().limit_total_bytes(1 << 20).await.unwrap();
+    daemons.client().put("k", vec![0; 300 << 10]).await.unwrap();
+
+    let view = View::start(&["live", "--port", "0", "--cluster", daemons.file.to_str().unwrap()]);
+    browser.go(&view.address);
+    let shows = |selector: &str, pattern: &str| {
+        browser.wait_until(&format!("/{pattern}/.test(document.querySelector('{selector}')?.textContent)"))
+    };
+    shows(".resources", "Quota.*300.* of 1.0 MiB.*Disk.*free.*Memory.* of ");
+
+    supervisor.control("cut a1,p1,l1", 0, "").await;
+    shows(".partition", "side 1 a2 a3 p2 l2.*side 2 a1 p1 l1");
+    shows(".race", "A partition began");
+    browser.wait_until(
+        "[...document.querySelectorAll('.cut-off')].slice(-3).map(it => it.dataset.id).join() === 'p1,a1,l1'",
+    );
+    shows(".lanes", "side 2");
+    browser.screenshot("partition");
+
+    supervisor.control("heal", 0, "").await;
+    shows(".race", "The partition ended");
+    browser.wait_until("!document.querySelector('.partition')");
 }

@@ -43,6 +43,12 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
     for (node, process) in &samples.processes {
         let periods = || process.periods.iter();
         for (at, (before, period)) in periods().zip(periods().skip(1)).enumerate() {
+            if before.doing == Activity::Down
+                && period.doing == Activity::Leads
+                && !has_new_ballot(samples, period)
+            {
+                continue;
+            }
             let next = process.periods.get(at + 2);
             let description = description(before, period, next, &leaderless);
             events.extend(description.map(|description| Event {
@@ -57,6 +63,10 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
         let time = duration(until.unwrap_or(now).saturating_sub(since));
         let description = format!("Nothing was chosen for {time}, though commands waited");
         events.push(Event { at: since, nodes: Vec::new(), description });
+    }
+
+    for (at, description) in samples.partitions.events(now) {
+        events.push(Event { at, nodes: Vec::new(), description });
     }
 
     events.sort_by_key(|event| std::cmp::Reverse(event.at));
@@ -77,6 +87,16 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
             ClusterEvent { ago_ms: now.saturating_sub(at), sentence }
         });
     happened.collect()
+}
+
+/// Whether a leader that answers after missed polls is known to have been elected meanwhile.
+fn has_new_ballot(samples: &Samples, leading: &Period) -> bool {
+    let periods = samples.processes.values().flat_map(|process| &process.periods);
+    let earlier =
+        Vec::from_iter(periods.filter(|period| period.since < leading.since && period.ballot.is_some()));
+    let has_led =
+        earlier.iter().any(|period| period.doing == Activity::Leads && period.ballot == leading.ballot);
+    !has_led && earlier.iter().any(|period| period.ballot != leading.ballot)
 }
 
 /// Merges the same event at several processes, as when a host dies.
@@ -150,8 +170,11 @@ fn leaderless(samples: &Samples) -> Vec<Interval> {
     let Some(known) = firsts.and_then(|firsts| firsts.into_iter().max()) else { return Vec::new() };
     let mut changes: Vec<(u64, i32)> = Vec::new();
     for of_one in periods {
-        let ends = of_one.iter().skip(1).map(|next| Some(next.since)).chain([None]);
-        for (period, end) in of_one.iter().zip(ends).filter(|(period, _)| period.doing == Activity::Leads) {
+        for (index, period) in of_one.iter().enumerate().filter(|(_, period)| period.doing == Activity::Leads)
+        {
+            // A ballot has one period of leadership (S5), which missed polls don't interrupt.
+            let resumed = of_one.get(index + 2).filter(|later| later.ballot == period.ballot);
+            let end = resumed.or(of_one.get(index + 1)).map(|next| next.since);
             changes.push((period.since.max(known), 1));
             changes.extend(end.map(|end| (end.max(known), -1)));
         }

@@ -13,7 +13,8 @@ use synod_protocol::trace::histogram::DurationHistogram;
 use synod_protocol::{Ballot, Cluster, HealthReport, NodeId, Slot};
 
 use super::dashboard::{Activity, WINDOW_MS};
-use crate::status::{Background, CAUGHT_UP_SLOTS, Facts, duplicate_note};
+use super::partitions::Partitions;
+use crate::status::{Assessment, Background, CAUGHT_UP_SLOTS, Facts, duplicate_note};
 
 /// The window over which latencies and the catch-up rate are measured, in milliseconds.
 const RATE_WINDOW_MS: u64 = 10_000;
@@ -24,10 +25,12 @@ pub(super) struct Sample {
     pub(super) status: Status,
     /// The address of a duplicate process with the same node id.
     pub(super) namesake: Option<SocketAddr>,
-    /// The process's counters. Acceptors aren't asked for them.
+    /// The process's counters. Those of acceptors aren't needed.
     pub(super) counts: Option<(Incarnation, Counters)>,
     /// Its links and troubles, unless its release reports none.
     pub(super) report: Option<HealthReport>,
+    /// The free space on its disk, if it has one.
+    pub(super) free_bytes: Option<u64>,
 }
 
 /// The random id of one start of a process.
@@ -54,6 +57,7 @@ pub(super) struct Samples {
     /// The ballots in `processes`, numbered as they appeared.
     pub(super) ballots: BTreeMap<Ballot, u64>,
     next_ballot: u64,
+    pub(super) partitions: Partitions,
 }
 
 /// The time series of one process.
@@ -103,7 +107,15 @@ impl Samples {
         let nodes = cluster.nodes().chain(cluster.observers());
         let processes = nodes.map(|(node, _)| (node, ProcessSamples::default())).collect();
         let (background, progress, ballots) = Default::default();
-        Samples { cluster, processes, background, progress, ballots, next_ballot: 0 }
+        Samples {
+            cluster,
+            processes,
+            background,
+            progress,
+            ballots,
+            next_ballot: 0,
+            partitions: Partitions::default(),
+        }
     }
 
     /// Follows a membership change. The members that stay keep their history.
@@ -132,6 +144,12 @@ impl Samples {
             .extend(samples().filter_map(|(node, it)| Some((node, duplicate_note(node, it.namesake?)))));
         facts.background = self.background.clone();
         Some(facts)
+    }
+
+    pub(super) fn track_partitions(&mut self, now: u64) {
+        if let Some(facts) = self.facts() {
+            self.partitions.observe(now, &Assessment::of(&facts));
+        }
     }
 
     /// Records the result of polling `node` at time `at`.

@@ -102,6 +102,7 @@ impl FakeCluster {
                 status: self.status(node),
                 namesake: None,
                 report: None,
+                free_bytes: None,
                 counts: self.counts(node),
             }),
         };
@@ -305,4 +306,60 @@ fn a_dead_server_is_one_host() {
     fake.rounds(4);
     let reason = "It could be 1, but server h3:1 doesn't answer.";
     assert_eq!(verdict(&fake.dashboard()), (Severity::Fair, "Working. No more server may fail.", reason));
+}
+
+#[test]
+fn missed_polls_are_an_election_only_if_the_ballot_has_changed() {
+    for (rounds_before, round_after, elections) in [(4, 4, 0), (0, 4, 0), (4, 5, 1), (0, 5, 1)] {
+        let mut cluster = FakeCluster::new();
+        cluster.rounds(rounds_before);
+        cluster.down = vec![ProposerId(2).into()];
+        cluster.rounds(4);
+        cluster.down.clear();
+        cluster.leader = Some((2, round_after));
+        cluster.rounds(4);
+
+        let dashboard = cluster.dashboard();
+        let events = happened(&dashboard);
+        assert_eq!(
+            events.iter().filter(|(_, text)| text.contains("elected")).count(),
+            elections,
+            "{events:?}"
+        );
+        if rounds_before > 0 {
+            assert_eq!(dashboard.gaps.len(), elections);
+        }
+    }
+}
+
+#[test]
+fn a_partition_is_logged_once_it_has_settled_and_silence_does_not_heal_it() {
+    let mut partitions = partitions::Partitions::default();
+    let mut now = 0;
+    for (seconds, sides, event) in [
+        (3, "a1 a2 a3 p1", None),
+        (1, "a1 a2 p1|a3", None),
+        (3, "a1 p1|a2 a3", Some("A partition began: a1 p1 | a2 a3")),
+        (3, "a1 p1|a2", None),
+        (3, "", None),
+        (3, "a1 a2 p1|a3", Some("The partition changed: a1 a2 p1 | a3")),
+        (3, "a1 a2 p1", Some("Only one side of the partition still answered")),
+        (3, "a1 a2 p1|a3", Some("A partition began: a1 a2 p1 | a3")),
+        (3, "a1 a2 a3 p1", Some("The partition ended")),
+    ] {
+        let sides = Vec::from_iter(
+            sides.split('|').map(|side| Vec::from_iter(side.split_whitespace().map(String::from))),
+        );
+        let active = sides[0].iter().map(|name| crate::membership::parse_node(name).unwrap()).collect();
+        let sides = if sides.len() > 1 { sides } else { Vec::new() };
+        let assessment = crate::status::Assessment { active, sides, ..Default::default() };
+
+        let began = now;
+        for _ in 0..seconds {
+            now += 1_000;
+            partitions.observe(now, &assessment);
+        }
+        let new = partitions.events(now).filter(|(at, _)| *at > began).map(|(_, text)| text);
+        assert_eq!(Vec::from_iter(new), Vec::from_iter(event));
+    }
 }

@@ -24,7 +24,7 @@ export function Live({ height, record }) {
     // Only the newest picture is drawn, once per frame. A slow machine would otherwise fall ever
     // further behind the stream, and stop answering clicks.
     let frame = 0, newest = "";
-    const show = () => ((frame = 0), setScene(JSON.parse(newest)));
+    const show = () => ((frame = 0), setScene(markCutOff(JSON.parse(newest))));
     stream.onmessage = event => ((newest = event.data), (frame ||= requestAnimationFrame(show)), setGone(false));
     stream.onerror = () => setGone(true);
     return () => (stream.close(), cancelAnimationFrame(frame));
@@ -46,10 +46,44 @@ export function Live({ height, record }) {
       </div>
     </section>
     ${trouble && html`<p class="trouble">${trouble}</p>`}
-    <${Board} scene=${scene} height=${height - 440} act=${scene.allowed_s > 0 ? act : null} />
+    <${Sides} partition=${currentPartition(scene)} />
+    <${Resources} ...${scene.resources} />
+    <${Board} scene=${scene} height=${height - 470} act=${scene.allowed_s > 0 ? act : null} />
     <${Journey} />
   </main>`;
 }
+
+const sideName = index => `side ${index + 1}`;
+const currentPartition = scene => scene.partitions.find(partition => partition.to_ms === null);
+
+/** A member that is cut off would otherwise be described as up to date while it lacks only a few slots. */
+function markCutOff(scene) {
+  for (const lane of scene.lanes) {
+    const side = currentPartition(scene)?.sides.findIndex(members => members.includes(lane.id));
+    if (side > 0 && !lane.notable) Object.assign(lane, { words: `cut off, on ${sideName(side)}`, notable: true, since_ms: null });
+  }
+  return scene;
+}
+
+/** The members on each side of the current partition. */
+const Sides = ({ partition }) => partition && html`<section class="partition" aria-label="The sides of the partition">
+  ${partition.sides.map((side, index) => html`${index > 0 && html`<i role="separator" />`}
+    <p><span>${sideName(index)}</span> <b>${side.join(" ")}</b></p>`)}</section>`;
+
+function size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${(bytes / 1024 ** power).toFixed(power ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+const usage = ({ used_bytes, limit_bytes }) => limit_bytes
+  ? html`<meter value=${used_bytes / limit_bytes} high="0.8" /> ${size(used_bytes)} of ${size(limit_bytes)}`
+  : `none; ${size(used_bytes)} stored`;
+
+/** Disk and memory are those of the process that is closest to its limit. */
+const Resources = ({ quota, disk, memory }) => html`<section class="resources">
+  <span><b>Quota</b> ${quota ? usage(quota) : "unknown"}</span>
+  <span><b>Disk</b> ${disk ? `${size(disk.free_bytes)} free at ${disk.id}` : "unknown"}</span>
+  <span><b>Memory</b> ${memory ? html`${usage(memory)} at ${memory.id}` : "unknown"}</span></section>`;
 
 /** Milliseconds between two journeys, unless somebody looks at one. */
 const JOURNEY_MS = 4000;
@@ -149,6 +183,16 @@ function Minutes({ scene, place, width, of, tint }) {
     const long = gap.words.length * 7, at = Math.max(0, Math.min(x(gap.from_ms), now - 4 - long));
     below.push(html`<path d=${`M${x(gap.from_ms)} ${y.all - high / 2 - 4}v${high + 4}`} stroke="var(--bad)" stroke-width="1.4" />`);
     if (at + long < free) above.push(note((free = at), y.all - high / 2 - 12, gap.words));
+  }
+  // A band marks each lane that is cut off from the side with most acceptors.
+  for (const { from_ms, to_ms, sides } of scene.partitions) {
+    const from = Math.max(0, x(from_ms)), to = x(to_ms ?? 0);
+    for (const { id } of scene.lanes) {
+      const side = sides.findIndex(members => members.includes(id));
+      if (side < 1 || to <= from) continue;
+      below.push(html`<rect class="cut-off" data-id=${id} x=${from} width=${to - from} y=${y[id] - row / 2 + 2} height=${row - 4} rx="4" />`);
+      if (to - from > 48) above.push(note(to - 42, y[id], sideName(side)));
+    }
   }
   for (const lane of scene.lanes) {
     const at = y[lane.id], thick = lane.role === "acceptor" ? Math.min(13, row * 0.4) : 5;

@@ -1,0 +1,130 @@
+//! The history of the partitions that the [`Assessment`] has found.
+//!
+//! Members notice a broken or repaired link one by one, so a finding counts only once it has
+//! settled. Silence doesn't prove that a partition has healed.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::dashboard::WINDOW_MS;
+use crate::status::Assessment;
+
+/// How long a finding must stay the same before it is recorded.
+const SETTLE_MS: u64 = 1_500;
+
+/// The names on each side, beginning with the side that has most acceptors.
+type Sides = Vec<Vec<String>>;
+
+/// A partition on the dashboard's time axis.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PartitionSpan {
+    from_ms: u64,
+    /// Absent while it lasts.
+    to_ms: Option<u64>,
+    sides: Sides,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum Network {
+    #[default]
+    Whole,
+    Split(Sides),
+    /// Only one side of the last partition answers.
+    OneSideLeft,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Finding {
+    since: u64,
+    network: Network,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Partitions {
+    /// The settled findings, oldest first. Each ends where the next begins.
+    history: Vec<Finding>,
+    latest: Finding,
+}
+
+impl Partitions {
+    pub(super) fn observe(&mut self, now: u64, assessment: &Assessment) {
+        if assessment.active.is_empty() {
+            return;
+        }
+        let network = self.classify(assessment);
+        if network != self.latest.network {
+            self.latest = Finding { since: now, network };
+        }
+        if now < self.latest.since + SETTLE_MS {
+            return;
+        }
+
+        match (self.history.last_mut().map(|last| &mut last.network), &self.latest.network) {
+            // A member that stops or returns doesn't move the cut.
+            (Some(Network::Split(old)), Network::Split(new)) if is_same_cut(old, new) => old.clone_from(new),
+            (Some(Network::Split(_)), _) | (_, Network::Split(_)) => self.history.push(self.latest.clone()),
+            _ => {}
+        }
+
+        // A partition stays until its end has left the window.
+        let expired = self.history.iter().take_while(|finding| finding.since + WINDOW_MS < now).count();
+        self.history.drain(..expired.saturating_sub(1));
+    }
+
+    fn classify(&self, assessment: &Assessment) -> Network {
+        if !assessment.sides.is_empty() {
+            return Network::Split(assessment.sides.clone());
+        }
+        let answers =
+            |side: &&Vec<String>| assessment.active.iter().any(|node| side.contains(&node.to_string()));
+        match self.history.last().map(|last| &last.network) {
+            Some(Network::Split(sides)) if sides.iter().filter(answers).count() < 2 => Network::OneSideLeft,
+            _ => Network::Whole,
+        }
+    }
+
+    /// The time and the description of each change in the window.
+    pub(super) fn events(&self, now: u64) -> impl Iterator<Item = (u64, String)> {
+        let recent =
+            self.history.iter().enumerate().filter(move |(_, finding)| finding.since + WINDOW_MS >= now);
+        recent.map(|(index, finding)| {
+            let description = match &finding.network {
+                Network::Whole => "The partition ended".into(),
+                Network::OneSideLeft => "Only one side of the partition still answered".into(),
+                Network::Split(sides) => {
+                    let was_split = self.history[..index]
+                        .last()
+                        .is_some_and(|it| matches!(it.network, Network::Split(_)));
+                    let what = if was_split { "The partition changed" } else { "A partition began" };
+                    format!("{what}: {}", Vec::from_iter(sides.iter().map(|side| side.join(" "))).join(" | "))
+                }
+            };
+            (finding.since, description)
+        })
+    }
+
+    pub(super) fn spans(&self, now: u64) -> Vec<PartitionSpan> {
+        let age = |finding: &Finding| now.saturating_sub(finding.since);
+        let spans = self.history.iter().enumerate().filter_map(|(index, finding)| {
+            let Network::Split(sides) = &finding.network else { return None };
+            Some(PartitionSpan {
+                from_ms: age(finding),
+                to_ms: self.history.get(index + 1).map(age),
+                sides: sides.clone(),
+            })
+        });
+        spans.collect()
+    }
+}
+
+/// Whether the members that appear in both are grouped alike.
+fn is_same_cut(old: &Sides, new: &Sides) -> bool {
+    let [old, new] = [old, new].map(|sides| {
+        BTreeMap::from_iter(
+            sides.iter().enumerate().flat_map(|(index, side)| side.iter().map(move |name| (name, index))),
+        )
+    });
+    let common = || old.keys().filter(|name| new.contains_key(*name));
+    common().all(|one| common().all(|other| (old[one] == old[other]) == (new[one] == new[other])))
+}
