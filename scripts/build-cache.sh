@@ -18,9 +18,12 @@ fi
 # Cargo doesn't notice a new C compiler, and keeps the output of earlier Rust compilers forever.
 compilers=$(rustc -vV 2>&1 || true; "${CC:-cc}" --version 2>&1 || true)
 
+# Our own packages are those without a source in the lock file.
+own=$(awk -v RS= -F '"' '/^\[\[package/ && !/\nsource = / { print $2 }' "$(dirname "${BASH_SOURCE[0]}")/../Cargo.lock")
+
 mkdir -p "$cache"
 cd "$cache"
-if [[ ! -e compilers && -n $(ls -A) ]]; then
+if [[ ! -f synod-cache-compilers && -n $(ls -A) ]]; then
     echo "$cache isn't a build cache of Synod, so it is left alone; move or remove it" >&2
     exit 1
 fi
@@ -34,17 +37,19 @@ keep_only() {
     [ ! -d "$1" ] || find "$1" -mindepth 1 -maxdepth 1 "${kept[@]}" -exec rm -rf {} +
 }
 
-keep_only . compilers CACHEDIR.TAG debug first old-tokio api bugs
+keep_only . synod-cache-compilers CACHEDIR.TAG debug first old-tokio api bugs
 keep_only api '*-json'
 keep_only bugs '*.times'
 keep_only old-tokio target
 for profile in debug first old-tokio/target/debug; do
     keep_only "$profile" .fingerprint build deps incremental
     keep_only "$profile/deps" '*.rlib' '*.rmeta' '*.so' '*.dylib' '*.d'
-    rm -rf "$profile"/{.fingerprint,build}/{synod,old-tokio}-* "$profile"/deps/{lib,}synod[-_]*
+    for package in $own old-tokio; do
+        rm -rf "$profile"/{.fingerprint,build}/"$package"-* "$profile"/deps/{lib,}"${package//-/_}"-*
+    done
 done
 
-if [[ $(cat compilers 2>/dev/null) != "$compilers" ]] || (($(du -sk . | cut -f1) > max_gib << 20)); then
-    keep_only . compilers
-    echo "$compilers" >compilers
+if [[ $(cat synod-cache-compilers 2>/dev/null) != "$compilers" ]] || (($(du -sk . | cut -f1) > max_gib << 20)); then
+    keep_only . synod-cache-compilers
+    echo "$compilers" >synod-cache-compilers
 fi

@@ -32,8 +32,8 @@ install() {
     local as_root=()
     [ "$(id -u)" = 0 ] || as_root=(sudo)
     {
-        # A service that a package starts must not inherit the lock.
-        flock 9 && "${as_root[@]}" apt-get update -q && "${as_root[@]}" apt-get install -qy --no-install-recommends "$@" 9<&-
+        # A service that a package starts must not inherit this lock, or that of .ci/run.
+        flock 9 && "${as_root[@]}" apt-get update -q && "${as_root[@]}" apt-get install -qy --no-install-recommends "$@" 8<&- 9<&-
     } 9<scripts/check.sh
 }
 
