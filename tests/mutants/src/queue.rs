@@ -36,7 +36,8 @@ pub(crate) fn run(mut jobs: Vec<Job>, record: &Path) -> Result<Vec<String>> {
         times.lock().expect("inserting doesn't panic").insert(name.clone(), took);
 
         println!("{name} ... {} <{:.1}s>", result.as_deref().unwrap_or("FAILED"), took.as_secs_f64());
-        Ok(result.err().map(|why| format!("{name}: {why:#}")))
+        // The reason is printed at once too, in case the run is cut short.
+        Ok(result.err().map(|why| format!("{name}: {why:#}")).inspect(|report| println!("{report}")))
     })?;
 
     write_times(record, &times.into_inner().expect("inserting doesn't panic"))?;

@@ -18,6 +18,8 @@ const MEMORY: &str = "4000000";
 /// Bytes of a program's error output that are kept.
 const ERRORS_BYTES: u64 = 16 << 20;
 
+/// How long a program's children may keep its output open after it has ended.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks whether a program has ended.
 const POLL: Duration = Duration::from_millis(3);
 
@@ -61,13 +63,15 @@ impl Program {
         shell.args(["-c", "ulimit -d \"$0\"; exec nice -n \"$@\"", MEMORY, nice]).arg(&self.path);
         shell.current_dir(&self.folder).env(switch::VARIABLE, on.unwrap_or_default());
         shell.env("RUST_BACKTRACE", "0").env("SYNOD_BUILT", "1");
+        // A mistake may leave processes behind. They are killed with this group.
+        shell.process_group(0);
         shell
     }
 }
 
 /// Whether the command succeeds, and its error output. Nothing if it doesn't end in time.
 pub(crate) fn run(command: &mut Command, timeout: Duration) -> Result<Option<(bool, String)>> {
-    command.stdin(Stdio::null()).process_group(0);
+    command.stdin(Stdio::null());
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let pipe = child.stderr.take().context("no pipe for errors")?;
     let reader = thread::spawn(|| {
@@ -78,6 +82,7 @@ pub(crate) fn run(command: &mut Command, timeout: Duration) -> Result<Option<(bo
     while Instant::now() < end {
         if let Some(status) = child.try_wait()? {
             let _none_left = kill_process_group(Pid::from_child(&child), Signal::KILL);
+            let end = end.min(Instant::now() + OUTPUT_TIMEOUT);
             while !reader.is_finished() && Instant::now() < end {
                 thread::sleep(POLL);
             }
