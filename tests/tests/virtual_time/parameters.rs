@@ -15,7 +15,7 @@ use synod_gateway::composition::Engine;
 
 use crate::seed;
 
-/// This many runs take the required values in turn. Later runs draw each parameter independently
+/// This many runs take the values in turn. Later runs draw each parameter independently
 /// from all its values, so that a long search reaches every combination.
 const ORDERED_RUNS: usize = 12;
 
@@ -56,7 +56,8 @@ impl Parameters {
         assert!(required <= ORDERED_RUNS, "{name} has too many required values");
         self.required_runs = self.required_runs.max(required);
         if self.run < ORDERED_RUNS {
-            return self.run % required;
+            // A single required value covers the others. Otherwise extra runs go on to those.
+            return if required == 1 { 0 } else { self.run % count };
         }
 
         // The hosts' generator is left alone, or selecting the same value would change the run.
@@ -71,7 +72,7 @@ pub(crate) fn each_of<T: Copy + Debug>(name: &str, values: &[T]) -> T {
     choose(name, values, &[])
 }
 
-/// This run's value of a parameter. Only a long search or the variable selects an `optional` one.
+/// This run's value of a parameter. Only an extra run or the variable selects an `optional` one.
 pub(crate) fn choose<T: Copy + Debug>(name: &str, required: &[T], optional: &[T]) -> T {
     let values = [required, optional].concat();
     let labels = Vec::from_iter(values.iter().map(label));

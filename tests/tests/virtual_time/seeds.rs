@@ -212,7 +212,7 @@ mod tests {
         for first in [1, 2] {
             assert_eq!(runs(first, 1, seed), [first]);
             let read = || (each_of("A", &[1, 2, 3]), choose("B", &[1, 2], &[3]));
-            assert_eq!(runs(first, 1, read), [(1, 1), (2, 2), (3, 1)]);
+            assert_eq!(runs(first, 1, read), [(1, 1), (2, 2), (3, 3)]);
         }
     }
 
