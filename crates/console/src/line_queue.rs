@@ -60,7 +60,7 @@ impl LineQueue {
 
     /// Passes each line to `write`, which returns whether it succeeded. Once writes work again,
     /// `report_loss` gets the number of dropped lines. It never returns.
-    pub(crate) fn drain(&self, write: impl Fn(&[u8]) -> bool, report_loss: impl Fn(u64)) {
+    pub(crate) fn drain(&self, mut write: impl FnMut(&[u8]) -> bool, report_loss: impl Fn(u64)) {
         loop {
             let waiting = self.changed.wait_while(self.state(), |state| state.lines.is_empty());
             let line = waiting.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();

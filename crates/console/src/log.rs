@@ -4,6 +4,7 @@
 //! queue, or can't be written, are dropped. The log reports how many once it works again.
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -22,7 +23,10 @@ static STDERR: LineQueue = LineQueue::new();
 static STDOUT: LineQueue = LineQueue::new();
 static HAS_STDOUT_THREAD: OnceLock<bool> = OnceLock::new();
 static HAS_THREAD: OnceLock<bool> = OnceLock::new();
-static DESTINATION: Mutex<Option<Destination>> = Mutex::new(None);
+/// A destination that the log's thread hasn't taken yet. The lock is never held during a write,
+/// which may block indefinitely.
+static NEW_DESTINATION: Mutex<Option<Destination>> = Mutex::new(None);
+static IS_REDIRECTED: AtomicBool = AtomicBool::new(false);
 /// Set once a server's log has begun.
 static STYLE: OnceLock<Style> = OnceLock::new();
 
@@ -115,7 +119,8 @@ pub(crate) fn report_exit(text: &str) -> bool {
 /// Passes each line of a detached log to `destination`, and not to standard error.
 #[doc(hidden)]
 pub fn redirect(destination: Destination) {
-    *DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) = Some(destination);
+    *NEW_DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) = Some(destination);
+    IS_REDIRECTED.store(true, Ordering::Relaxed);
 }
 
 /// Waits a moment until all lines are written.
@@ -146,7 +151,7 @@ pub(crate) fn has_colours() -> bool {
 }
 
 fn is_redirected() -> bool {
-    DESTINATION.lock().is_ok_and(|destination| destination.is_some())
+    IS_REDIRECTED.load(Ordering::Relaxed)
 }
 
 fn is_detached() -> bool {
@@ -164,9 +169,12 @@ pub(crate) fn stdout_queue() -> Option<&'static LineQueue> {
 }
 
 fn write_lines() {
-    let write = |line: &[u8]| match &mut *DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) {
-        Some(destination) => destination(line).is_ok(),
-        None => io::stderr().write_all(line).is_ok(),
+    let mut destination: Destination = Box::new(|line| io::stderr().write_all(line));
+    let write = |line: &[u8]| {
+        if let Some(new) = NEW_DESTINATION.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            destination = new;
+        }
+        destination(line).is_ok()
     };
     STDERR.drain(write, |lines| {
         tracing::warn!(lines, "the log couldn't be written for a while: lines are lost")

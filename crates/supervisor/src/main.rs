@@ -1,6 +1,7 @@
 //! `synod-supervisor`: the commands `up`, `chaos`, `demo`, `soak` and `torture`, and those for
 //! faults by hand. Parses the flags, runs the command, and sets the exit code.
 
+use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -306,8 +307,24 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
     if min <= max { Ok((min, max)) } else { Err(format!("{min} is more than {max}")) }
 }
 
+/// Releases the caller's locks and pipes, as daemon(7) asks. It must run before this process opens
+/// a file or starts a thread.
+fn close_inherited_descriptors() {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let open: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    for descriptor in open.into_iter().filter(|descriptor| *descriptor > 2) {
+        // The listing's own descriptor is closed already.
+        let _ = nix::unistd::close(descriptor);
+    }
+}
+
 fn main() -> ExitCode {
     let flags = Flags::parse();
+    if let Command::Up { flags, .. } | Command::Chaos { flags, .. } = &flags.command
+        && flags.detached_child
+    {
+        close_inherited_descriptors();
+    }
     if flags.command.runs_cluster() {
         // Data, logs and the timeline are readable for this user alone.
         umask(Mode::RWXG | Mode::RWXO);

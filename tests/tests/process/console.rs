@@ -158,6 +158,28 @@ async fn long_running_programs_go_on_when_nobody_reads_their_messages() {
 }
 
 #[tokio::test]
+async fn a_server_starts_and_stops_while_its_log_is_blocked() {
+    let daemons = Daemons::prepare("blocked-log", (1, 1, 1), "");
+    let ports = synod_tests::Block::claim();
+    let addresses = Vec::from_iter(ports.addresses().take(2));
+    let mut server = command("synod-server");
+    server.args(["--listen", &addresses[0], "--gateway", &addresses[1], "--data-dir", "data"]);
+    let mut server = Unattended::start(server.current_dir(&daemons.folder), Reader::Blocked);
+
+    // The server announces its readiness at about the time of the first answer.
+    for _ in 0..3 {
+        let mut put = command("synod");
+        put.args(["--endpoints", &addresses[0], "--deadline-ms", "30s", "put", "k", "v"]);
+        assert!(put.status().unwrap().success());
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    }
+
+    interrupt(&server.child);
+    let child = std::cell::RefCell::new(&mut server.child);
+    assert!(daemons.wait_for("the exit", async |_| child.borrow_mut().try_wait().unwrap()).await.success());
+}
+
+#[tokio::test]
 async fn a_workload_that_is_interrupted_reports_and_leaves_no_keys() {
     let daemons = Daemons::formed("interrupted", (1, 1, 1)).await;
     let mut workload = command("synod");

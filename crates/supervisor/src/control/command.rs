@@ -54,6 +54,9 @@ pub enum ControlCommand {
     ///
     /// The command and its child processes reach only the members that the named process reaches,
     /// also after a later `cut` or `heal`. SYNOD_CLUSTER is set to the cluster's file.
+    ///
+    /// A process whose parent has exited reaches every side. So does the supervisor's gateway: for
+    /// etcd clients, start another `synod-gateway` with `exec`.
     Exec(Exec),
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use synod_console::println;
+use synod_console::{eprintln, println};
 use synod_protocol::printable;
 
 use super::lookup::{Lookup, WhichSupervisor};
@@ -40,7 +40,12 @@ impl Logs {
             Lookup::Running { data_dir, stream } => (data_dir.join("logs"), peer(&stream)),
             Lookup::Absent { data_dirs, message } => match &data_dirs[..] {
                 [] => bail!("found no logs (--data-dir names those of a stopped cluster), and {message}"),
-                [data_dir] => (data_dir.join("logs"), None),
+                [data_dir] => {
+                    // The default cluster may not be the one that the user has just stopped.
+                    let directory = data_dir.join("logs");
+                    eprintln!("showing the logs of a stopped cluster, from {}", directory.display());
+                    (directory, None)
+                }
                 several => bail!("several directories have logs; name one with --data-dir: {several:?}"),
             },
         };

@@ -29,11 +29,14 @@ synod-supervisor down | grep -F "$second"
 tail -n 1 "$second/timeline.jsonl" | grep 'why.*down'
 wait $follower
 diff <(cut -c 6- followed) "$second/logs/a1.log"
-synod-supervisor logs >merged
+ends 0 synod-supervisor logs >merged; grep -F "$second/logs" said
 [ "$(wc -l <merged)" = "$(cat "$second"/logs/?1.log | wc -l)" ]
 [ "$(cut -c 1-2 merged | uniq | wc -l)" -gt 3 ]
 
 # The cluster that still runs doesn't stand in for the stopped one.
 ends 1 synod-supervisor kill a1; grep -- '--data-dir .*synod/dev' said
-synod-supervisor up --detach --dev --data-dir "$second"
+
+# A detached cluster keeps none of its caller's locks or pipes.
+flock lock synod-supervisor up --detach --dev --data-dir "$second"
+flock --nonblock lock true
 prints yes synod get kept
