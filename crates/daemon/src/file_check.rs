@@ -3,25 +3,55 @@
 //! A running process has learned the members and holds open connections, so it can look healthy
 //! long after these files have become useless.
 
-use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use synod_console::cluster::ClusterFlags;
 use synod_link::{CertificateFault, gateway_certificate_fault, peer_certificate_fault};
 use synod_process::Network;
 use synod_protocol::advice::Deployment;
+use synod_protocol::cluster::Override;
 use synod_protocol::{Cluster, FileReport, NodeId};
 
 /// How long a result is reused. Monitors ask several times a second.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
-static CLUSTER_FILE: OnceLock<PathBuf> = OnceLock::new();
+static CLUSTER_FILE: OnceLock<TrackedFile> = OnceLock::new();
+
+/// How this process has loaded its cluster file, and what it found there.
+struct TrackedFile {
+    flags: ClusterFlags,
+    overrides: Vec<Override>,
+    at_start: Cluster,
+}
 
 /// Names this process's cluster file, so that its health reports follow changes to that file.
-pub fn track_cluster_file(path: &Path) {
+pub fn track_cluster_file(flags: &ClusterFlags, overrides: Vec<Override>, loaded: &Cluster) {
     // Reading a pipe again could block.
-    if path.is_file() {
-        CLUSTER_FILE.get_or_init(|| path.into());
+    if flags.cluster.as_ref().is_some_and(|path| path.is_file()) {
+        CLUSTER_FILE.get_or_init(|| TrackedFile {
+            flags: flags.clone(),
+            overrides,
+            at_start: loaded.clone(),
+        });
+    }
+}
+
+impl TrackedFile {
+    /// Loads the file as a restart would. Fails if `node` couldn't rejoin its cluster with it.
+    fn reload(&self, node: NodeId) -> Result<Cluster, String> {
+        let (file, _) = self.flags.load_with_settings(&self.overrides).map_err(|error| error.to_string())?;
+        if file.limits_hash() != self.at_start.limits_hash() {
+            return Err("its [limits] have changed, so the other members would refuse this process".into());
+        }
+        // A process that has joined with `--listen` may never have been in its file.
+        if file.address(node).is_none() && self.at_start.address(node).is_some() {
+            return Err("it no longer lists this process".into());
+        }
+
+        // The file determines the directory of the certificates, and the names that they must have.
+        synod_link::certificate_expiry(&file, node).map_err(|error| error.to_string())?;
+        Ok(file)
     }
 }
 
@@ -43,7 +73,7 @@ impl FileCheck {
 
         *self = FileCheck {
             valid_until: now + MAX_AGE,
-            cluster: CLUSTER_FILE.get().map(|path| Cluster::read(path).map_err(|error| error.to_string())),
+            cluster: CLUSTER_FILE.get().map(|file| file.reload(network.node)),
             peer: peer_certificate_fault(network.cluster(), network.node),
             gateway: gateway_certificate_fault(network.cluster()),
         };
@@ -54,7 +84,7 @@ impl FileCheck {
         matches!(self.peer, Some(CertificateFault::Expired(_))) && network.cluster().addresses().len() > 1
     }
 
-    /// The warning about a cluster file that has become unreadable or invalid.
+    /// The warning about a cluster file that has become unusable.
     pub(crate) fn warning(&self) -> Option<String> {
         let error = self.cluster.as_ref()?.as_ref().err()?;
         Some(format!("fix the cluster file before the next restart: {error}"))
@@ -64,11 +94,20 @@ impl FileCheck {
         // An acceptor dials nobody, and a member in etcd mode maintains its own file.
         let needs_file = !matches!(network.node, NodeId::Acceptor(_))
             && Deployment::of(&network.cluster().name) != Deployment::LikeEtcd;
-        let on_disk = self.cluster.as_ref().and_then(|file| file.as_ref().ok());
+        let unlisted = match self.cluster.as_ref().map(Result::as_ref).transpose() {
+            Ok(on_disk) if needs_file => network.unlisted_members(on_disk),
+            Ok(_) => Vec::new(),
+            // An unusable file doesn't even lead to this process.
+            Err(_) => vec![network.node],
+        };
+
+        // A server starts none of its roles if it can't load its gateway's certificates.
+        let of_gateway = self.gateway.as_ref().filter(|it| matches!(it, CertificateFault::Unloadable(_)));
+        let of_gateway = of_gateway.map(|fault| format!("in its gateway, {fault}"));
 
         FileReport {
-            unlisted: if needs_file { network.unlisted_members(on_disk) } else { Vec::new() },
-            peer_certificate: self.peer.as_ref().map(ToString::to_string),
+            unlisted,
+            peer_certificate: self.peer.as_ref().map(ToString::to_string).or(of_gateway),
             gateway_certificate: self.gateway.as_ref().map(ToString::to_string),
         }
     }

@@ -106,9 +106,8 @@ fn start(
 ) -> Result<(), Failure> {
     let (Loaded { mut cluster, node, listen, unknown }, settings) =
         arguments.load_with_settings(kind, known, std::env::vars_os())?;
-    if let Some(path) = &arguments.cluster.cluster {
-        crate::file_check::track_cluster_file(path);
-    }
+    let (overrides, _) = crate::config::tuning_overrides(&arguments.set, known, std::env::vars_os())?;
+    crate::file_check::track_cluster_file(&arguments.cluster, overrides, &cluster);
     let filter = logging::filter(&arguments.log)?;
     logging::start(node.to_string(), arguments.log_format, filter);
     let _named = logging::span(node).entered();

@@ -235,17 +235,42 @@ pub enum CertificateFault {
     /// The process still uses an earlier version of the files.
     #[error("a restart would fail: {0}")]
     Unloadable(String),
+    /// The files load, but the other side of a new connection would refuse them.
+    #[error("new connections would fail: {0}")]
+    Refused(String),
+    /// The member stays connected only because it defers its new peer trust file.
+    #[error("a restart would apply the new peer trust file, which doesn't accept this member's certificate")]
+    DeferredTrust,
 }
 
 /// The fault of the certificate that `node` presents to other members.
 pub fn peer_certificate_fault(cluster: &Cluster, node: NodeId) -> Option<CertificateFault> {
-    Source::of(cluster, &holder(node))?.fault()
+    let source = Source::of(cluster, &holder(node)).filter(Source::is_loaded)?;
+    source.fault().or_else(|| {
+        // The roles of a lone server have no peer that could refuse them.
+        let address = cluster.address(node).filter(|_| cluster.addresses().len() > 1)?;
+        let credentials = source.latest().ok()?;
+        if credentials.is_trust_deferred {
+            return Some(CertificateFault::DeferredTrust);
+        }
+        credentials.external?.defect_for_peers(address).map(CertificateFault::Refused)
+    })
 }
 
 /// The fault of a certificate of the gateway that runs in this process.
 pub fn gateway_certificate_fault(cluster: &Cluster) -> Option<CertificateFault> {
     let client_port = Source::of_gateway(cluster).filter(Source::is_loaded)?;
-    client_port.fault().or_else(|| peer_certificate_fault(cluster, ClientId(0).into()))
+    let as_client = Source::of(cluster, &holder(ClientId(0).into()));
+
+    as_client.into_iter().chain([client_port]).find_map(|source| match source.fault()? {
+        // The cluster's own certificates are verified when they are loaded, unlike all others.
+        expired @ CertificateFault::Expired(_)
+            if source.name.is_some() && source.latest().is_ok_and(|it| it.external.is_none()) =>
+        {
+            Some(CertificateFault::Unloadable(expired.to_string()))
+        }
+        fault => Some(fault),
+    })
 }
 
 /// A warning, if a process still trusts CAs that have been removed from its peer trust file.

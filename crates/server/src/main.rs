@@ -169,9 +169,7 @@ impl Flags {
         let (mut cluster, settings) = self.cluster.load_with_settings(&overrides)?;
         synod_daemon::fit_to_memory(&mut cluster, &settings);
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
-        if let Some(path) = &self.cluster.cluster {
-            synod_daemon::track_cluster_file(path);
-        }
+        synod_daemon::track_cluster_file(&self.cluster, overrides, &cluster);
         Ok((cluster, settings))
     }
 

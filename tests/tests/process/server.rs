@@ -10,6 +10,7 @@ mod flags;
 mod http;
 mod lost_host;
 mod names;
+mod restart_files;
 mod rotation;
 mod scene;
 mod snapshots;

@@ -166,7 +166,7 @@ impl ExternalCertificates {
         self.verifiers(Trust::read(authority, &provider)?.into()).map(drop)
     }
 
-    fn check_dates(&self) -> Result<(), CredentialsError> {
+    pub(super) fn check_dates(&self) -> Result<(), CredentialsError> {
         for (file, _) in self.own_certificates() {
             if let Some(fields) = Fields::of(&certificates(file)?[0]) {
                 check_validity(&fields, UnixTime::now())

@@ -57,12 +57,18 @@ impl Source {
         if !self.is_loaded() {
             return None;
         }
-        if let Some(expiry) = self.latest().ok()?.own_expiry.filter(|it| it.at < UnixTime::now().as_secs()) {
+        let credentials = self.latest().ok()?;
+        if let Some(expiry) = credentials.own_expiry.filter(|it| it.at < UnixTime::now().as_secs()) {
             return Some(CertificateFault::Expired(expiry.certificate()));
         }
 
-        let error = self.reload(&LOADED.lock().unwrap_or_else(PoisonError::into_inner)).err()?;
-        Some(CertificateFault::Unloadable(error.to_string()))
+        if let Err(error) = self.reload(&LOADED.lock().unwrap_or_else(PoisonError::into_inner)) {
+            return Some(CertificateFault::Unloadable(error.to_string()));
+        }
+
+        // An external certificate loads even if it isn't valid yet.
+        let error = credentials.external?.check_dates().err()?;
+        Some(CertificateFault::Refused(error.external().to_string()))
     }
 
     /// The latest usable credentials.

@@ -75,6 +75,12 @@ impl Facts {
         self.reports.get(&node).is_some_and(|report| report.troubles.iter().any(|it| it.kind == kind))
     }
 
+    /// Whether `node` couldn't restart with its cluster file. It then reports itself as unlisted.
+    pub(super) fn has_unusable_file(&self, node: NodeId) -> bool {
+        let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
+        files.is_some_and(|files| files.unlisted.contains(&node))
+    }
+
     /// The rows of `synod status`, and its counts for each role on its own.
     pub(super) fn tabulate(&self) -> ClusterStatus {
         let rows = self.cluster.nodes().chain(self.cluster.observers()).map(|(node, address)| {
@@ -133,7 +139,7 @@ impl Facts {
 
     fn is_reliable(&self, node: NodeId, table: &ClusterStatus, topology: &Topology<'_>) -> bool {
         let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
-        if files.is_some_and(|files| files.peer_certificate.is_some()) {
+        if files.is_some_and(|files| files.peer_certificate.is_some()) || self.has_unusable_file(node) {
             return false;
         }
 

@@ -58,7 +58,7 @@ pub enum ProblemKind {
     Lagging,
     /// A member isn't doing its job, for instance because of a `RoleProblem`.
     Member,
-    /// A member's cluster file lacks current acceptors.
+    /// A member's cluster file lacks current acceptors, or has become unusable.
     StaleFile,
 }
 

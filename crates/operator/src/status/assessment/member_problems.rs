@@ -36,6 +36,9 @@ pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
     problems.extend(certificates.into_iter().map(|it| it.fixed_by("install a valid certificate")));
 
     let stale = grouped(facts, ProblemKind::StaleFile, Impact::Warning, |node| {
+        if facts.has_unusable_file(node) {
+            return Some("it couldn't restart with its cluster file".into());
+        }
         let lacking = names(files(node)?.unlisted.iter().filter(|it| matches!(it, NodeId::Acceptor(_))));
         (!lacking.is_empty()).then(|| {
             format!("its cluster file is stale, and lacks the address of {}", join_names(&lacking, "and"))
