@@ -124,6 +124,9 @@ impl Shared {
 
             let inventory = Inventory::take(&self.cluster, members, &rosters.now).await;
             self.samples().background = inventory.background();
+
+            let poll = crate::status::poll(members).await;
+            self.samples().full_poll = Some(poll.facts);
             sleep(INVENTORY_INTERVAL).await;
         }
     }

@@ -52,6 +52,8 @@ pub(super) struct Samples {
     pub(super) cluster: Cluster,
     pub(super) processes: BTreeMap<NodeId, ProcessSamples>,
     pub(super) background: Background,
+    /// The latest poll of the kind that `synod status` makes.
+    pub(super) full_poll: Option<Facts>,
     /// The samples from leaders, oldest first.
     pub(super) progress: VecDeque<Progress>,
     /// The ballots in `processes`, numbered as they appeared.
@@ -111,6 +113,7 @@ impl Samples {
             cluster,
             processes,
             background,
+            full_poll: None,
             progress,
             ballots,
             next_ballot: 0,
@@ -124,6 +127,7 @@ impl Samples {
         self.processes =
             nodes.map(|(node, _)| (node, self.processes.remove(&node).unwrap_or_default())).collect();
         self.cluster = cluster;
+        self.full_poll = None;
     }
 
     /// The latest answers, once every process has been polled.
@@ -143,6 +147,9 @@ impl Samples {
             .notes
             .extend(samples().filter_map(|(node, it)| Some((node, duplicate_note(node, it.namesake?)))));
         facts.background = self.background.clone();
+        if let Some(full) = &self.full_poll {
+            facts.add_identities(full);
+        }
         Some(facts)
     }
 

@@ -16,7 +16,7 @@ use crate::scoped_cluster::ScopedCluster;
 type Answers = [(NodeId, Result<Status, String>)];
 
 /// What the acceptors' disks show.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Disks {
     /// What is wrong with each process, by its name.
     pub(super) signs: BTreeMap<String, String>,

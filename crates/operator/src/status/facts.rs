@@ -58,6 +58,19 @@ impl Facts {
         }
     }
 
+    /// Adds what only a full poll finds: processes of other clusters, disks that don't count, and
+    /// an unfinished reconfiguration.
+    pub(crate) fn add_identities(&mut self, full: &Facts) {
+        let has_sign = |node: &NodeId| full.disks.iter().any(|it| it.signs.contains_key(&node.to_string()));
+        for node in full.excluded.iter().filter(|node| full.foreign.contains(node) || has_sign(node)) {
+            self.excluded.insert(*node);
+            self.notes.extend(full.notes.get(node).map(|note| (*node, note.clone())));
+        }
+
+        self.foreign.clone_from(&full.foreign);
+        self.disks.clone_from(&full.disks);
+    }
+
     /// All acceptors, proposers and learners, without observers.
     pub(super) fn members(&self) -> Nodes {
         self.cluster.nodes().map(|(node, _)| node).collect()

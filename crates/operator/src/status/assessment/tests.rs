@@ -110,3 +110,15 @@ fn a_bad_certificate_fails_the_check_and_an_older_release_does_not() {
     assert_eq!((defects(&older), older.spare.hosts), (vec![], Some(1)));
     assert_eq!(older.unknown, ["a2"]);
 }
+
+#[test]
+fn a_dashboard_counts_no_process_that_a_full_poll_found_in_another_cluster() {
+    let mut full = servers(3);
+    full.foreign.extend(nodes("a3"));
+    full.excluded.extend(nodes("a3"));
+
+    let mut sampled = servers(3);
+    assert_eq!(Assessment::of(&sampled).spare.acceptors, 1);
+    sampled.add_identities(&full);
+    assert_eq!(Assessment::of(&sampled).spare.acceptors, 0);
+}
