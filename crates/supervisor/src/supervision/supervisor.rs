@@ -399,7 +399,12 @@ impl Supervisor {
         stop: &mut Shutdown,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<Option<T>> {
+        let mut quit = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::quit())?;
         tokio::select! {
+            _ = quit.recv() => {
+                self.set_stop_reason("received SIGQUIT");
+                Ok(None)
+            }
             ended = work => ended.map(Some).inspect_err(|error| self.set_stop_reason(format!("{error:#}"))),
             cause = stop.next_cause() => {
                 self.set_stop_reason(cause);
