@@ -385,7 +385,9 @@ impl<T: Tracer> World<T> {
         if let (Ok(At { value: Response::Part(part), .. }), What::List(listing)) = (&ended, &mut call.what)
             && listing.go_on(part)
         {
-            let deadline = now + Duration::from_micros(self.plan.workload.deadline_us.1);
+            // A stall may begin between two pages, so each has as much time as a probe's first.
+            let probe_us = client.probe.map_or(0, |probe| probe.timeout_us);
+            let deadline = now + Duration::from_micros(self.plan.workload.deadline_us.1.max(probe_us));
             client.session.query(ticket, QueryRequest::Look(listing.query.clone()), deadline);
             client.under_way.insert(ticket, call);
             return Ok(());
