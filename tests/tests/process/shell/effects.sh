@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Only the first of two equal commands has an effect. Both succeed, and name their cluster.
 twice() {
     ends 0 synod "$@"; [ "$(grep -c 'nothing to do' said)" = 0 ]

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # A second cluster has the same name as the first, and a directory of its own.
 synod-supervisor up --dev --detach --data-dir second | grep ^ready
 second=$PWD/second
@@ -7,7 +8,7 @@ SYNOD_THRIFTY_MS=soon ends 1 synod-supervisor up --dev --detach --data-dir broke
 tail -n 1 broken/timeline.jsonl | grep "why.*doesn't start"
 
 # A flag wins over the addresses, these over the file, and that over the local cluster.
-cd deploy
+cd deploy || exit
 address=$(grep -m 1 ^address "$second/cluster.toml" | cut -d '"' -f 2)
 first=~/.local/share/synod/dev/cluster.toml
 synod-supervisor heal | grep 'cluster "dev" in .*synod/dev'
