@@ -80,9 +80,6 @@ pub(crate) fn object(KeyValue { key, record }: &KeyValue, keys_only: bool) -> Va
         "key": text::escape(key),
         "created": stamp.created.0, "modified": stamp.modified.0, "version": stamp.version,
     });
-    if let Some(lease) = record.lease {
-        object["lease"] = lease.to_string().into();
-    }
     if !keys_only {
         set_value(&mut object, "value", &record.value);
     }

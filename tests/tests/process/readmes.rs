@@ -269,13 +269,12 @@ fn the_runbook_for_a_mistaken_delete_brings_the_keys_back() {
         [ "$(synod log jobs/10001 | grep delete | cut -f 1)" -gt "$first" ]
         [ "$(synod list jobs/ --count)" = 10001 ]
 
-        # The import detaches a key from its lease with a warning, and leaves newer keys alone.
+        # The import detaches a key from its lease, and leaves newer keys alone.
         lease=$(synod lease grant 10m)
         synod put --lease "$lease" app/owner me
         good=$(synod log app/owner | cut -f 1)
         synod put app/newer kept
-        synod list app/ --at "etcd:$((good + 1))" --output json | synod import 2>stderr
-        grep 'never expire (1 in total, such as app/owner)' stderr
+        synod list app/ --at "etcd:$((good + 1))" --output json | synod import
         synod lease revoke "$lease"
         [ "$(synod get app/owner) $(synod get app/newer)" = 'me kept' ]
 
@@ -286,20 +285,6 @@ fn the_runbook_for_a_mistaken_delete_brings_the_keys_back() {
         synod list app/ --at "$good" 2>&1 | grep 'that revision is too old'
         synod list app/ --backup monday.backup --output json | synod import
         [ "$(synod list app/ --count)" = 4 ]
-
-        # The warning counts each leased key once, whether it comes from the history or a backup.
-        lease=$(synod lease grant 10m)
-        for key in a b; do synod put --lease "$lease" app/$key up; done
-        good=$(synod log app/b | cut -f 1)
-        synod backup leased.backup
-        synod lease revoke "$lease"
-        for source in "--at=$good" --backup=leased.backup; do
-            synod list app/ "$source" --output json >leased.json
-            cat leased.json leased.json | synod import --dry-run 2>stderr
-            grep 'never expire (2 in total' stderr
-        done
-        grep -v '"lease":' leased.json | synod import 2>stderr
-        [ "$(grep -c lease stderr) $(synod list app/ --count)" = '0 4' ]
     ```"#;
     run("mistaken-delete", &[by_hand(), runbook, checks].join("\n"));
 }
