@@ -161,11 +161,13 @@ page() {
 # Runs tests in one build for all: a copy of the code, with the planted bugs behind switches. Many tests wait, so more run at
 # once than there are cores.
 in_copy() {
-    local skipped=()
+    local skipped=() idle=()
     # .ci/run sets this variable when test.sh has passed.
     [ -z "${SYNOD_TEST_SH_SECONDS:-}" ] || read -ra skipped < <(sed -n 's/^proofs=(\(.*\))$/\1/p' scripts/test.sh)
     skipped+=(not_in_ci_)
-    cargo run --locked --bin synod-mutants -- "$@" --test -- --include-ignored "${skipped[@]/#/--skip=}" \
+    # Some sandboxes don't offer this scheduling policy.
+    ! chrt --idle 0 true 2>/dev/null || idle=(--use-idle-time)
+    cargo run --locked --bin synod-mutants -- "$@" "${idle[@]}" --test -- --include-ignored "${skipped[@]/#/--skip=}" \
         --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
 }
 
@@ -229,9 +231,9 @@ run() {
         # The copy's tests, with the long proofs and no bug. Beside them, each bug is switched on for its catchers.
         finish "${installing:-}"
         SYNOD_SIMULATION_SEEDS=1000 step test in_copy --bugs --part others
-        # Load changes the outcome of the product's own timeouts, so nothing runs beside real processes.
+        # Load changes the outcome of the product's own timeouts, so real processes share only their idle time.
         finish "${building:-}"
-        SYNOD_TORTURE_MINUTES=2 step processes in_copy --part processes
+        SYNOD_SIMULATION_SEEDS=1000 SYNOD_TORTURE_MINUTES=2 step processes in_copy --part processes
         ;;
     *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, api, test, count, page, msrv, package, advisories" ;;
     esac

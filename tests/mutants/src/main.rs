@@ -48,6 +48,10 @@ struct Flags {
     /// With --test: run only this part of the tests [default: all, one after the other]
     #[arg(long, value_enum, requires = "test")]
     part: Option<Part>,
+    /// With --test: move the tests of simulator and model into the part `processes`, where they
+    /// get only the CPU time that the real processes leave unused
+    #[arg(long, requires = "test")]
+    use_idle_time: bool,
     #[command(flatten)]
     random: random::Flags,
     /// The project's directory
@@ -64,7 +68,7 @@ enum Part {
     Build,
     /// The tests whose outcome no load can change; the catchers run beside them
     Others,
-    /// The tests of real processes; nothing runs beside them
+    /// The tests of real processes; nothing competes with them
     Processes,
 }
 
@@ -110,11 +114,15 @@ fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
     }
 
     let runs = |part| flags.test && flags.part.is_none_or(|only| only == part);
+    let (in_idle_time, queued): (Vec<_>, Vec<_>) =
+        programs.iter().partition(|program| flags.use_idle_time && program.only_computes());
+
     let mut jobs = catch::jobs(&bugs, &programs)?;
     let catchers = jobs.len();
     if runs(Part::Others) {
         // The short catchers come last, unless an earlier run has timed the jobs.
-        jobs.splice(..0, suite::jobs(workshop, &programs, &flags.arguments)?);
+        jobs.splice(..0, suite::jobs(workshop, &queued, &flags.arguments)?);
+        jobs.insert(0, suite::doctests(workshop, &flags.arguments));
     }
 
     let mut failures = Vec::new();
@@ -125,7 +133,13 @@ fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
     }
     if runs(Part::Processes) {
         let record = workshop.folder.join("processes.times");
-        failures.extend(suite::run_processes(workshop, &programs, &flags.arguments, &record)?);
+        let jobs = suite::jobs(workshop, &in_idle_time, &flags.arguments)?;
+        std::thread::scope(|scope| {
+            let background = scope.spawn(|| queue::run_when_idle(jobs, &workshop.folder.join("idle.times")));
+            failures.extend(suite::run_processes(workshop, &programs, &flags.arguments, &record)?);
+            failures.extend(background.join().expect("the queue doesn't panic")?);
+            anyhow::Ok(())
+        })?;
     }
 
     failures.iter().for_each(|failure| println!("FAILED {failure}"));

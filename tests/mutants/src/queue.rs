@@ -6,10 +6,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::trial;
 
@@ -19,7 +20,7 @@ pub(crate) type Times = BTreeMap<String, Duration>;
 pub(crate) struct Job<'a> {
     pub(crate) name: String,
     /// Returns a remark to print after the name, or the reason for a failure.
-    pub(crate) run: Box<dyn Fn() -> Result<String> + Sync + 'a>,
+    pub(crate) run: Box<dyn Fn() -> Result<String> + Send + Sync + 'a>,
 }
 
 /// Runs all jobs, and returns a report for each failure. `record` is the file of their times.
@@ -42,6 +43,23 @@ pub(crate) fn run(mut jobs: Vec<Job>, record: &Path) -> Result<Vec<String>> {
 
     write_times(record, &times.into_inner().expect("inserting doesn't panic"))?;
     Ok(failures)
+}
+
+/// Like [`run`], with the scheduling policy `SCHED_IDLE`, so that any other process preempts the
+/// jobs at once. The calling thread keeps that policy, and its children inherit it.
+pub(crate) fn run_when_idle(jobs: Vec<Job>, record: &Path) -> Result<Vec<String>> {
+    if jobs.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let thread = fs::read_link("/proc/thread-self")?;
+    let mut chrt = Command::new("chrt");
+    chrt.args(["--idle", "--pid", "0"]).args(thread.file_name());
+    ensure!(
+        chrt.status().is_ok_and(|status| status.success()),
+        "chrt has failed: install util-linux, or leave out --use-idle-time"
+    );
+    run(jobs, record)
 }
 
 /// The times only decide the order, so a missing or corrupt file is harmless.

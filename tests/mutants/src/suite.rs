@@ -14,12 +14,8 @@ use crate::workshop::Workshop;
 /// The real limits are those of `scripts/bounded.sh`, which a user may lift.
 const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// One job for each test that `arguments` select, except for the tests of real processes.
-pub(crate) fn jobs<'a>(
-    workshop: &'a Workshop,
-    programs: &'a [Program],
-    arguments: &'a [String],
-) -> Result<Vec<Job<'a>>> {
+/// The job that runs all doctests.
+pub(crate) fn doctests<'a>(workshop: &'a Workshop, arguments: &'a [String]) -> Job<'a> {
     let doctests = move || {
         let mut cargo = workshop.cargo_test();
         cargo.args(["--quiet", "--workspace", "--doc", "--no-fail-fast", "--"]).args(arguments);
@@ -31,9 +27,17 @@ pub(crate) fn jobs<'a>(
         );
         Ok("ok".into())
     };
-    let mut jobs = vec![Job { name: "doctests".into(), run: Box::new(doctests) }];
+    Job { name: "doctests".into(), run: Box::new(doctests) }
+}
 
-    for program in programs.iter().filter(|program| program.is_test && !program.starts_processes()) {
+/// One job for each test that `arguments` select, except for the tests of real processes.
+pub(crate) fn jobs<'a>(
+    workshop: &'a Workshop,
+    programs: &[&'a Program],
+    arguments: &'a [String],
+) -> Result<Vec<Job<'a>>> {
+    let mut jobs = Vec::new();
+    for &program in programs.iter().filter(|program| program.is_test && !program.starts_processes()) {
         for test in program.tests(arguments)? {
             let name = format!("test {} {test}", program.name);
             let run = move || run_one(workshop.test_command(program), &test, arguments);

@@ -56,6 +56,11 @@ impl Program {
         self.name == "process"
     }
 
+    /// Whether its tests use neither a disk nor a clock, and so can run at any pace.
+    pub(crate) fn only_computes(&self) -> bool {
+        ["simulation", "synod_model"].contains(&self.name.as_str())
+    }
+
     /// Its command, with this switch on.
     pub(crate) fn command(&self, on: Option<&str>, priority: Priority) -> Command {
         let nice = if priority == Priority::Low && !self.starts_processes() { "19" } else { "0" };

@@ -90,11 +90,13 @@ fn run_seeds(usual: u64, test: &Test<'_, ()>) {
 fn try_seeds(first: u64, count: usize, test: &Test<'_, ()>) -> Result<(), String> {
     let name = test_name();
     let is_search = count > FEW_SEEDS;
+    // One failure is enough to catch a planted bug.
+    let stops_at_failure = !is_search || std::env::var_os("SYNOD_MUTANT").is_some();
     let runs = AtomicUsize::new(count);
     let taken = AtomicUsize::new(0);
     let failed = Mutex::new(BTreeMap::new());
 
-    let take = || taken.fetch_update(Relaxed, Relaxed, |run| (run < runs.load(Relaxed)).then_some(run + 1));
+    let take = || taken.fetch_update(Relaxed, Relaxed, |run| (run < runs.load(Relaxed)).then(|| run + 1));
     let work = || {
         while let Ok(run) = take() {
             let seed = first.wrapping_add((run % count) as u64);
@@ -104,8 +106,8 @@ fn try_seeds(first: u64, count: usize, test: &Test<'_, ()>) -> Result<(), String
             if let Err(why) = result {
                 let variables = format!("{FIRST}={seed}{}", parameters.assignments());
                 failed.lock().unwrap().insert(run, (variables, why));
-                if !is_search {
-                    break;
+                if stops_at_failure {
+                    taken.store(usize::MAX, Relaxed);
                 }
             }
         }
