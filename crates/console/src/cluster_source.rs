@@ -2,10 +2,11 @@
 //! flag, `SYNOD_ENDPOINTS`, `SYNOD_CLUSTER`, and last the [local cluster](crate::local_cluster).
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use synod_protocol::Cluster;
 
 /// What names a cluster.
 #[derive(Clone, Debug)]
@@ -44,6 +45,26 @@ impl ClusterSource {
         Ok(match ClusterSource::named(flag(matches, "cluster"), flag(matches, "endpoints"))? {
             Some(ClusterSource::Endpoints(addresses)) => Some(addresses),
             Some(ClusterSource::File(_)) | None => None,
+        })
+    }
+
+    /// For a program that is configured by a cluster file, and so can't follow `SYNOD_ENDPOINTS`:
+    /// a warning if that variable would lead the user's other commands elsewhere.
+    pub fn warning_for(cluster: &Cluster, file: &Path) -> Option<String> {
+        let Ok(Some(ClusterSource::Endpoints(addresses))) = ClusterSource::named(None, None) else {
+            return None;
+        };
+
+        let numeric = |address: &str| address.trim().replace("localhost:", "127.0.0.1:");
+        let is_listed = |address| {
+            cluster.nodes().chain(cluster.observers()).any(|(_, listed)| numeric(listed) == numeric(address))
+        };
+        (!addresses.split(',').any(is_listed)).then(|| {
+            format!(
+                "warning: this command uses {}, which lists no address of SYNOD_ENDPOINTS ({addresses:?}). `synod` and the \
+                 supervisor's control commands follow that variable, and may reach another cluster; unset it, or give them --cluster",
+                file.display()
+            )
         })
     }
 }

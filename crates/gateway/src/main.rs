@@ -114,6 +114,11 @@ async fn run(flags: Flags) -> Result<()> {
     let (mut cluster, settings) = flags.cluster.load_with_settings(memory.as_slice())?;
     synod_daemon::fit_to_memory(&mut cluster, &settings);
 
+    let file = flags.cluster.cluster.unwrap_or_default();
+    if let Some(warning) = synod_console::ClusterSource::warning_for(&cluster, &file) {
+        eprintln!("{warning}");
+    }
+
     if !matches!(flags.command, Some(Command::Compare { .. })) {
         synod_console::ignore_hangups()?;
     }
@@ -124,6 +129,7 @@ async fn run(flags: Flags) -> Result<()> {
 
     match flags.command {
         Some(Command::Import { endpoint, prefix, options, resume, discard_synod_writes }) => {
+            eprintln!("importing into the cluster {:?} ({})", cluster.name, file.display());
             let prepare = async {
                 let source = EtcdClient::connect_with(&endpoint, &options).await?;
                 if prefix.is_empty() && settings.initial_cluster_version >= ClusterVersion::V4 {

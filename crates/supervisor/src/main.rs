@@ -391,6 +391,12 @@ async fn up(
     }
     let (file, user_cluster) = flags.file(is_dev)?;
     let (cluster, _) = cluster::read(&file, &[])?;
+    if !flags.detached_child
+        && let Some(warning) = ClusterSource::warning_for(&cluster, &file)
+    {
+        eprintln!("{warning}");
+    }
+
     let data_dir =
         match user_cluster.as_ref().map(|user_cluster| &user_cluster.directory).or(flags.data_dir.as_ref()) {
             Some(data_dir) => data_dir.clone(),

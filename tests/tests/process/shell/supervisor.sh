@@ -14,6 +14,10 @@ first=~/.local/share/synod/dev/cluster.toml
 synod-supervisor heal | grep 'cluster "dev" in .*synod/dev'
 SYNOD_CLUSTER=$first SYNOD_ENDPOINTS=$address synod-supervisor heal | grep -F "$second"
 SYNOD_ENDPOINTS=$address synod-supervisor heal --cluster "$first" | grep synod/dev
+SYNOD_ENDPOINTS=$address ends 1 synod-supervisor up --cluster "$first"
+grep "lists no address of SYNOD_ENDPOINTS" said
+SYNOD_ENDPOINTS=$address ends 1 synod-supervisor up --cluster "$second/cluster.toml"
+[ "$(grep -c SYNOD_ENDPOINTS said)" = 0 ]
 cp "$second/cluster.toml" copy.toml
 SYNOD_CLUSTER=copy.toml synod-supervisor heal | grep -F "$second"
 
