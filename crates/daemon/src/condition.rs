@@ -123,8 +123,7 @@ impl Examiner {
             _ if is_read_only => Some(RoleProblem::ReadOnlyDisk),
             Some(problem) => Some(problem),
             None if role.is_unsaved() => Some(RoleProblem::UnsavedState),
-            None if self.files.is_locked_out(network) => Some(RoleProblem::ExpiredCertificate),
-            None => vote.map(RoleProblem::NoVote),
+            None => self.files.lockout(network).or(vote.map(RoleProblem::NoVote)),
         };
 
         let is_cut_off = !matches!(status, Status::Acceptor(_)) && reached < quorums.phase1();

@@ -100,6 +100,12 @@ impl DataDir {
         statvfs(&self.directory).map_or(0, |disk| disk.f_bavail * disk.f_frsize)
     }
 
+    /// The space that is used or available. As in df(1), blocks reserved for root don't count.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        statvfs(&self.directory)
+            .map_or(0, |disk| (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail) * disk.f_frsize)
+    }
+
     /// The directory.
     pub(crate) fn directory(&self) -> PathBuf {
         self.directory.clone()

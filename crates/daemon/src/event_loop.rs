@@ -31,8 +31,8 @@ use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::{self, Payload};
 use synod_protocol::{
-    ClientId, Cluster, ClusterVersion, Control, Halt, HaltCause, HealthReport, Introduction, NodeId,
-    Placement, PlacementEdits, Profile, Starts, VersionReport,
+    ClientId, Cluster, ClusterVersion, Control, DiskReport, Halt, HaltCause, HealthReport, Introduction,
+    NodeId, Placement, PlacementEdits, Profile, Starts, VersionReport,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Duration, Instant, sleep_until};
@@ -562,6 +562,10 @@ where
                 report.warnings.extend(synod_link::trust_warning(self.transport.cluster(), own));
                 report.warnings.extend(self.examiner.files().warning());
                 report.files = Some(self.examiner.files().report(&self.process.network));
+                report.disk = self.data.as_ref().map(|data| DiskReport {
+                    total_bytes: data.total_bytes(),
+                    is_exhausted: self.disk.is_exhausted(),
+                });
                 report.are_edits_durable = self.keep_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);

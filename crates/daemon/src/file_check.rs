@@ -11,7 +11,7 @@ use synod_link::{CertificateFault, gateway_certificate_fault, peer_certificate_f
 use synod_process::Network;
 use synod_protocol::advice::Deployment;
 use synod_protocol::cluster::Override;
-use synod_protocol::{Cluster, FileReport, NodeId};
+use synod_protocol::{Cluster, FileReport, NodeId, RoleProblem};
 
 /// How long a result is reused. Monitors ask several times a second.
 const MAX_AGE: Duration = Duration::from_secs(2);
@@ -79,9 +79,16 @@ impl FileCheck {
         };
     }
 
-    /// Whether a peer would refuse a new connection. The roles of a lone server have no such peer.
-    pub(crate) fn is_locked_out(&self, network: &Network) -> bool {
-        matches!(self.peer, Some(CertificateFault::Expired(_))) && network.cluster().addresses().len() > 1
+    /// Why a peer would refuse a new connection. The roles of a lone server have no such peer.
+    pub(crate) fn lockout(&self, network: &Network) -> Option<RoleProblem> {
+        let problem = match self.peer.as_ref()? {
+            CertificateFault::Expired(_) => RoleProblem::ExpiredCertificate,
+            CertificateFault::Refused(_) => RoleProblem::RefusedCertificate,
+            // The process keeps its working credentials. A bad file that was copied to all members
+            // must not take them all out of a load balancer.
+            CertificateFault::Unloadable(_) | CertificateFault::DeferredTrust => return None,
+        };
+        (network.cluster().addresses().len() > 1).then_some(problem)
     }
 
     /// The warning about a cluster file that has become unusable.
@@ -96,9 +103,7 @@ impl FileCheck {
             && Deployment::of(&network.cluster().name) != Deployment::LikeEtcd;
         let unlisted = match self.cluster.as_ref().map(Result::as_ref).transpose() {
             Ok(on_disk) if needs_file => network.unlisted_members(on_disk),
-            Ok(_) => Vec::new(),
-            // An unusable file doesn't even lead to this process.
-            Err(_) => vec![network.node],
+            Ok(_) | Err(_) => Vec::new(),
         };
 
         // A server starts none of its roles if it can't load its gateway's certificates.
@@ -106,6 +111,7 @@ impl FileCheck {
         let of_gateway = of_gateway.map(|fault| format!("in its gateway, {fault}"));
 
         FileReport {
+            is_unusable: matches!(self.cluster, Some(Err(_))),
             unlisted,
             peer_certificate: self.peer.as_ref().map(ToString::to_string).or(of_gateway),
             gateway_certificate: self.gateway.as_ref().map(ToString::to_string),

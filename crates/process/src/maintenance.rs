@@ -51,6 +51,12 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
         None
     }
 
+    /// Whether the disk is full, and the preallocated space may not hold the next record.
+    #[doc(hidden)]
+    fn is_exhausted(&self) -> bool {
+        false
+    }
+
     /// Begins to give back the space of what was replaced up to this slot, or says how far that is.
     #[doc(hidden)]
     fn defragment(&mut self, _role: &R, _slot: Slot) -> Defragmentation {

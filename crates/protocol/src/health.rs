@@ -43,12 +43,28 @@ pub struct HealthReport {
     /// The state of its configuration files. Releases before 0.1.5 don't report it.
     #[doc(hidden)]
     pub files: Option<FileReport>,
+    /// The disk of its data directory. Releases before 0.1.5 don't report it.
+    #[doc(hidden)]
+    pub disk: Option<DiskReport>,
+}
+
+/// The file system that holds a role's data.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DiskReport {
+    /// Its size, without the blocks that are reserved for root.
+    pub total_bytes: u64,
+    /// Whether an acceptor may have no space for its next vote. Its status shows a full disk only
+    /// after it has refused one.
+    pub is_exhausted: bool,
 }
 
 /// What a process would find in its cluster file and certificates if it restarted.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileReport {
+    /// Whether it couldn't restart with its cluster file.
+    pub is_unusable: bool,
     /// The members whose current addresses aren't in its cluster file.
     pub unlisted: Vec<NodeId>,
     /// Why its certificate for other members is unusable.
@@ -85,6 +101,8 @@ pub enum RoleProblem {
     UnsavedState,
     #[error("its certificate has expired, so it can't reconnect to other members: renew it")]
     ExpiredCertificate,
+    #[error("other members would refuse its certificate on a new connection: `synod status` says why")]
+    RefusedCertificate,
     #[error("its host name doesn't resolve, so it hasn't started: check DNS and /etc/hosts")]
     Unresolved,
     #[error("it reaches no quorum of acceptors")]
@@ -114,7 +132,7 @@ impl From<RoleProblem> for Trouble {
         let kind = match problem {
             Diverged => TroubleKind::Corrupt,
             StoreFull => TroubleKind::NoSpace,
-            NoVote(_) | NoCheckpoints | ExpiredCertificate => TroubleKind::Unreliable,
+            NoVote(_) | NoCheckpoints | ExpiredCertificate | RefusedCertificate => TroubleKind::Unreliable,
             ReadOnlyDisk | NotOpen | FullDisk | FetchingState | CatchingUp | UnsavedState | Unresolved
             | CutOff => TroubleKind::NotReady,
         };

@@ -6,6 +6,10 @@ use synod_protocol::ClusterVersion;
 
 use super::{VoteLog, VoteLogError};
 use crate::acceptor::Acceptor;
+use crate::free_space::Space;
+
+/// The size of a vote for the largest value that the default limits allow, with a margin.
+const LARGE_VOTE_BYTES: u64 = 2 << 20;
 
 impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     fn after_batch(&mut self, acceptor: &mut Acceptor) -> Result<(), VoteLogError> {
@@ -35,6 +39,10 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     ) -> Result<bool, VoteLogError> {
         let is_durable = self.record_version(version)?;
         self.update_acceptor(acceptor).map(|()| is_durable)
+    }
+
+    fn is_exhausted(&self) -> bool {
+        matches!(self.space(), Space::DiskFull(..LARGE_VOTE_BYTES))
     }
 
     fn on_shutdown(&mut self, _acceptor: &mut Acceptor) -> Result<(), VoteLogError> {

@@ -88,10 +88,10 @@ impl Facts {
         self.reports.get(&node).is_some_and(|report| report.troubles.iter().any(|it| it.kind == kind))
     }
 
-    /// Whether `node` couldn't restart with its cluster file. It then reports itself as unlisted.
+    /// Whether `node` couldn't restart with its cluster file.
     pub(super) fn has_unusable_file(&self, node: NodeId) -> bool {
         let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
-        files.is_some_and(|files| files.unlisted.contains(&node))
+        files.is_some_and(|files| files.is_unusable)
     }
 
     /// The rows of `synod status`, and its counts for each role on its own.
@@ -118,12 +118,10 @@ impl Facts {
     /// Decides what each member can contribute.
     pub(super) fn topology(&self, table: &ClusterStatus) -> Topology<'_> {
         let working = self.members().into_iter().filter(|node| self.is_working(*node, table)).collect();
-        let is_full =
-            |node: &NodeId| self.status(*node).and_then(RoleProblem::of) == Some(RoleProblem::FullDisk);
         let members = Abilities {
             working,
             reliable: Nodes::new(),
-            full: self.members().into_iter().filter(is_full).collect(),
+            full: self.members().into_iter().filter(|node| self.is_full(*node)).collect(),
             max_lost_acceptors: table.heir.map(|_| table.acceptors.more_failures),
         };
 
@@ -132,6 +130,13 @@ impl Facts {
         topology.members.reliable =
             working.filter(|node| self.is_reliable(*node, table, &topology)).collect();
         topology
+    }
+
+    /// Whether `node` is an acceptor that has refused a vote for lack of space, or is about to.
+    fn is_full(&self, node: NodeId) -> bool {
+        let disk = self.reports.get(&node).and_then(|report| report.disk);
+        disk.is_some_and(|disk| disk.is_exhausted)
+            || self.status(node).and_then(RoleProblem::of) == Some(RoleProblem::FullDisk)
     }
 
     fn is_working(&self, node: NodeId, table: &ClusterStatus) -> bool {

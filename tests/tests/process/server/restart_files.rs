@@ -65,9 +65,10 @@ fn a_member_in_etcd_mode_needs_files_that_its_peers_accept() {
 
     let files = [(1, "host", "ca.crt"), (2, "own", "trust"), (3, "host", "ca.crt")];
     let _members = files.map(|(number, name, trust)| {
+let client = number + 3;
         let flags = format!(
             "--initial-cluster m1=https://@1,m2=https://@2,m3=https://@3 --listen-peer-urls https://@{number} \
-             --listen-client-urls http://127.0.0.1:0 --peer-trusted-ca-file {trust} \
+             --listen-client-urls http://@{client} --peer-trusted-ca-file {trust} \
              --peer-cert-file {name}.crt --peer-key-file {name}.key"
         );
         scene.launch(&format!("m{number}"), &flags)
@@ -75,7 +76,13 @@ fn a_member_in_etcd_mode_needs_files_that_its_peers_accept() {
 
     let damage = [
         ("a restart would apply", "trust", scene.read("next.crt")),
-        ("new connections would fail", "own.crt", cannot_dial),
+        ("new connections would fail", "own.crt", cannot_dial.clone()),
     ];
     expect_no_reliance(&scene, "m1/member/cluster.toml", &damage);
+
+    // The member loads this certificate, so its probe must fail too.
+    assert!(scene.curl("http://@5/health").0);
+    scene.write("own.crt", &cannot_dial);
+    until("a failing probe", || !scene.curl("http://@5/health").0);
+    assert!(scene.curl("http://@4/health").0, "a peer's certificate fails the probe");
 }

@@ -122,3 +122,12 @@ fn a_dashboard_counts_no_process_that_a_full_poll_found_in_another_cluster() {
     sampled.add_identities(&full);
     assert_eq!(Assessment::of(&sampled).spare.acceptors, 0);
 }
+
+#[test]
+fn an_exhausted_disk_casts_no_vote_even_before_it_has_refused_one() {
+    let exhaust = |it: &mut HealthReport| it.disk.get_or_insert_default().is_exhausted = true;
+    let one = assess("a1", exhaust);
+    assert_eq!((one.writes, one.spare.acceptors), (true, 0));
+    let two = assess("a1 a2", exhaust);
+    assert_eq!((two.writes, two.reads), (false, true));
+}

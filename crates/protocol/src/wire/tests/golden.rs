@@ -161,10 +161,12 @@ fn controls() -> Vec<Control> {
             }),
             warnings: vec!["w".into()],
             files: Some(crate::FileReport {
+                is_unusable: true,
                 unlisted: vec![p2.into()],
                 peer_certificate: Some("p".into()),
                 gateway_certificate: Some("g".into()),
             }),
+            disk: Some(crate::DiskReport { total_bytes: 9, is_exhausted: true }),
         })),
         Control::Relay(
             p2,
