@@ -361,7 +361,7 @@ async fn a_partition_is_drawn_and_logged_beside_the_use_of_resources() {
     let shows = |selector: &str, pattern: &str| {
         browser.wait_until(&format!("/{pattern}/.test(document.querySelector('{selector}')?.textContent)"))
     };
-    shows(".resources", "Quota.*300.* of 1.0 MiB.*Disk.*free.*Memory.* of ");
+    shows(".resources", "Quota.*300.* of 1.0 MiB.*Disk.* of .*free.*Memory.* of ");
 
     supervisor.control("cut a1,p1,l1", 0, "").await;
     shows(".partition", "side 1 a2 a3 p2 l2.*side 2 a1 p1 l1");

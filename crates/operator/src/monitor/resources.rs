@@ -24,6 +24,8 @@ struct Usage {
 struct FreeSpace {
     id: String,
     free_bytes: u64,
+    /// The size of the disk, which releases before 0.1.5 don't report.
+    total_bytes: Option<u64>,
 }
 
 impl Resources {
@@ -45,8 +47,10 @@ impl Resources {
             limit_bytes: learner.total.map(|quota| quota.most_bytes),
         });
 
-        let disks =
-            samples().filter_map(|(id, sample)| Some(FreeSpace { id, free_bytes: sample.free_bytes? }));
+        let disks = samples().filter_map(|(id, sample)| {
+            let total_bytes = sample.report.as_ref().and_then(|report| Some(report.disk?.total_bytes));
+            Some(FreeSpace { id, free_bytes: sample.free_bytes?, total_bytes })
+        });
         let disk = disks.min_by_key(|disk| disk.free_bytes >> 20);
 
         let memories =

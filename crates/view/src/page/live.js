@@ -79,10 +79,14 @@ const usage = ({ used_bytes, limit_bytes }) => limit_bytes
   ? html`<meter value=${used_bytes / limit_bytes} high="0.8" /> ${size(used_bytes)} of ${size(limit_bytes)}`
   : `none; ${size(used_bytes)} stored`;
 
+const diskUsage = ({ free_bytes, total_bytes }) => total_bytes
+  ? html`${usage({ used_bytes: Math.max(0, total_bytes - free_bytes), limit_bytes: total_bytes })}, `
+  : "";
+
 /** Disk and memory are those of the process that is closest to its limit. */
 const Resources = ({ quota, disk, memory }) => html`<section class="resources">
   <span><b>Quota</b> ${quota ? usage(quota) : "unknown"}</span>
-  <span><b>Disk</b> ${disk ? `${size(disk.free_bytes)} free at ${disk.id}` : "unknown"}</span>
+  <span><b>Disk</b> ${disk ? html`${diskUsage(disk)}${size(disk.free_bytes)} free at ${disk.id}` : "unknown"}</span>
   <span><b>Memory</b> ${memory ? html`${usage(memory)} at ${memory.id}` : "unknown"}</span></section>`;
 
 /** Milliseconds between two journeys, unless somebody looks at one. */
