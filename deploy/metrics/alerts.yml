@@ -42,6 +42,20 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The disk of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} has less room left than its data takes"
+      - alert: SynodCorruption
+        expr: synod_corrupt == 1
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} has corrupt data that it hasn't repaired: don't restart it; `synod status` says what to do"
+      # The first scrape after a start may already count a file, which `increase` alone would miss.
+      - alert: SynodScrubFailed
+        expr: >-
+          increase(synod_scrub_corrupt_files_total[1d]) > 0 or synod_scrub_unchecked_files > 0
+          or (synod_scrub_corrupt_files_total > 0 unless synod_scrub_corrupt_files_total offset 1d)
+        labels: { severity: ticket }
+        annotations:
+          summary: "A scrub of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} has found a corrupt or unreadable file: check the disk"
       - alert: SynodMemoryShort
         expr: synod_learner_move_blocked == 1
         labels: { severity: ticket }

@@ -27,6 +27,25 @@ tests:
             exp_annotations: { summary: "a2 doesn't answer" }
       - { eval_time: 5m, alertname: SynodNoLeader, exp_alerts: [] }
 
+  - name: corruption that is found, and isn't repaired
+    interval: 1m
+    input_series:
+      - { series: 'synod_corrupt{job="synod", instance="a1"}', values: "0 0 1x4" }
+      - { series: 'synod_scrub_corrupt_files_total{job="synod", instance="a1"}', values: "0 0 1x4" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: SynodScrubFailed, exp_alerts: [] }
+      - { eval_time: 3m, alertname: SynodCorruption, exp_alerts: [] }
+      - eval_time: 3m
+        alertname: SynodScrubFailed
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: synod, instance: a1 }
+            exp_annotations: { summary: "A scrub of a1 has found a corrupt or unreadable file: check the disk" }
+      - eval_time: 5m
+        alertname: SynodCorruption
+        exp_alerts:
+          - exp_labels: { severity: page, job: synod, instance: a1 }
+            exp_annotations: { summary: "a1 has corrupt data that it hasn't repaired: don't restart it; `synod status` says what to do" }
+
   - name: a learner that can't move to the disk engine
     interval: 1m
     input_series:

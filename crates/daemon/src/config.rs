@@ -258,7 +258,8 @@ fn overrides_of(
             continue;
         }
         let upper = !rest.contains(|letter: char| letter.is_ascii_lowercase());
-        let is_key = key == Settings::MEMORY_KEY || Tuning::KEYS.iter().any(|(tuning, _, _)| *tuning == key);
+        let is_key = [Settings::MEMORY_KEY, Settings::HEAL_KEY].contains(&key.as_str())
+            || Tuning::KEYS.iter().any(|(tuning, _, _)| *tuning == key);
         if !upper || !is_key {
             unknown.push(name.into_owned());
             continue;

@@ -14,6 +14,7 @@
 //! Upholds S3: a disk error ends the process, with nothing sent. All decisions are left to
 //! [`Process`].
 
+mod scrubbing;
 mod slow_disk;
 
 use std::fmt::Display;
@@ -47,6 +48,7 @@ use crate::health::watchdog::Watchdog;
 use crate::inbox::{Chore, InboxSender, Input};
 use crate::metrics::{MetricsSnapshot, PeerStatus};
 use crate::readiness::{ReadinessRead, read_timeout};
+use crate::scrubber::Scrubber;
 use crate::transport::Transport;
 use crate::transport::listener::Listener;
 
@@ -86,6 +88,8 @@ pub(crate) struct EventLoop<R: Role, D> {
     recorded_edits: PlacementEdits,
     monitor: HealthMonitor,
     examiner: Examiner,
+    /// It is absent without a data directory.
+    scrubber: Option<Scrubber>,
     /// The starts from its directory, if it is a server's acceptor.
     starts: Starts,
     watchdog: Watchdog,
@@ -132,6 +136,7 @@ where
             recorded_edits: PlacementEdits::default(),
             monitor: HealthMonitor::default(),
             examiner: Examiner::default(),
+            scrubber: None,
             starts: Starts::default(),
             watchdog: Watchdog::default(),
         }
@@ -399,6 +404,10 @@ where
                         Control::AskVersions => self.chores.push(Chore::ReportVersions(peer, credit)),
                         Control::AskClientSettings => self.chores.push(Chore::ReportSettings(peer, credit)),
                         Control::AskHealth => self.chores.push(Chore::ReportHealth(peer, credit)),
+                        Control::Scrub => {
+                            self.scrubber.iter_mut().for_each(Scrubber::request);
+                            self.chores.push(Chore::ReportHealth(peer, credit));
+                        }
                         Control::Defragment(slot) => self.chores.push(Chore::Defragment(peer, slot, credit)),
                         control => self.process.handle_control(now, peer.1, control, &mut batch),
                     }
@@ -553,7 +562,9 @@ where
                 self.send_control(node, &settings);
             }
             Chore::ReportHealth((node, _), _credit) => {
+                self.poll_scrubber(now)?;
                 let mut report = HealthReport::default();
+                report.scrub = self.scrub_report();
                 report.troubles = self.examine(now)?.troubles();
                 report.claimed_by = self.examiner.claimed_by(now, &self.process.network);
                 report.disk_delay_ms = self.process.network.disk_delay().as_millis() as u64;
@@ -591,6 +602,7 @@ where
                 self.examiner.check_vote(now, &self.process.role, &self.process.network);
                 self.monitor.log_changes(now, &self.process.network);
                 self.keep_placement();
+                self.poll_scrubber(now)?;
                 self.disk.on_tick();
                 if self.monitor.is_suspicious() {
                     tick.repeat_soon();
@@ -710,6 +722,7 @@ where
             spare_disks: self.process.role.spare_disks(),
             history_truncations: self.process.role.history_truncations(),
             memory: self.disk.memory(),
+            scrub: self.scrub_report(),
             counts: self.recorder.counts().clone(),
             complaints: network.complaints.clone(),
             dropped: self.transport.dropped().count(),

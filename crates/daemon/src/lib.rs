@@ -47,6 +47,7 @@ mod metrics;
 mod probes;
 mod readiness;
 mod role_set;
+mod scrubber;
 mod server_cluster;
 mod service;
 mod setup;
@@ -78,6 +79,8 @@ pub use memory::{fit_to_memory, memory_gauge, response_budget_bytes};
 pub use probes::Probes;
 #[doc(hidden)]
 pub use role_set::{RolePort, RoleSet, RoleStop};
+#[doc(hidden)]
+pub use scrubber::find_corrupt_files;
 #[doc(hidden)]
 pub use service::Service;
 pub use setup::{Setup, main};

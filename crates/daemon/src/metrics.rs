@@ -36,6 +36,8 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) history_truncations: u64,
     /// The memory of a learner's process.
     pub(crate) memory: Option<MemoryReport>,
+    /// The integrity of its files, if it has a data directory.
+    pub(crate) scrub: Option<synod_protocol::scrub::ScrubReport>,
     /// For each site, why it may not be lost, if the role knows.
     pub(crate) site_losses: BTreeMap<Site, Option<String>>,
     /// What is slow or unreachable.
@@ -345,6 +347,30 @@ impl Page {
             );
             self.gauge("data_bytes", "Size of its data directory", used_bytes(directory));
             self.gauge("disk_free_bytes", "Free space on that disk", free_bytes);
+        }
+
+        if let Some(scrub) = &snapshot.scrub {
+            let last = scrub.last.clone().unwrap_or_default();
+            self.gauge(
+                "scrub_end_seconds",
+                "When its last scrub ended, in seconds since 1970; 0 before the first",
+                last.ended_s,
+            );
+            self.gauge(
+                "scrub_unchecked_files",
+                "Files that its last scrub couldn't read",
+                last.unchecked.len() as u64,
+            );
+            self.counter(
+                "scrub_corrupt_files_total",
+                "Corrupt files that its scrubs have found",
+                scrub.found_total,
+            );
+            self.gauge(
+                "corrupt",
+                "Whether it has corrupt data that isn't repaired yet",
+                u8::from(!scrub.unrepaired.is_empty()),
+            );
         }
     }
 }

@@ -32,6 +32,7 @@ use crate::inbox::Input;
 use crate::loading::LoadingPhase;
 use crate::logging::{self, READY};
 use crate::memory::fit_to_memory;
+use crate::scrubber::ScrubHistory;
 use crate::service::{Service, Start};
 use crate::shutdown;
 use crate::transport::listener::{Endpoint, fit_connections_to_fd_limit};
@@ -59,6 +60,8 @@ pub struct Setup {
     pub(crate) version: Option<ClusterVersion>,
     /// The cluster version in the directory's file for it.
     pub(crate) recorded_version: Option<ClusterVersion>,
+    /// The results of its scrubs.
+    pub(crate) scrubs: ScrubHistory,
     /// The cluster of its server, if it runs in one that has data.
     pub(crate) server: Option<Arc<Affiliation>>,
     /// The open port, until the role runs.
@@ -183,6 +186,7 @@ impl Setup {
             data: None,
             version: None,
             recorded_version: None,
+            scrubs: ScrubHistory::default(),
             server: None,
             loading: Arc::default(),
         }
@@ -207,7 +211,7 @@ impl Setup {
     ) -> Result<(Setup, T), Halt> {
         let opened = open_data_dir(self.node, self.version, self.lifeline, path, read);
         let (data, version, recovered) = opened.map_err(|error| match (self.node, error.meaning) {
-            (NodeId::Acceptor(_), ErrorClass::Damaged) => HaltCause::LostVotes.because(error.text),
+            (NodeId::Acceptor(_), ErrorClass::Damaged) => HaltCause::Damaged.because(error.text),
             _ => Failure::from(error).into(),
         })?;
 
@@ -253,6 +257,7 @@ impl Setup {
                 event_loop.tie_to_server(server);
             }
             event_loop.set_data_dir(self.data);
+            event_loop.enable_scrubs(&self.settings, self.scrubs);
             event_loop.resume_placement(self.settings.placement);
             event_loop.start_watchdog();
             event_loop.resume_cluster_version(self.version, self.recorded_version);

@@ -41,6 +41,7 @@ mod report;
 pub mod restore;
 pub mod rpc;
 mod scoped_cluster;
+mod scrub;
 mod source;
 pub mod status;
 pub mod text;
@@ -60,6 +61,8 @@ pub use redundancy::{NotRedundant, wait_for_redundancy};
 pub use report::{Level, LogReport, Report};
 #[doc(hidden)]
 pub use scoped_cluster::ScopedCluster;
+#[doc(hidden)]
+pub use scrub::{NothingToScrub, Scrubbed, scrub};
 pub use status::diagnosis::{Diagnosis, Finding};
 pub use status::versions::{Loading, Overview, Versions, gateway_card, overview};
 pub use upgrade::{UpgradeError, upgrade};

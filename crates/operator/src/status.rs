@@ -11,6 +11,7 @@ mod health;
 pub(crate) mod hosts;
 mod problem;
 mod redial;
+mod scrubs;
 mod table;
 mod tolerance;
 mod topology;

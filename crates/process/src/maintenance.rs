@@ -6,6 +6,7 @@
 use std::fmt::Display;
 
 use synod_protocol::role::{Never, NothingToPersist, Persist, Role};
+use synod_protocol::scrub::ScrubTarget;
 use synod_protocol::{ClientId, ClusterVersion, Defragmentation, MemoryReport, Slot};
 
 /// A disk that makes a role's records durable, and has hooks for background work. A hook may pass
@@ -55,6 +56,25 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
     #[doc(hidden)]
     fn is_exhausted(&self) -> bool {
         false
+    }
+
+    /// The files that a restart would need.
+    #[doc(hidden)]
+    fn scrub_targets(&mut self, _role: &R) -> Vec<ScrubTarget> {
+        Vec::new()
+    }
+
+    /// A scrub has found this target corrupt or missing. Begins its repair, or returns false if
+    /// the file has gone out of use since it was listed.
+    #[doc(hidden)]
+    fn on_corrupt_file(&mut self, _role: &mut R, _name: &str) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
+    /// Describes each known corruption that isn't repaired yet, with its consequence and remedy.
+    #[doc(hidden)]
+    fn unrepaired(&self, _role: &R) -> Vec<String> {
+        Vec::new()
     }
 
     /// Begins to give back the space of what was replaced up to this slot, or says how far that is.

@@ -6,6 +6,7 @@
 //! refused, and each error says what to do. Upholds a part of S12: the cluster id and every hello
 //! contain a hash of the [`Limits`].
 
+mod durations;
 mod file;
 mod nodes;
 mod settings;
@@ -26,6 +27,8 @@ use crate::version::ClusterVersion;
 pub use crate::compat::in_cluster::*;
 pub use crate::limits::Limits;
 use crate::limits::MAX_VALUE_BYTES;
+#[doc(hidden)]
+pub use durations::{parse_delay, parse_duration};
 pub use file::{ReadError, tables};
 use nodes::{check_address, nodes};
 pub use nodes::{is_loopback, port_of};
@@ -289,6 +292,12 @@ fn apply_override(
         let no_number =
             |_| refuse(format!("{} = {:?} isn't a whole number of bytes", setting.key, setting.value));
         settings.memory_bytes = Some(setting.value.trim().parse::<u64>().map_err(no_number)?);
+        return Ok(());
+    }
+
+    if setting.key == Settings::HEAL_KEY {
+        settings.heal_after =
+            parse_delay(&setting.value).map_err(|why| refuse(format!("{}: {why}", setting.key)))?;
         return Ok(());
     }
 

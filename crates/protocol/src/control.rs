@@ -179,6 +179,13 @@ pub enum Control {
     /// overdue, so that no lease can be renewed (D24).
     #[doc(hidden)]
     WritesStalled(Ballot, Slot),
+    /// Asks an acceptor or learner to scrub its files now. The reply is [`Control::Health`].
+    #[doc(hidden)]
+    Scrub,
+    /// An acceptor asks the leader to truncate the log up to this slot as soon as that is safe, so
+    /// that it can drop a corrupt segment.
+    #[doc(hidden)]
+    AskTruncation(Slot),
 }
 
 /// How far a learner is with giving back disk space.
@@ -257,6 +264,8 @@ impl Control {
             Control::Backfill(BackfillNote::Pages(..)) => "backfill: older revisions",
             Control::Backfill(BackfillNote::TryPeer) => "backfill: a request waits for it",
             Control::Defragment(_) => "asks to give back disk space",
+            Control::Scrub => "asks for a scrub",
+            Control::AskTruncation(_) => "repair: asks for log truncation",
             Control::AskVotes(_) => "recovery: asks for the votes",
             Control::SerializableReads => "asks for serializable reads",
             Control::AskVersions

@@ -20,8 +20,10 @@ pub enum HaltCause {
     Failed,
     /// Its data directory was removed or renamed while it ran.
     DirectoryLost,
-    /// Its disk is damaged or rolled back, and lacks votes that others have counted (S12).
+    /// Its disk is rolled back, and lacks votes that others have counted (S12).
     LostVotes,
+    /// Its journal is corrupt, so this disk will never vote again.
+    Damaged,
     /// The other learners have outvoted its state (S7).
     Diverged,
     /// It is no member any more (M10).
@@ -49,7 +51,7 @@ impl Halt {
     #[cold]
     pub fn worded(&self, deployment: Deployment) -> String {
         let remedy = match self.cause {
-            HaltCause::LostVotes => Some(Remedy::NewDisk),
+            HaltCause::LostVotes | HaltCause::Damaged => Some(Remedy::NewDisk),
             HaltCause::DirectoryLost => Some(Remedy::NewDirectory),
             _ => None,
         };

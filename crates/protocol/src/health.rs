@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ClusterId, NodeId};
 use crate::membership::placement::{Placement, PlacementEdits};
 use crate::message::{Formation, Status};
+use crate::scrub::ScrubReport;
 
 /// How many chosen slots a ready learner may have left to apply. Under load, every learner lags a
 /// little.
@@ -46,6 +47,9 @@ pub struct HealthReport {
     /// The disk of its data directory. Releases before 0.1.5 don't report it.
     #[doc(hidden)]
     pub disk: Option<DiskReport>,
+    /// The integrity of its data files. Releases before 0.1.5 don't check it.
+    #[doc(hidden)]
+    pub scrub: Option<ScrubReport>,
 }
 
 /// The file system that holds a role's data.

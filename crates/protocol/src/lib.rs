@@ -50,6 +50,8 @@ pub mod quorum;
 pub mod random;
 pub mod rights;
 pub mod role;
+#[doc(hidden)]
+pub mod scrub;
 pub mod trace;
 pub mod transport;
 pub mod tuning;

@@ -9,6 +9,7 @@ use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
 use synod_protocol::cluster::Protection;
+use synod_protocol::scrub::ScrubReport;
 use synod_protocol::{Cluster, HealthReport, MemoryReport, NodeId, Site, Symptom};
 
 use super::hosts::server_of;
@@ -52,6 +53,10 @@ pub struct Diagnosis {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub memory: BTreeMap<String, MemoryReport>,
+    /// The integrity of each process's files.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub scrubs: BTreeMap<String, ScrubReport>,
     /// The warnings of healthy processes, each with the names of those that report it.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -166,6 +171,10 @@ impl Diagnosis {
             recent_sync_us: syncs.collect(),
             unhealthy: unhealthy.collect(),
             memory: memory.collect(),
+            scrubs: reports
+                .iter()
+                .filter_map(|(node, it)| Some((node.to_string(), it.scrub.clone()?)))
+                .collect(),
         }
     }
 

@@ -94,6 +94,11 @@ impl Facts {
         files.is_some_and(|files| files.is_unusable)
     }
 
+    /// The first corruption in the files of `node` that isn't repaired yet.
+    pub(super) fn corruption(&self, node: NodeId) -> Option<&String> {
+        self.reports.get(&node)?.scrub.as_ref()?.unrepaired.first()
+    }
+
     /// The rows of `synod status`, and its counts for each role on its own.
     pub(super) fn tabulate(&self) -> ClusterStatus {
         let rows = self.cluster.nodes().chain(self.cluster.observers()).map(|(node, address)| {
@@ -133,7 +138,7 @@ impl Facts {
     }
 
     /// Whether `node` is an acceptor that has refused a vote for lack of space, or is about to.
-    fn is_full(&self, node: NodeId) -> bool {
+    pub(super) fn is_full(&self, node: NodeId) -> bool {
         let disk = self.reports.get(&node).and_then(|report| report.disk);
         disk.is_some_and(|disk| disk.is_exhausted)
             || self.status(node).and_then(RoleProblem::of) == Some(RoleProblem::FullDisk)
@@ -157,7 +162,10 @@ impl Facts {
 
     fn is_reliable(&self, node: NodeId, table: &ClusterStatus, topology: &Topology<'_>) -> bool {
         let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
-        if files.is_some_and(|files| files.peer_certificate.is_some()) || self.has_unusable_file(node) {
+        if files.is_some_and(|files| files.peer_certificate.is_some())
+            || self.has_unusable_file(node)
+            || self.corruption(node).is_some()
+        {
             return false;
         }
 

@@ -108,6 +108,7 @@ impl Display for Summary<'_> {
             let (syncs, gib) = (self.1.describe_syncs(), free_bytes as f64 / f64::from(1 << 30));
             writeln!(f, "disks      {syncs}least room {gib:.1} GiB ({full})")?;
         }
+        super::scrubs::write(f, &self.1.scrubs, now)?;
         self.1.write_memory(f)
     }
 }

@@ -50,6 +50,8 @@ pub enum ProblemKind {
     ForeignCluster,
     /// A certificate has expired, or can't be loaded again.
     Certificate,
+    /// A member's data is corrupt, and isn't repaired yet.
+    Corruption,
     /// Members don't answer.
     Down,
     /// Single links are broken.

@@ -5,6 +5,7 @@
 //! [`Settings::check`]. Daemons find the values in `Setup::settings`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::Deserialize;
 
@@ -15,6 +16,8 @@ use crate::version::ClusterVersion;
 
 /// A smaller `memory_bytes` is a mistake, such as a number of megabytes.
 const MIN_MEMORY_BYTES: u64 = 16 << 20;
+/// So is a smaller `scrub_bytes_per_s`.
+const MIN_SCRUB_BYTES_PER_S: u64 = 64 << 10;
 
 /// The values of `[settings]`. Missing ones have their defaults.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -26,6 +29,14 @@ pub struct Settings {
     /// Bytes of memory that a process may use, in place of the limit that the system shows. Flags
     /// and environment set it as they do a tuning key.
     pub memory_bytes: Option<u64>,
+    /// If this is set, a server replaces its own acceptor: a corrupt one at once, and an empty one
+    /// after this delay. Flags and environment set it as they do a tuning key.
+    #[serde(deserialize_with = "super::durations::deserialize_delay")]
+    pub heal_after: Option<Duration>,
+    /// Seconds between two scrubs of a data directory. With 0, it is scrubbed only on request.
+    pub scrub_interval_s: u64,
+    /// Bytes per second at which a scrub reads a data directory.
+    pub scrub_bytes_per_s: u64,
     /// Seconds for which a learner retains its history even beyond `history_bytes`: ten minutes, or
     /// 0 if `history_bytes` is given. It has no key of its own.
     #[serde(skip)]
@@ -51,6 +62,9 @@ impl Default for Settings {
         Settings {
             initial_cluster_version: ClusterVersion::NEWEST,
             memory_bytes: None,
+            heal_after: None,
+            scrub_interval_s: 24 * 60 * 60,
+            scrub_bytes_per_s: 16 << 20,
             history_s: 600,
             has_join_rate: false,
             placement: Placement::default(),
@@ -61,9 +75,12 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The one key of `[settings]` that an [`Override`] may have.
+    /// A key of `[settings]` that an [`Override`] may have.
     #[doc(hidden)]
     pub const MEMORY_KEY: &'static str = "memory_bytes";
+    /// The other one.
+    #[doc(hidden)]
+    pub const HEAL_KEY: &'static str = "heal_after";
 
     /// Reads the settings from a cluster file's text.
     pub fn parse(text: &str) -> Result<Settings, ClusterError> {
@@ -116,6 +133,11 @@ impl Settings {
         if let Some(value @ ..MIN_MEMORY_BYTES) = self.memory_bytes {
             let needed = format!("{MIN_MEMORY_BYTES} or more, in bytes");
             return Err(ClusterError::Number { key: Settings::MEMORY_KEY.into(), value, needed });
+        }
+
+        if let value @ ..MIN_SCRUB_BYTES_PER_S = self.scrub_bytes_per_s {
+            let needed = format!("{MIN_SCRUB_BYTES_PER_S} or more, in bytes");
+            return Err(ClusterError::Number { key: "[settings] scrub_bytes_per_s".into(), value, needed });
         }
 
         let (min, max) = (ClusterVersion::V1, ClusterVersion::NEWEST);
@@ -196,6 +218,7 @@ mod tests {
         for (line, named) in [
             ("initial_cluster_version = 0", "between 1 and"),
             ("initial_cluster_version = 99", "between 1 and"),
+            ("scrub_bytes_per_s = 0", "65536 or more"),
             ("initial_version = 2", "initial_cluster_version"),
         ] {
             let error = Cluster::parse(&file(line), &[]).unwrap_err().to_string();

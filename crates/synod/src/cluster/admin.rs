@@ -98,6 +98,18 @@ enum Step {
         #[arg(long, value_name = "LEARNER", value_parser = learner)]
         trust: Option<LearnerId>,
     },
+    /// Check the files of acceptors and learners for corruption now, and repair them
+    ///
+    /// Each process also does this by itself, soon after its start and then daily. The cluster
+    /// keeps serving. This exits with 1 if corruption remains, or a process couldn't be checked.
+    Scrub {
+        /// The processes, such as a1 l2 [default: all acceptors and learners]
+        #[arg(value_name = "NAME", value_parser = membership::parse_node)]
+        names: Vec<NodeId>,
+        /// How to print the results
+        #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
+        output: Format,
+    },
     /// Set a storage quota for all keys and values, allow larger values, or show both limits
     ///
     /// Above the quota, puts are refused; deletes and reads still work. A new cluster has no quota.
@@ -246,6 +258,7 @@ impl Admin {
             | Step::MoveLeader(_)
             | Step::Recover(_)
             | Step::Upgrade
+            | Step::Scrub { .. }
             | Step::Divergence { .. } => None,
         }
     }
@@ -330,6 +343,13 @@ impl Admin {
                     synod_operator::upgrade(&invocation.cluster, timeout, |line| eprintln!("{line}")).await?;
                 eprintln!("done: cluster version {version}");
                 Ok(Exit::Ok)
+            }
+            Step::Scrub { names, output } => {
+                let scrubbed =
+                    synod_operator::scrub(&invocation.cluster, &names, |line| eprintln!("{line}")).await;
+                let scrubbed = scrubbed.map_err(|error| crate::exit::Usage(error.to_string()))?;
+                output.report(&scrubbed)?;
+                Ok(if scrubbed.is_clean() { Exit::Ok } else { Exit::Failed })
             }
             Step::Divergence { trust: None } => {
                 let divergence = synod_operator::divergence(&invocation.cluster).await?;

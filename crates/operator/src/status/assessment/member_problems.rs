@@ -26,6 +26,9 @@ pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
             && !table.learners.holders.contains(&node.to_string());
         lacks_slots.then(|| "its disk doesn't have everything that acceptors have dropped".into())
     }));
+    problems.extend(grouped(facts, ProblemKind::Corruption, Impact::Unhealthy, |node| {
+        facts.corruption(node).cloned()
+    }));
 
     let files = |node| facts.reports.get(&node)?.files.as_ref();
     let certificates = grouped(facts, ProblemKind::Certificate, Impact::Unhealthy, |node| {
@@ -66,7 +69,8 @@ fn trouble(facts: &Facts, node: NodeId) -> Option<String> {
     let status = facts.status(node)?;
     let mut reported = facts.reports.get(&node).into_iter().flat_map(|report| &report.troubles);
     let reported = reported.find(|it| it.kind != TroubleKind::NoSpace).map(|it| &it.reason);
-    facts.notes.get(&node).or(reported).cloned().or_else(|| Some(RoleProblem::of(status)?.to_string()))
+    let evident = RoleProblem::of(status).or(facts.is_full(node).then_some(RoleProblem::FullDisk));
+    facts.notes.get(&node).or(reported).cloned().or_else(|| Some(evident?.to_string()))
 }
 
 fn grouped(

@@ -131,3 +131,10 @@ fn an_exhausted_disk_casts_no_vote_even_before_it_has_refused_one() {
     let two = assess("a1 a2", exhaust);
     assert_eq!((two.writes, two.reads), (false, true));
 }
+
+#[test]
+fn a_corrupt_copy_serves_but_is_no_redundancy() {
+    let found = assess("a1 l1", |it| it.scrub.get_or_insert_default().unrepaired.push("corrupt".into()));
+    assert_eq!((found.writes, defects(&found)), (true, vec![ProblemKind::Corruption]));
+    assert_eq!(found.spare, Spare { acceptors: 0, proposers: 2, learners: 1, hosts: Some(0) });
+}

@@ -167,6 +167,18 @@ fn controls() -> Vec<Control> {
                 gateway_certificate: Some("g".into()),
             }),
             disk: Some(crate::DiskReport { total_bytes: 9, is_exhausted: true }),
+            scrub: Some(crate::scrub::ScrubReport {
+                running: Some(crate::scrub::ScrubProgress { done_bytes: 1, total_bytes: 2 }),
+                last: Some(crate::scrub::ScrubResult {
+                    ended_s: 3,
+                    files: 4,
+                    bytes: 5,
+                    corrupt: vec!["c".into()],
+                    unchecked: vec!["u".into()],
+                }),
+                found_total: 6,
+                unrepaired: vec!["r".into()],
+            }),
         })),
         Control::Relay(
             p2,
@@ -222,6 +234,8 @@ fn controls() -> Vec<Control> {
         Control::Defragment(Slot(5)),
         Control::Defragmentation(crate::Defragmentation::NoRoom),
         Control::WritesStalled(Ballot::NONE, Slot(5)),
+        Control::Scrub,
+        Control::AskTruncation(Slot(5)),
     ]
 }
 

@@ -1,0 +1,51 @@
+//! Connects the event loop's storage to its [`Scrubber`].
+
+use std::time::Duration;
+
+use synod_process::Maintenance;
+use synod_protocol::Halt;
+use synod_protocol::cluster::Settings;
+use synod_protocol::role::Role;
+use synod_protocol::scrub::ScrubReport;
+use synod_protocol::trace::summary::Summarize;
+use synod_protocol::wire::Payload;
+
+use super::EventLoop;
+use crate::data_dir::{DataDir, cluster_version, placement};
+use crate::scrubber::{ScrubHistory, Scrubber};
+
+impl<R, D> EventLoop<R, D>
+where
+    R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
+    D: Maintenance<R> + Send + 'static,
+{
+    /// Call it after the data directory is set.
+    pub(crate) fn enable_scrubs(&mut self, settings: &Settings, history: ScrubHistory) {
+        self.scrubber = self.data.as_ref().map(|data| Scrubber::new(data.directory(), settings, history));
+    }
+
+    pub(super) fn poll_scrubber(&mut self, now: Duration) -> Result<(), Halt> {
+        let Some(scrubber) = &mut self.scrubber else { return Ok(()) };
+        let has_begun = scrubber.poll(now, &mut self.process.role, &mut self.disk);
+        if has_begun.map_err(|error| self.storage_failure("repair a corrupt file", &error))? {
+            self.recheck_small_files(now);
+        }
+        Ok(())
+    }
+
+    /// Has the daemon's own files rewritten from memory if they differ from what it has recorded.
+    fn recheck_small_files(&mut self, now: Duration) {
+        let Some(directory) = self.data.as_ref().map(DataDir::directory) else { return };
+        self.recorded_edits = placement::read(&directory);
+        if self.version.is_some()
+            && cluster_version::read(&directory).is_ok_and(|found| found < self.recorded_version)
+        {
+            self.recorded_version = None;
+            self.version_retry_at = Some(now);
+        }
+    }
+
+    pub(super) fn scrub_report(&self) -> Option<ScrubReport> {
+        Some(self.scrubber.as_ref()?.report(self.disk.unrepaired(&self.process.role)))
+    }
+}

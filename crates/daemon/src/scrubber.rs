@@ -1,0 +1,145 @@
+//! Schedules the scrubs of a data directory, and keeps their results (I12).
+//!
+//! The role's storage lists its files, and a thread reads them while the role keeps writing. A file
+//! may be removed or recycled meanwhile, so the storage decides whether a finding counts.
+
+mod pass;
+mod reader;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use synod_link::host;
+use synod_process::Maintenance;
+use synod_protocol::cluster::Settings;
+use synod_protocol::role::Role;
+use synod_protocol::scrub::{ScrubReport, ScrubResult};
+use tracing::{error, info, warn};
+
+pub use pass::find_corrupt_files;
+use pass::{Finding, Pass};
+
+/// The delay of the first scrub, which leaves the disk to a role that is catching up.
+const FIRST_DELAY: Duration = Duration::from_secs(20);
+
+/// The results of a role's scrubs. They outlive a reopening of its storage, which a repair may need.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ScrubHistory(Arc<Mutex<Results>>);
+
+#[derive(Debug, Default)]
+struct Results {
+    /// Whether an operator waits for a scrub that hasn't ended.
+    is_awaited: bool,
+    /// The corrupt files since the last completed scrub.
+    corrupt: Vec<String>,
+    last: Option<ScrubResult>,
+    found_total: u64,
+}
+
+impl ScrubHistory {
+    fn lock(&self) -> MutexGuard<'_, Results> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The scrubs of one role. Times are durations since its start.
+#[derive(Debug)]
+pub(crate) struct Scrubber {
+    directory: PathBuf,
+    bytes_per_s: u64,
+    interval: Duration,
+    due_at: Duration,
+    pass: Option<Pass>,
+    unchecked: Vec<String>,
+    history: ScrubHistory,
+}
+
+impl Scrubber {
+    pub(crate) fn new(directory: PathBuf, settings: &Settings, history: ScrubHistory) -> Scrubber {
+        let (first_at, interval) = match Duration::from_secs(settings.scrub_interval_s) {
+            Duration::ZERO => (Duration::MAX, Duration::MAX),
+            interval => (FIRST_DELAY.min(interval), interval),
+        };
+        let due_at = if history.lock().is_awaited { Duration::ZERO } else { first_at };
+        let bytes_per_s = settings.scrub_bytes_per_s;
+        Scrubber { directory, bytes_per_s, interval, due_at, pass: None, unchecked: Vec::new(), history }
+    }
+
+    /// Asks for a scrub that reads every file from now on.
+    pub(crate) fn request(&mut self) {
+        // Another operator's scrub ends first. Otherwise frequent requests would starve the last files.
+        let was_awaited = std::mem::replace(&mut self.history.lock().is_awaited, true);
+        if !was_awaited {
+            self.pass = None;
+        }
+        self.due_at = Duration::ZERO;
+    }
+
+    /// Passes new findings to the storage, and begins a scrub that is due. Returns whether it did.
+    pub(crate) fn poll<R: Role, D: Maintenance<R>>(
+        &mut self,
+        now: Duration,
+        role: &mut R,
+        storage: &mut D,
+    ) -> Result<bool, D::Error> {
+        while let Some(finding) = self.pass.as_ref().and_then(Pass::next_finding) {
+            match finding {
+                Finding::Corrupt(file, why) => {
+                    if storage.on_corrupt_file(role, &file)? {
+                        error!(file, %why, "a scrub has found a corrupt file; check the disk, and see `synod status` for the repair");
+                        self.record_corruption(file);
+                    }
+                }
+                Finding::Unchecked(file, error) => {
+                    warn!(file, %error, "a scrub couldn't read a file");
+                    self.unchecked.push(format!("{file}: {error}"));
+                }
+                Finding::End { files, bytes } => self.finish(files, bytes),
+            }
+        }
+
+        if self.pass.is_some() || now < self.due_at {
+            return Ok(false);
+        }
+        self.due_at = now.saturating_add(self.interval);
+        self.unchecked.clear();
+        self.pass = Some(Pass::start(self.directory.clone(), storage.scrub_targets(role), self.bytes_per_s));
+        Ok(true)
+    }
+
+    fn record_corruption(&self, file: String) {
+        let mut results = self.history.lock();
+        if !results.corrupt.contains(&file) {
+            results.corrupt.push(file);
+            results.found_total += 1;
+        }
+    }
+
+    fn finish(&mut self, files: u64, bytes: u64) {
+        self.pass = None;
+        let mut results = self.history.lock();
+        let corrupt = results.corrupt.clone();
+        info!(files, bytes, corrupt = corrupt.len(), "scrub completed");
+
+        // If another requested scrub follows at once, operators see only its result.
+        results.is_awaited = self.due_at.is_zero();
+        if !results.is_awaited {
+            results.corrupt.clear();
+        }
+
+        let unchecked = std::mem::take(&mut self.unchecked);
+        results.last =
+            Some(ScrubResult { ended_s: host::unix_time().as_secs(), files, bytes, corrupt, unchecked });
+    }
+
+    pub(crate) fn report(&self, unrepaired: Vec<String>) -> ScrubReport {
+        let results = self.history.lock();
+        ScrubReport {
+            running: self.pass.as_ref().map(Pass::progress),
+            last: results.last.clone(),
+            found_total: results.found_total,
+            unrepaired,
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Has acceptors and learners scrub their files now, and follows them until repairs have ended.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::Serialize;
+use synod_protocol::scrub::{ScrubProgress, ScrubReport};
+use synod_protocol::{Cluster, Control, NodeId};
+use tokio::time::{Instant, sleep};
+
+use crate::membership;
+use crate::rpc::Connection;
+use crate::scoped_cluster::ScopedCluster;
+
+/// The first protocol with [`Control::Scrub`].
+const SCRUB_PROTOCOL: u32 = 19;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a repair. A learner may not answer meanwhile, since it reopens its store.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A named process isn't one with data.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} isn't an acceptor or learner of this cluster; nothing was done; `synod status` lists them")]
+pub struct NothingToScrub(NodeId);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum State {
+    Intact,
+    Repaired,
+    Corrupt,
+    Unchecked,
+}
+
+/// The result for one process.
+#[derive(Debug, Serialize)]
+struct Outcome {
+    state: State,
+    files: u64,
+    bytes: u64,
+    corrupt_files: Vec<String>,
+    /// What is still corrupt, or couldn't be checked.
+    problems: Vec<String>,
+}
+
+impl Outcome {
+    /// `failure` is the reason why the scrub couldn't be followed to its end.
+    fn of(report: ScrubReport, failure: Option<String>) -> Outcome {
+        let last =
+            if report.running.is_none() { report.last.unwrap_or_default() } else { Default::default() };
+        let state = if !report.unrepaired.is_empty() {
+            State::Corrupt
+        } else if failure.is_some() || !last.unchecked.is_empty() {
+            State::Unchecked
+        } else if last.corrupt.is_empty() {
+            State::Intact
+        } else {
+            State::Repaired
+        };
+
+        let problems = report.unrepaired.into_iter().chain(last.unchecked).chain(failure).collect();
+        Outcome { state, files: last.files, bytes: last.bytes, corrupt_files: last.corrupt, problems }
+    }
+}
+
+/// The results of a scrub, by process.
+#[derive(Debug, Serialize)]
+pub struct Scrubbed {
+    processes: BTreeMap<String, Outcome>,
+}
+
+impl Scrubbed {
+    /// Whether every process was checked, and has no corruption left.
+    pub fn is_clean(&self) -> bool {
+        self.processes.values().all(|outcome| outcome.problems.is_empty())
+    }
+}
+
+impl Display for Scrubbed {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        for (name, Outcome { state, files, bytes, corrupt_files, problems }) in &self.processes {
+            let plural = if *files == 1 { "" } else { "s" };
+            let (word, details) = match state {
+                State::Intact => {
+                    ("intact", format!("{files} file{plural}, {:.1} MiB read", mebibytes(*bytes)))
+                }
+                State::Repaired => {
+                    ("repaired", format!("corruption in {}; check the disk", corrupt_files.join(", ")))
+                }
+                State::Corrupt => ("corrupt", problems.join("; ")),
+                State::Unchecked => ("unchecked", problems.join("; ")),
+            };
+            writeln!(f, "{name:<4} {word:<10} {details}")?;
+        }
+        Ok(())
+    }
+}
+
+fn mebibytes(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
+/// Scrubs the `named` processes, or all if none is named. If it is cancelled, they continue.
+pub async fn scrub(
+    cluster: &Cluster,
+    named: &[NodeId],
+    progress: impl Fn(&str),
+) -> Result<Scrubbed, NothingToScrub> {
+    let cluster = ScopedCluster::of(&membership::current_cluster(cluster).await);
+    let all = cluster.nodes().chain(cluster.observers()).map(|(node, _)| node);
+    let mut nodes = Vec::from_iter(all.filter(|node| !matches!(node, NodeId::Proposer(_))));
+    if let Some(unknown) = named.iter().find(|node| !nodes.contains(node)) {
+        return Err(NothingToScrub(*unknown));
+    }
+
+    nodes.retain(|node| named.is_empty() || named.contains(node));
+    let outcomes = join_all(nodes.iter().map(|node| follow(&cluster, *node, &progress))).await;
+    Ok(Scrubbed { processes: nodes.iter().map(NodeId::to_string).zip(outcomes).collect() })
+}
+
+async fn follow(cluster: &ScopedCluster, node: NodeId, progress: &impl Fn(&str)) -> Outcome {
+    let mut report = match ask(cluster, node, &Control::Scrub).await {
+        Ok(report) => report,
+        Err(why) => return Outcome::of(ScrubReport::default(), Some(why)),
+    };
+
+    let mut failure = None;
+    let mut running_at = Instant::now();
+    let mut next_line_at = Instant::now() + Duration::from_secs(1);
+    while (report.running.is_some() || !report.unrepaired.is_empty()) && running_at.elapsed() < REPAIR_TIMEOUT
+    {
+        sleep(POLL_INTERVAL).await;
+        let mut answer = ask(cluster, node, &Control::AskHealth).await;
+        // A process that has restarted has forgotten the request.
+        if answer.as_ref().is_ok_and(|report| report.running.is_none() && report.last.is_none()) {
+            answer = ask(cluster, node, &Control::Scrub).await;
+        }
+
+        failure = answer
+            .as_ref()
+            .err()
+            .map(|why| format!("it stopped answering during the scrub ({why}); see its log"));
+        let Ok(newer) = answer else { continue };
+        report = newer;
+        if report.running.is_some() {
+            running_at = Instant::now();
+        }
+
+        if Instant::now() >= next_line_at {
+            next_line_at = Instant::now() + PROGRESS_INTERVAL;
+            if let Some(ScrubProgress { done_bytes, total_bytes }) = report.running {
+                progress(&format!(
+                    "{node}: {:.0} of {:.0} MiB",
+                    mebibytes(done_bytes),
+                    mebibytes(total_bytes)
+                ));
+            } else if !report.unrepaired.is_empty() {
+                progress(&format!("{node}: waiting for the repair"));
+            }
+        }
+    }
+    Outcome::of(report, failure)
+}
+
+async fn ask(cluster: &ScopedCluster, node: NodeId, request: &Control) -> Result<ScrubReport, String> {
+    let call = |mut connection: Connection| async move {
+        if connection.protocol() < SCRUB_PROTOCOL {
+            return Ok(Err("its release can't scrub; upgrade it"));
+        }
+        let extract = |reply| if let Control::Health(report) = reply { Some(report.scrub) } else { None };
+        Ok(connection.control(request, extract).await?.ok_or("it has no data directory"))
+    };
+
+    let replies = cluster.poller([node], REPLY_TIMEOUT).once(call).await;
+    let (_, reply) = replies.into_iter().next().expect("one process was asked");
+    Ok(reply.map_err(|error| error.to_string())??)
+}

@@ -1,0 +1,49 @@
+//! Durations in settings and flags, in Go's syntax as etcd has them.
+
+use std::time::Duration;
+
+use serde::de::{Deserialize, Deserializer, Error};
+
+/// Parses a duration in Go's syntax, or nanoseconds.
+///
+/// # Errors
+/// If the text is in neither form.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let is_number = |character: char| character.is_ascii_digit() || character == '.';
+    let (mut rest, mut ns) = (text, 0.0);
+    while !rest.is_empty() {
+        let (number, after) =
+            rest.split_at(rest.find(|character| !is_number(character)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
+        let units = [("ns", 1.0), ("us", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
+        match (number.parse::<f64>(), units.iter().find(|(name, _)| *name == unit || number == text)) {
+            (Ok(number), Some((_, unit_ns))) => (rest, ns) = (after, ns + number * unit_ns),
+            _ => return Err(format!("{text:?} isn't like 500ms, 5s or 1m30s")),
+        }
+    }
+    Ok(Duration::from_nanos(ns as u64))
+}
+
+/// Parses the delay of an optional action: `off`, a duration, or a number of seconds.
+///
+/// # Errors
+/// If the text is none of these. A plain 0 is refused, because it could mean "at once" or "never".
+pub fn parse_delay(text: &str) -> Result<Option<Duration>, String> {
+    let text = text.trim();
+    if ["", "off"].contains(&text) {
+        return Ok(None);
+    }
+
+    let delay = match text.parse::<u32>() {
+        Ok(0) => return Err("0 is ambiguous: write 0s for no delay, or off".into()),
+        Ok(seconds) => Some(Duration::from_secs(seconds.into())),
+        Err(_) if text.ends_with(char::is_alphabetic) => parse_duration(text).ok(),
+        Err(_) => None,
+    };
+    delay.map(Some).ok_or_else(|| format!("{text:?} is neither off nor a duration like 30s, 10m or 1h"))
+}
+
+pub(super) fn deserialize_delay<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    let value = toml::Value::deserialize(from)?;
+    parse_delay(value.as_str().unwrap_or(&value.to_string())).map_err(D::Error::custom)
+}
