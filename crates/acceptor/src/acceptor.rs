@@ -8,7 +8,8 @@ use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::membership::redundancy::CAUGHT_UP_SLOTS;
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::{
-    Accept, Accepted, AcceptorStatus, FormStep, Promise, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
+    Accept, Accepted, AcceptorStatus, Fetch, Fetched, FormStep, Promise, Status, ToAcceptor, ToClient,
+    ToLearner, ToProposer,
 };
 use synod_protocol::role::{Delay, Effects, NamedTimer, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
@@ -21,6 +22,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::chunks::VoteReader;
 use crate::config::Config;
+use crate::corruption::Corruption;
 use crate::disk_positions::OwnPosition;
 use crate::durable::{Durable, Head};
 use crate::free_space::{FreeSpace, Space};
@@ -72,6 +74,8 @@ pub struct Acceptor {
     free_space: FreeSpace,
     /// The position that this acceptor reports for its disk.
     position: OwnPosition,
+    /// The known corruption of its journal.
+    corruption: Corruption,
 }
 
 impl Acceptor {
@@ -88,6 +92,7 @@ impl Acceptor {
             timer_ms,
             reply: None,
             free_space: FreeSpace::default(),
+            corruption: Corruption::default(),
         }
     }
 
@@ -109,6 +114,10 @@ impl Acceptor {
     /// Bytes of the largest vote that didn't fit since the last call; 0 if all did.
     pub fn take_wanted_bytes(&mut self) -> u64 {
         self.free_space.take_wanted_bytes()
+    }
+
+    pub(crate) fn corruption_mut(&mut self) -> &mut Corruption {
+        &mut self.corruption
     }
 
     fn record(&mut self, record: Record, effects: &mut Out) {
@@ -243,8 +252,17 @@ impl Acceptor {
 
     fn flush_reply(&mut self, effects: &mut Out) {
         if let Some(reply) = self.reply.take() {
+            if self.corruption.last_slot >= reply.floor.max(Slot::FIRST) {
+                effects
+                    .send_control(reply.ballot.proposer, Control::AskTruncation(self.corruption.last_slot));
+            }
             effects.send(reply.ballot.proposer, ToProposer::Accepted(reply));
         }
+    }
+
+    fn on_fetch(&self, fetch: Fetch) -> Option<(Fetched, chunks::Fills)> {
+        let fetch = self.corruption.readable_part(fetch, self.durable.head().floor)?;
+        Some(chunks::fetched(&self.durable, fetch, self.config.chunk_bytes))
     }
 
     /// Replies to a quorum read with the highest slot that this acceptor has voted on (S10).
@@ -397,12 +415,14 @@ impl Acceptor {
                 self.on_quorum_read(from, round, known, effects);
             }
             (ToAcceptor::Fetch(fetch), NodeId::Proposer(from)) => {
-                let (fetched, fills) = chunks::fetched(&self.durable, fetch, self.config.chunk_bytes);
-                effects.send_filled(from, ToProposer::Fetched(fetched), fills);
+                if let Some((fetched, fills)) = self.on_fetch(fetch) {
+                    effects.send_filled(from, ToProposer::Fetched(fetched), fills);
+                }
             }
             (ToAcceptor::Fetch(fetch), NodeId::Learner(from)) => {
-                let (fetched, fills) = chunks::fetched(&self.durable, fetch, self.config.chunk_bytes);
-                effects.send_filled(from, ToLearner::Fetched(fetched), fills);
+                if let Some((fetched, fills)) = self.on_fetch(fetch) {
+                    effects.send_filled(from, ToLearner::Fetched(fetched), fills);
+                }
             }
             (
                 ToAcceptor::Prepare { .. }

@@ -8,6 +8,7 @@ mod acceptor;
 mod chunks;
 mod compat;
 mod config;
+mod corruption;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
 pub mod daemon;

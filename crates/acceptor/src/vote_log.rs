@@ -10,6 +10,7 @@
 //! uses real files.
 
 mod index;
+mod repair;
 pub(crate) mod replay;
 mod upkeep;
 
@@ -27,6 +28,7 @@ use crate::durable::{Durable, Head};
 use crate::free_space::Space;
 use crate::record::Record;
 use index::Index;
+use repair::Repair;
 use replay::{ForeignJournal, Replay, check_limits, encode_head};
 
 /// Why an acceptor can't use a data directory.
@@ -109,6 +111,8 @@ pub struct VoteLog<D: Disk> {
     full: bool,
     /// Batches since the disk was last asked for space.
     batches_since_retry: u32,
+    /// The corruption that is being repaired.
+    repair: Option<Repair>,
 }
 
 impl<D: Disk> VoteLog<D> {
@@ -149,6 +153,7 @@ impl<D: Disk> VoteLog<D> {
             growth_bytes: 0,
             full: false,
             batches_since_retry: 0,
+            repair: None,
         };
         vote_log.release();
         vote_log.growth_bytes = vote_log.journal.growth_bytes();
@@ -213,6 +218,9 @@ impl<D: Disk> VoteLog<D> {
     /// A journal error; the process must end.
     pub fn update_acceptor(&mut self, acceptor: &mut Acceptor) -> Result<(), VoteLogError> {
         acceptor.on_persisted();
+        if self.repair.is_some() {
+            self.continue_repair(acceptor)?;
+        }
         let wanted_bytes = acceptor.take_wanted_bytes();
         if wanted_bytes > 0 && !self.full {
             let prepared = self.journal.prepare_for(wanted_bytes + self.reserve_bytes());
@@ -324,7 +332,7 @@ impl<D: Disk> VoteLog<D> {
         let location = self.index.location(slot).ok_or(VoteLogError::NotThere { slot })?;
         if self.last_read.as_ref().is_none_or(|(read, _)| *read != location) {
             let mut values = BTreeMap::new();
-            for record in self.journal.read(location)? {
+            for record in self.journal.try_read(location)? {
                 let record = wire::decode_frame(record).map_err(ForeignJournal::Record)?;
                 if let Record::Voted { entries, .. } = record {
                     values.extend(entries.into_iter().map(|entry| (entry.slot, entry.value)));
@@ -378,10 +386,13 @@ impl<D: Disk> Persist<Record> for VoteLog<D> {
     }
 
     fn load(&mut self, slot: Slot) -> Result<Value, VoteLogError> {
-        self.read_back(slot)
+        self.read_back(slot).inspect_err(|error| self.on_failed_read(slot, error))
     }
 
     fn may_pass(&self, error: &VoteLogError) -> bool {
+        if repair::is_corruption(error) {
+            return self.repair.as_ref().is_some_and(Repair::is_possible);
+        }
         let VoteLogError::Journal(error) = error else { return false };
         let Some(error) = error.failed_read() else { return false };
         error!(%error, "cannot read a vote: doesn't answer, and reads it again when asked again; check the disk");

@@ -13,7 +13,7 @@ use crate::group_commit::StagedBatch;
 use crate::preallocation::{Preallocator, Preparation};
 use crate::segment_reader::{self, BatchLocation, Segment};
 use crate::segment_writer::{self, ActiveSegment, SegmentPlan};
-use crate::{Disk, DiskFile, Error, Options, newest};
+use crate::{Disk, DiskFile, Error, Options, SegmentExtent, newest};
 
 /// From this batch size on, writing to unwritten blocks is faster than zeroing the segment first.
 const LARGE_BATCH_BYTES: u64 = 64 << 10;
@@ -378,5 +378,58 @@ impl<D: Disk> Journal<D> {
             self.poison = Some(error.clone());
         }
         outcome
+    }
+}
+
+/// What a caller needs to find a corrupt segment, and to get rid of it.
+#[doc(hidden)]
+impl<D: Disk> Journal<D> {
+    /// The segments that a recovery would read, oldest first.
+    #[must_use]
+    pub fn extents(&self) -> Vec<SegmentExtent> {
+        let head = &self.active.head;
+        let older = || {
+            self.preallocator
+                .old_segments
+                .first_batches()
+                .filter(|(segment, _)| *segment >= head.oldest_segment)
+        };
+        let ends = older().skip(1).map(|(_, first_batch)| first_batch).chain([head.first_batch]);
+        let closed = older().zip(ends).map(|((segment, _), next_batch)| SegmentExtent {
+            segment,
+            next_batch,
+            end_offset: 0,
+        });
+
+        let active = SegmentExtent {
+            segment: head.segment,
+            next_batch: self.position + 1,
+            end_offset: self.active.offset,
+        };
+        closed.chain([active]).collect()
+    }
+
+    /// Like [`Journal::read`], but no error ends this journal.
+    pub fn try_read(&mut self, location: BatchLocation) -> Result<Vec<Bytes>, Error> {
+        self.check_poison()?;
+        self.read_batch(location)
+    }
+
+    /// Works towards a journal that a recovery can read without `segment`, and returns whether that
+    /// is reached. It begins a new segment if this one is active, and writes a seal once all its
+    /// batches are released. `blob` and the errors are as for [`Journal::commit`].
+    pub fn retire<B: AsRef<[u8]>>(&mut self, segment: u64, blob: impl FnOnce() -> B) -> Result<bool, Error> {
+        self.check_poison()?;
+        let is_due = |journal: &Self| (journal.unneeded_before()..journal.oldest_needed()).contains(&segment);
+        if segment < self.segment() && is_due(self) {
+            self.seal()?;
+        }
+
+        // A head serves as well if the active segment has no space for another seal.
+        if segment == self.segment() || is_due(self) {
+            let rolled = self.roll(blob().as_ref(), 0, self.active.head.format);
+            self.poison_on_failure(rolled)?;
+        }
+        Ok(segment < self.unneeded_before())
     }
 }

@@ -67,6 +67,7 @@ mod newest;
 mod options;
 mod preallocation;
 mod recovery;
+mod scrub;
 mod segment_reader;
 mod segment_writer;
 #[cfg(all(test, target_os = "linux"))]
@@ -88,4 +89,6 @@ pub use journal::Journal;
 pub use options::Options;
 pub use preallocation::Preparation;
 pub use recovery::{Recovery, ReplayResult, Replayed, Summary, TornTail};
+#[doc(hidden)]
+pub use scrub::SegmentExtent;
 pub use segment_reader::BatchLocation;

@@ -8,6 +8,8 @@
 mod recycling;
 mod spare;
 
+use std::io::ErrorKind;
+
 use crate::format::segment_name;
 use crate::io_errors::is_transient;
 use crate::{Disk, DiskFile, Error, Options};
@@ -117,6 +119,7 @@ impl<F: DiskFile> Preallocator<F> {
             Ok((size, file)) if size == options.segment_bytes => {
                 self.spare.adopt(disk, name, (file, options.segment_bytes))?;
             }
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) if !is_transient(&error) => return Err(failed("open")(error)),
             // Reuse only saves time: a file that can't be opened isn't waited for.
             Ok(_) | Err(_) => disk.remove(name).map_err(failed("remove"))?,
@@ -128,6 +131,9 @@ impl<F: DiskFile> Preallocator<F> {
     pub(crate) fn remove_oldest<D: Disk<File = F>>(&mut self, disk: &mut D) -> Result<(), Error> {
         let Some(segment) = self.old_segments.pop_oldest() else { return Ok(()) };
         let name = segment_name(segment);
-        disk.remove(&name).map_err(|source| Error::io("remove", &name, source))
+        match disk.remove(&name) {
+            Err(source) if source.kind() != ErrorKind::NotFound => Err(Error::io("remove", &name, source)),
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 }

@@ -473,6 +473,11 @@ impl Leader {
         self.truncation.highest_acceptor_floor()
     }
 
+    /// Has learners checkpoint the slots up to `last`, as far as they have been sent them.
+    pub(crate) fn hurry_truncation(&mut self, last: Slot) {
+        self.truncation.hurry(last.min(self.stream.sent_at_once()));
+    }
+
     /// Raises the floor as far as the learners' reports allow.
     pub fn raise_floor(&mut self, reports: &LearnerReports, subscribers: &Subscribers, tuning: &Tuning) {
         let (rosters, progress) = (self.reconfig.rosters(), &self.progress);

@@ -595,6 +595,11 @@ impl Role for Proposer {
                 self.subscribers.set_handicap(from, handicap);
             }
             (Control::Settle(slot), NodeId::Acceptor(_)) => self.on_settle(slot),
+            (Control::AskTruncation(slot), NodeId::Acceptor(_)) => {
+                if let Phase::Leading(leader) = &mut self.phase {
+                    leader.hurry_truncation(slot);
+                }
+            }
             (Control::Delayed, NodeId::Acceptor(from)) => self.handover.on_delayed(from),
             (Control::LinkProbed(number, bytes), NodeId::Acceptor(from)) => {
                 self.handover.on_link_probed(from, number, bytes, effects);

@@ -59,12 +59,16 @@ impl TruncationInput<'_> {
 pub(crate) struct Truncation {
     floor: Floor,
     grace: GracePeriods,
+    /// Learners are asked to checkpoint the slots up to here at once, because a corrupt journal is
+    /// waiting to drop them. Their grace period still holds (I11).
+    urgent: Slot,
 }
 
 impl Truncation {
     /// Starts from the floor and the chosen prefix that Phase 1 found.
     pub(crate) fn new(floor: Slot, chosen: Slot) -> Truncation {
-        let truncation = Truncation { floor: Floor::new(floor), grace: GracePeriods::default() };
+        let truncation =
+            Truncation { floor: Floor::new(floor), grace: GracePeriods::default(), urgent: Slot::ZERO };
         truncation.assert_invariants(chosen);
         truncation
     }
@@ -81,6 +85,10 @@ impl Truncation {
     /// Adopts the floor that an acceptor has reported, as far as the chosen prefix reaches.
     pub(crate) fn record_acceptor_floor(&mut self, reported: Slot, chosen: Slot) {
         self.floor.record(reported, chosen);
+    }
+
+    pub(crate) fn hurry(&mut self, last: Slot) {
+        self.urgent = self.urgent.max(last);
     }
 
     /// Counts newly chosen values against the running grace periods.
@@ -122,6 +130,7 @@ impl Truncation {
     /// but its disk lacks some that acceptors have dropped or will drop soon.
     pub(crate) fn needs_checkpoint(&self, synced: Slot, next: Slot, input: TruncationInput<'_>) -> bool {
         let half_expired = self.grace.last_older_than(input.grace_bytes() / 2, input.chosen, input.tuning);
+        let half_expired = half_expired.max(self.urgent);
         let needed = half_expired.max(self.floor().previous());
         synced < needed && needed < next
     }

@@ -72,6 +72,15 @@ impl Index {
         self.locations.get(&slot).copied()
     }
 
+    /// The slots whose latest vote is in this segment or an older one, highest first.
+    pub(crate) fn slots_through(&self, segment: u64) -> impl Iterator<Item = Slot> {
+        self.locations
+            .iter()
+            .rev()
+            .filter(move |(_, location)| location.segment() <= segment)
+            .map(|(slot, _)| *slot)
+    }
+
     /// The lowest batch that holds the latest vote for some slot.
     pub(crate) fn lowest_batch(&self) -> Option<u64> {
         self.needed.first_key_value().map(|(batch, _)| *batch)

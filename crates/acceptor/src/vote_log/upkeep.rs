@@ -1,8 +1,9 @@
 //! The vote log's background work, which the event loop runs between two batches.
 
-use synod_journal::Disk;
+use synod_journal::{Disk, SegmentExtent};
 use synod_process::Maintenance;
 use synod_protocol::ClusterVersion;
+use synod_protocol::scrub::ScrubTarget;
 
 use super::{VoteLog, VoteLogError};
 use crate::acceptor::Acceptor;
@@ -42,10 +43,41 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     }
 
     fn is_exhausted(&self) -> bool {
-        matches!(self.space(), Space::DiskFull(..LARGE_VOTE_BYTES))
+        // With a spare segment ready, the journal hasn't yet asked the disk for the space it lacks.
+        let cannot_grow = self.full || self.journal.growth_bytes() < self.options.segment_bytes;
+        cannot_grow
+            && matches!(
+                self.space(),
+                Space::Free { bytes: ..LARGE_VOTE_BYTES, .. } | Space::DiskFull(..LARGE_VOTE_BYTES)
+            )
+    }
+
+    fn scrub_targets(&mut self, _acceptor: &Acceptor) -> Vec<ScrubTarget> {
+        let target = |extent: SegmentExtent| ScrubTarget {
+            name: extent.name(),
+            verify: Box::new(move |file, length| extent.verify(file, length)),
+        };
+        self.journal.extents().into_iter().map(target).collect()
+    }
+
+    fn on_corrupt_file(&mut self, acceptor: &mut Acceptor, name: &str) -> Result<bool, VoteLogError> {
+        let Some(extent) = self.journal.extents().into_iter().find(|extent| extent.name() == name) else {
+            return Ok(false);
+        };
+        self.on_corrupt_segment(extent.segment())?;
+        self.update_acceptor(acceptor).map(|()| true)
+    }
+
+    fn unrepaired(&self, _acceptor: &Acceptor) -> Vec<String> {
+        Vec::from_iter(self.describe_repair())
     }
 
     fn on_shutdown(&mut self, _acceptor: &mut Acceptor) -> Result<(), VoteLogError> {
+        if self.repair.is_some() {
+            tracing::error!(
+                "it is stopping before its corrupt journal is repaired, so it will have to be replaced"
+            );
+        }
         self.seal()
     }
 }

@@ -1,6 +1,8 @@
 //! The role and its vote log together: values that are on disk only are served, and a full disk
 //! refuses only votes.
 
+mod corruption;
+
 use bytes::Bytes;
 use synod_acceptor::{Acceptor, Config, VoteLog};
 use synod_journal::Options;

@@ -94,7 +94,8 @@ fn i12_damage_that_is_found_when_a_value_is_read_back_is_an_error() {
     let (mut vote_log, _) = dir.open(1, limits()).unwrap();
     vote_log.persist(formed()).unwrap();
     for slot in 1..=20 {
-        vote_log.persist(vec![voted(1, slot, slot, 4_000)]).unwrap();
+        // Slot 9 isn't known to be chosen, so its corruption can't be tolerated.
+        vote_log.persist(vec![voted(1, slot, slot.min(8), 4_000)]).unwrap();
     }
     assert_eq!(vote_log.load(Slot(7)).unwrap().bytes()[..], [7; 4_000][..]);
     // The byte changes on disk while the process runs.

@@ -214,7 +214,7 @@ impl Fleet {
     }
 
     /// The parent of its roles' directories.
-    fn directory(&self, index: usize) -> PathBuf {
+    pub(super) fn directory(&self, index: usize) -> PathBuf {
         folder().join(format!("m{}/member", self.processes[index].number))
     }
 

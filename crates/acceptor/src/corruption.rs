@@ -1,0 +1,26 @@
+//! What the role must know about corruption in its journal. The vote log keeps it up to date.
+
+use std::collections::BTreeSet;
+
+use synod_protocol::Slot;
+use synod_protocol::message::Fetch;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Corruption {
+    /// The corrupt segments can be dropped once the floor is above this slot.
+    pub(crate) last_slot: Slot,
+    /// The slots of the held prefix whose votes couldn't be read.
+    pub(crate) unreadable: BTreeSet<Slot>,
+}
+
+impl Corruption {
+    /// The part of `fetch` before the first unreadable vote. If there is none, the acceptor must
+    /// stay silent: only a timeout makes a leader ask the next acceptor.
+    pub(crate) fn readable_part(&self, fetch: Fetch, floor: Slot) -> Option<Fetch> {
+        match self.unreadable.range(fetch.first.max(floor)..).next() {
+            None => Some(fetch),
+            Some(slot) if *slot == fetch.first => None,
+            Some(slot) => Some(Fetch { last: fetch.last.min(slot.previous()), ..fetch }),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Repairs a corrupt journal while the acceptor runs, by having log truncation drop the segment.
+//!
+//! The acceptor has everything in memory except the values of older votes. It can do without those
+//! of its held prefix: they are chosen, and no promise contains them. Any other vote may decide a
+//! Phase 1, so its corruption stops the acceptor (S4). Alagappan et al. make the same distinction
+//! between committed and uncommitted entries ("Protocol-Aware Recovery", 2018).
+
+use std::collections::BTreeSet;
+
+use synod_journal::io_errors::is_missing;
+use synod_journal::{BatchLocation, Disk, Error};
+use synod_protocol::Slot;
+use tracing::{error, info};
+
+use super::replay::encode_head;
+use super::{VoteLog, VoteLogError};
+use crate::acceptor::Acceptor;
+use crate::corruption::Corruption;
+
+#[derive(Debug, Default)]
+pub(super) struct Repair {
+    /// The newest corrupt segment. Older ones are dropped before it.
+    segment: u64,
+    /// The closed segment whose last slot the role knows.
+    announced: Option<u64>,
+    /// The unreadable votes that the role doesn't know about yet.
+    unreadable: BTreeSet<Slot>,
+    /// Whether a vote above the held prefix is corrupt.
+    has_lost_vote: bool,
+}
+
+impl Repair {
+    pub(super) fn is_possible(&self) -> bool {
+        !self.has_lost_vote
+    }
+}
+
+/// Whether this error of a read shows that the data is lost, as opposed to unavailable.
+pub(super) fn is_corruption(error: &VoteLogError) -> bool {
+    match error {
+        // This process has read or written the segment, so an unknown format is a flipped bit.
+        VoteLogError::Journal(Error::Damaged { .. } | Error::Format { .. }) => true,
+        VoteLogError::Journal(Error::Io { action: "read", source, .. }) => is_missing(source),
+        _ => false,
+    }
+}
+
+impl<D: Disk> VoteLog<D> {
+    /// Where the journal has the latest vote for `slot`, for tools that inject corruption.
+    #[doc(hidden)]
+    pub fn location(&self, slot: Slot) -> Option<BatchLocation> {
+        self.index.location(slot)
+    }
+
+    fn begin_repair(&mut self, segment: u64) -> &mut Repair {
+        let repair = self.repair.get_or_insert_default();
+        repair.segment = repair.segment.max(segment);
+        repair
+    }
+
+    /// A scrub has found `segment` corrupt. Fails if that has hit a vote above the held prefix.
+    pub(super) fn on_corrupt_segment(&mut self, segment: u64) -> Result<(), VoteLogError> {
+        self.begin_repair(segment);
+        self.last_read = None;
+
+        let undecided = self.index.slots_through(segment).take_while(|slot| *slot > self.head.held);
+        for slot in Vec::from_iter(undecided) {
+            if let Err(error) = self.read_back(slot)
+                && is_corruption(&error)
+            {
+                self.on_failed_read(slot, &error);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    #[cold]
+    pub(super) fn on_failed_read(&mut self, slot: Slot, error: &VoteLogError) {
+        let Some(location) = self.index.location(slot) else { return };
+        if !is_corruption(error) {
+            return;
+        }
+
+        if slot > self.head.held {
+            self.begin_repair(location.segment()).has_lost_vote = true;
+            // Recovery would take a corrupt last batch for a torn write, and forget its votes. The
+            // process ends in any case, with the first error.
+            let _ = self.retire(location.segment()).or_else(|_| self.journal.seal().map(|()| false));
+            // The same failure in this call makes the journal refuse all further writes.
+            let _ = self.journal.read(location);
+            return;
+        }
+
+        error!(%slot, segment = location.segment(), "the vote for a chosen slot is corrupt; other members supply its value. Don't restart this acceptor until `synod status` shows the repair");
+        self.begin_repair(location.segment()).unreadable.insert(slot);
+    }
+
+    fn retire(&mut self, segment: u64) -> Result<bool, Error> {
+        let through = self.journal.position();
+        self.journal.retire(segment, || encode_head(through, &self.head))
+    }
+
+    /// Does what is possible after a batch, and tells the role what remains.
+    #[cold]
+    pub(super) fn continue_repair(&mut self, acceptor: &mut Acceptor) -> Result<(), VoteLogError> {
+        let Some(mut repair) = self.repair.take() else { return Ok(()) };
+        let is_repaired = match self.retire(repair.segment) {
+            Err(error) if error.is_no_space() => false,
+            retired => retired?,
+        };
+
+        let known = acceptor.corruption_mut();
+        if is_repaired {
+            info!(
+                segment = repair.segment,
+                "the journal is repaired: log truncation has dropped the corrupt segment"
+            );
+            *known = Corruption::default();
+            return Ok(());
+        }
+
+        // A full disk can keep the segment active, so that it still gains votes.
+        known.unreadable.append(&mut repair.unreadable);
+        if repair.announced != Some(repair.segment) {
+            known.last_slot = self.index.slots_through(repair.segment).next().unwrap_or_default();
+            repair.announced = (repair.segment < self.journal.segment()).then_some(repair.segment);
+        }
+        self.repair = Some(repair);
+        Ok(())
+    }
+
+    /// The state of the repair, for operators.
+    pub(super) fn describe_repair(&self) -> Option<String> {
+        let repair = self.repair.as_ref()?;
+        let need = if repair.segment == self.journal.segment() {
+            "free disk space"
+        } else {
+            "a leader, and a new checkpoint from every learner: start or remove any that are down"
+        };
+        Some(format!(
+            "its journal is corrupt (segment-{:016x}), so it can't restart; keep it running until log truncation has dropped that \
+             segment, which needs {need}",
+            repair.segment
+        ))
+    }
+}
