@@ -7,7 +7,7 @@
 
 use synod_protocol::{Control, HandoverNote, NodeId};
 
-use crate::coverage::{Happening, Slowness};
+use crate::coverage::{Happening, Repair, Slowness};
 use crate::node::Input;
 use crate::story::Tracer;
 use crate::world::{Event, World};
@@ -39,6 +39,7 @@ impl<T: Tracer> World<T> {
                 | Control::DiskDelay(_)
                 | Control::WritesStalled(..)
                 | Control::Settle(_)
+                | Control::AskTruncation(_)
         );
         if self.network.is_cut(index, target) {
             if !is_loose && !is_repeated {
@@ -71,6 +72,7 @@ impl<T: Tracer> World<T> {
             (_, Control::TxnCosts(..)) => Happening::CallersReported,
             (_, Control::SyncTime(1..)) => return self.coverage.note(Slowness::SyncReported),
             (_, Control::DiskDelay(_)) => return self.coverage.note(Slowness::DelayReported),
+            (_, Control::AskTruncation(_)) => return self.coverage.note_repair(Repair::Requested),
             _ => return,
         });
     }

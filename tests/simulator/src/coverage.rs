@@ -224,6 +224,15 @@ counters! {
     TooLong: "puts refused at the limit of a value";
 }
 
+counters! {
+    /// What is counted of corruption in running acceptors.
+    pub(crate) enum Repair;
+
+    Requested: "requests to truncate a corrupt journal";
+    Completed: "corrupt journals repaired in place";
+    Stopped: "acceptors stopped by a corrupt vote";
+}
+
 /// The names of all counters, in the order of their counts.
 fn texts() -> impl Iterator<Item = &'static str> {
     Happening::ALL
@@ -231,6 +240,7 @@ fn texts() -> impl Iterator<Item = &'static str> {
         .map(|seen| seen.text())
         .chain(Slowness::ALL.iter().map(|seen| seen.text()))
         .chain(Growth::ALL.iter().map(|seen| seen.text()))
+        .chain(Repair::ALL.iter().map(|seen| seen.text()))
 }
 
 /// Another name of [`Happening`].
@@ -262,6 +272,11 @@ impl Coverage {
     /// Like [`Coverage::see`].
     pub(crate) fn note_growth(&mut self, seen: Growth) {
         self.counts[Happening::ALL.len() + Slowness::ALL.len() + seen as usize] += 1;
+    }
+
+    /// Like [`Coverage::see`].
+    pub(crate) fn note_repair(&mut self, seen: Repair) {
+        self.counts[Happening::ALL.len() + Slowness::ALL.len() + Growth::ALL.len() + seen as usize] += 1;
     }
 
     /// Counts several occurrences.

@@ -141,6 +141,12 @@ impl<T: Tracer> World<T> {
     ) -> GoesOn {
         let NodeId::Acceptor(id) = self.nodes[index].id else { return Ok(true) };
 
+        if self.plan.corrupts_journals()
+            && !self.corrupt_and_scrub(index, &mut process.role, votes, inputs)?
+        {
+            return Ok(false);
+        }
+
         // After a slow sync, everybody but the proposers is served for a moment.
         let pause_us = self.nodes[index].defers_until.saturating_sub(self.now);
         let must_wait = |input: &mut Input| {

@@ -16,6 +16,7 @@ pub mod batch;
 mod client;
 mod connections;
 mod controls;
+mod corruption;
 pub mod coverage;
 mod delivery;
 mod disaster;

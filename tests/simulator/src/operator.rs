@@ -123,7 +123,7 @@ impl<T: Tracer> World<T> {
         let node = &mut self.nodes[index];
         let old = node.disk.replace(MemoryDisk::default());
         // A rotten disk would be refused whenever it came back, so it isn't kept.
-        node.old_disk = old.filter(|_| !node.gone && !node.went_back && keeps_old);
+        node.old_disk = old.filter(|_| !node.gone && !node.is_rotten && !node.went_back && keeps_old);
         (node.gone, node.is_rotten, node.went_back) = (false, false, false);
         (node.is_out, node.has_old_disk) = (false, false);
         node.free_space();

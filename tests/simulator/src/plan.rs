@@ -274,7 +274,16 @@ impl Plan {
         plan.faults.extend(fault::draw_ambushes(&mut Random::new(seed, stream::AMBUSHES), &plan));
         plan.faults.extend(fault::draw_fires(&mut Random::new(seed, stream::FIRES), &plan));
         plan.faults.sort_by_key(|(at, _)| *at);
+        if plan.corrupts_journals() {
+            // Then even the newest votes are read from the disk.
+            plan.cluster.tuning.acceptor_cache_bytes = 1;
+        }
         plan
+    }
+
+    /// Whether bits flip in the journals of running acceptors: in every twentieth run with faults.
+    pub(crate) fn corrupts_journals(&self) -> bool {
+        self.seed.is_multiple_of(20) && self.lasting.is_none() && !self.faults.is_empty()
     }
 
     /// The disks that turn slow for good, in words, if there are any.

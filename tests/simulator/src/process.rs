@@ -209,6 +209,8 @@ impl<T: Tracer> World<T> {
             self.lose_power(index);
         } else if self.nodes[index].is_full {
             self.see(Happening::FullDisk);
+        } else if self.nodes[index].is_rotten && !self.nodes[index].is_failing {
+            self.coverage.note_repair(crate::coverage::Repair::Stopped);
         } else {
             check(self.nodes[index].is_failing, "S3", || {
                 format!("nothing is wrong with its disk, and {id} ends: {error}")
@@ -250,6 +252,9 @@ impl<T: Tracer> World<T> {
     /// Now and then, checks that everything sent would be there if the power went off now (I4,
     /// without a crash), and sometimes that reading the journal twice gives the same result (I16).
     pub(crate) fn audit(&mut self, index: usize, id: AcceptorId) -> Check {
+        if self.nodes[index].is_rotten {
+            return Ok(());
+        }
         let every = self.plan.disks.audit_every;
         let Some(disk) = self.nodes[index].disk.as_ref().filter(|_| self.random.disks.between(1, every) == 1)
         else {

@@ -37,6 +37,9 @@ impl<T: Tracer> World<T> {
     pub(crate) fn copy_disk(&mut self, acceptor: AcceptorId) {
         let node = &self.nodes[self.index_of(acceptor.into())];
         let (Some(disk), Some(durable)) = (&node.disk, self.ledger.durable(acceptor)) else { return };
+        if node.is_rotten && self.plan.corrupts_journals() {
+            return;
+        }
         let copy = DiskCopy { disk: disk.after_power_loss(|| false), durable: durable.clone() };
         self.after(POLL_INTERVAL_US, Event::Restore { acceptor, copy: Box::new(copy) });
     }

@@ -102,6 +102,16 @@ impl Ledger {
         match message {
             ToProposer::Promise(promise) => {
                 has_come(promise.disk)?;
+
+                // Votes at the promised ballot or a higher one may have followed in the same batch.
+                let is_covered = |slot| promise.complete || slot <= promise.upto;
+                let omitted = durable.votes_above(promise.after).find(|(slot, vote)| {
+                    is_covered(*slot)
+                        && vote.ballot < promise.ballot
+                        && promise.votes.iter().all(|sent| sent.slot != *slot)
+                });
+                check(omitted.is_none(), "S4", || format!("the promise of {id} omits its vote {omitted:?}"))?;
+
                 check(head.promised >= promise.ballot && head.held >= promise.held, "I4", || {
                     format!("{id} promises {:?}, but {:?} is durable", promise.ballot, head.promised)
                 })
