@@ -80,7 +80,9 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
     if has("help") || has("h") {
         println!(
             "Starts Synod in etcd's place, with etcd's flags, ETCD_ variables or file.\n\n  --check-config\n      \
-             Validates flags, files and certificates, and exits. It opens no port and writes nothing.\n{}",
+             Validates flags, files and certificates, and exits. It opens no port and writes nothing.\n  \
+             --heal-after DURATION\n      \
+             Lets the member replace its own disk: a corrupt one at once, an empty one after this time.\n{}",
             flag_table::as_help()
         );
         return ExitCode::SUCCESS;

@@ -20,6 +20,13 @@ tokio::task_local! {
     /// Present within [`without_descriptors`]. A dial passes through released signatures, which
     /// have no room for it.
     static USES_PIPES: ();
+    /// Present within [`over_network`].
+    static USES_NETWORK: ();
+}
+
+/// Runs `dials`, which reach whatever has their addresses, even if their roles run in this process.
+pub fn over_network<F: Future>(dials: F) -> impl Future<Output = F::Output> {
+    USES_NETWORK.scope((), dials)
 }
 
 /// Runs `dials`, whose connections within this process become pipes. A process can have thousands
@@ -75,6 +82,10 @@ pub fn local_learner(cluster: &Cluster) -> Option<LearnerId> {
 
 /// Connects to `node` at `address`, if that is in this process.
 pub(crate) fn connect(node: NodeId, address: &str) -> io::Result<Option<(Reader, Outgoing)>> {
+    if USES_NETWORK.try_with(|()| ()).is_ok() {
+        return Ok(None);
+    }
+
     let Some(port) = port_of(node, address) else { return Ok(None) };
     let offer = |end| port.send(end).map_err(|_| io::ErrorKind::ConnectionRefused);
 

@@ -11,12 +11,13 @@ use tracing::info;
 use crate::composition::{Calls, Composition, Stop, is_unattended};
 use crate::from_file::{FileServer, HostRoles, RoleFinder, ServerPlan};
 use crate::gateway::ClientPorts;
+use crate::healing::Healer;
 use crate::like_etcd::decision::Intent;
 use crate::like_etcd::directory::DataDirectory;
 use crate::like_etcd::{Member, MemberConfig};
 pub use crate::machine::Removed;
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
-use crate::wait::Waiting;
+use crate::wait::{Wait, Waiting};
 
 /// How long a founder may take to answer before a restore names it.
 const PROMPT: Duration = Duration::from_secs(1);
@@ -28,6 +29,13 @@ enum Server<'a> {
 }
 
 impl<'a> Server<'a> {
+    fn healer(self) -> &'a Healer {
+        match self {
+            Server::File(server) => server.healer(),
+            Server::Flags(member) => &member.roles().healer,
+        }
+    }
+
     fn composition(self) -> &'a Composition {
         match self {
             Server::File(server) => server.composition(),
@@ -126,7 +134,15 @@ async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Re
         for action in event.map(|event| machine.on(began.elapsed(), event)).unwrap_or_default() {
             match action {
                 Action::Do(task) => tasks.push(perform(server, task)),
-                Action::Wait(why) => tasks.push(perform(server, Task::Sleep(waiting.note(&why)))),
+                Action::Wait(why) => {
+                    // These waits may outlast the service manager's timeout for a start.
+                    if matches!(server, Server::Flags(_))
+                        && matches!(why, Wait::OwnAcceptor | Wait::HealDelay(_))
+                    {
+                        synod_console::still_starting();
+                    }
+                    tasks.push(perform(server, Task::Sleep(waiting.note(&why))));
+                }
                 Action::Cancel => tasks.clear(),
                 Action::End(End::Stop(reason)) => {
                     // A task may hold the record's lock.
@@ -159,6 +175,7 @@ async fn record(server: Server<'_>, reason: Reason) -> Reason {
 
 async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
     let calls = || Calls::listen(server.composition());
+    let cannot_heal = |error: anyhow::Error| Event::CannotHeal(format!("{error:#}"));
     Ok(Some(match (task, server) {
         (Task::Sleep(time), _) => {
             sleep(time).await;
@@ -176,6 +193,16 @@ async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
                 Server::Flags(member) => member.roles().home.record.is_unattended(),
             });
             Event::Twin(Box::pin(twin).await.into())
+        }
+
+        (Task::Examine, _) => Event::Examined(server.healer().examine(server.composition()).await?),
+        (Task::Confirm, _) => Event::Confirmed(Box::pin(server.healer().confirm(server.composition())).await),
+        (Task::SetAside(label, lost), _) => {
+            let result = server.healer().set_aside(server.composition(), label, lost).await;
+            result.map_or_else(cannot_heal, |()| Event::SetAside)
+        }
+        (Task::Replace, _) => {
+            Box::pin(server.healer().replace()).await.map_or_else(cannot_heal, |()| Event::Timer)
         }
 
         (Task::Start(None), Server::File(server)) => Event::Started(server.start().await?),

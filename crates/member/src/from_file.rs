@@ -13,13 +13,15 @@ use futures::future::{OptionFuture, join_all};
 use synod_link::{Affiliation, Scope};
 use synod_operator::ScopedCluster;
 use synod_protocol::cluster::Settings;
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::time::sleep;
+use tracing::{info, warn};
 
 use crate::composition::{
     Composition, Engine, Founder, Founding, REPLY_TIMEOUT, announce, listening_time, open_port,
 };
 use crate::gateway::{ClientPorts, Gateway};
+use crate::healing::Healer;
 use crate::like_etcd::Started;
 pub use role_finder::{Directories, HostRoles, RoleFinder};
 pub use selection::Selection;
@@ -56,10 +58,29 @@ pub struct ServerPlan {
     pub is_new_cluster: bool,
 }
 
+impl ServerPlan {
+    /// Absent unless this server may replace its acceptor's disk, and has the rights for that.
+    fn healer(&self) -> Option<Healer> {
+        self.settings.heal_after?;
+        let (id, role) = self.roles.iter().find_map(|role| match role.node {
+            NodeId::Acceptor(id) => Some((id, role)),
+            _ => None,
+        })?;
+
+        if let Err(error) = synod_link::certificate_expiry(&self.cluster, ClientId(0).into()) {
+            warn!(%error, "ignores heal_after, because replacing a disk needs client.pem");
+            return None;
+        }
+        let address = self.cluster.address(role.node).unwrap_or(&role.listen);
+        Some(Healer::new(id, role.directory.clone(), vec![address.into()]))
+    }
+}
+
 /// The tasks of a server with a cluster file.
 pub(crate) struct FileServer {
     plan: ServerPlan,
     server: Composition,
+    healer: Option<Healer>,
 }
 
 impl FileServer {
@@ -83,22 +104,33 @@ impl FileServer {
             if has_data { Scope::Own(Affiliation::of_server(cluster, None)) } else { Scope::AnyCluster };
         let own_cluster = ScopedCluster::new(cluster, scope);
         let server = Composition::new(&own_cluster, settings, ports, &plan.host_whitelist, plan.engine);
-        Ok(FileServer { plan, server })
+        Ok(FileServer { healer: plan.healer(), plan, server })
     }
 
     pub(crate) fn composition(&self) -> &Composition {
         &self.server
     }
 
+    pub(crate) fn healer(&self) -> &Healer {
+        self.healer.as_ref().expect("only a server with a healer reports heal_after")
+    }
+
     pub(crate) async fn start(&self) -> Result<Started> {
-        let FileServer { plan, server } = self;
+        let FileServer { plan, server, healer } = self;
         plan.roles.iter().for_each(|role| server.start(role.node, role.directory.clone()));
         if let Some(ports) = &plan.clients {
             server.open_gateway(&**ports, None).await?;
         }
 
+        let mut needs_formation = plan.is_new_cluster;
+        if needs_formation && let Some(copy) = healer.as_ref().and_then(|it| it.directory().last_corrupt()) {
+            info!("ignores --new-cluster, because {} shows that the cluster exists", copy.path.display());
+            needs_formation = false;
+        }
+
+        let heal_after = healer.as_ref().and(plan.settings.heal_after);
         let listening_time = Some(listening_time(&plan.cluster));
-        Ok(Started { needs_formation: plan.is_new_cluster, listening_time, ..Started::default() })
+        Ok(Started { needs_formation, heal_after, listening_time, ..Started::default() })
     }
 
     pub(crate) fn founder(&self) -> Founder<'_> {

@@ -8,6 +8,7 @@
 //! | `driver` | the loop that runs the machine's tasks |
 //! | `from_file`, `like_etcd` | those tasks, with a cluster file and with etcd's flags |
 //! | `composition` | what they share: the roles in one process, the guard against twins, the end |
+//! | `healing` | the tasks with which either kind replaces its own acceptor's disk |
 //! | `gateway` | what they need of the ports for clients, which the gateway supplies |
 //! | `member_list` | the replicated member list, and its changes as reconfigurations |
 //! | `port`, `syntax` | listening sockets; URLs and durations as etcd writes them |
@@ -20,6 +21,7 @@ pub mod driver;
 pub mod from_file;
 #[doc(hidden)]
 pub mod gateway;
+mod healing;
 #[doc(hidden)]
 pub mod like_etcd;
 mod machine;

@@ -66,7 +66,7 @@ use roles::MemberRoles;
 pub(crate) enum Origin {
     /// It is a founder of `--initial-cluster`.
     Flags,
-    /// The cluster at `seed` has announced it with this number.
+    /// The cluster at `seed` has announced it, or lists it as a voter, with this number.
     Announced {
         seed: String,
         number: u16,
@@ -87,6 +87,8 @@ pub(crate) struct Started {
     pub(crate) is_load: bool,
     /// Within this time a running peer would dial it. Absent if none could.
     pub(crate) listening_time: Option<Duration>,
+    /// The setting, if this server could replace its acceptor's disk.
+    pub(crate) heal_after: Option<Duration>,
 }
 
 /// The tasks of a member, for one run of its roles.
@@ -155,7 +157,10 @@ impl<'a> Member<'a> {
     pub(crate) async fn ask_seeds(&self, home: Option<&Home>) -> Result<Result<(String, Report), Wait>> {
         let Some(home) = home else {
             let seeds = self.seeds_of_joiner().await?;
-            return Ok(seeds.ask(|list| list.at(&self.config.peer_urls).any(|own| !own.is_admitted)).await);
+            let may_heal = self.config.heal_after.is_some();
+            return Ok(seeds
+                .ask(|list| list.at(&self.config.peer_urls).any(|own| may_heal || !own.is_admitted))
+                .await);
         };
 
         self.resume_home(home).await?;
@@ -209,7 +214,9 @@ impl<'a> Member<'a> {
 
         let roles = MemberRoles::start(config, home).await?;
         let MemberRoles { home, cluster, .. } = &**self.roles.get_or_init(|| roles.into());
+        let can_heal = !is_load && home.record.known.can_replace_disk_of(home.record.own());
         Ok(Ok(Started {
+            heal_after: if can_heal { config.heal_after } else { None },
             home: Some(home.clone().into()),
             needs_formation: !home.is_formed() || home.is_legacy && home.path.join(FORMING_FILE).exists(),
             is_load,
@@ -281,6 +288,7 @@ impl<'a> Member<'a> {
             never = whereabouts::follow_others(roles) => never,
             never = roles.gate.confirm_shown_keys() => never,
             never = roles.gate.review() => never,
+            never = roles.scrub_record() => never,
         }
     }
 
@@ -296,6 +304,9 @@ impl<'a> Member<'a> {
     /// Stops the roles. A refused start leaves nothing behind.
     pub(crate) async fn finish(self, mut ended: Result<()>) -> Result<()> {
         if let Some(roles) = self.roles.into_inner() {
+            if ended.is_ok() {
+                roles.repair_record().await;
+            }
             ended = roles.server.finish(ended).await;
         }
 

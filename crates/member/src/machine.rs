@@ -11,31 +11,41 @@
 //! | `Lingering` | lets the others see that too | its timer | the end |
 //! | `Loading` | fills the new cluster | the loaded state | `Observing` |
 //! | `Listening` | waits for members that it has forgotten | silence | `Serving` |
+//! | `Healing` | replaces its disk if that is lost | an intact acceptor | `Serving` |
 //! | `Serving` | serves, and follows the list | a lost vote | `Explaining` |
 //! | `Explaining` | asks whether the others serve | their answer | the end, `Observing` |
 //!
 //! Each state can also end for a [`Reason`]. A server with a cluster file begins in `Starting`,
 //! since its operator has said which roles it runs.
 //!
+//! With `heal_after`, a voter passes through `Healing` before `Serving`. A member that has lost its
+//! whole directory first waits in `Joining`, and then gets a new home with its old identity.
+//!
 //! The driver runs all [`Action`]s side by side, and each yields at most one [`Event`]. An event
 //! that a state doesn't expect answers an action of an earlier state, and is dropped.
 
+mod healing;
 mod reason;
 
 use std::time::Duration;
 
 use synod_daemon::RoleStop;
+use synod_operator::membership::Obstacle;
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::Formation;
-use synod_protocol::{HaltCause, NodeId};
+use synod_protocol::{DiskId, HaltCause, NodeId};
+use tracing::warn;
 
 use crate::composition::{Claim, Founding, Twin};
-use crate::like_etcd::decision::{Chore, Decision, Found, Intent, Refusal, decide};
+use crate::healing::Finding;
+use crate::healing::directory::Label;
+use crate::like_etcd::decision::{Chore, Decision, Found, Intent, Refusal, Rejoin, decide};
 use crate::like_etcd::home::Home;
 use crate::like_etcd::load::Source;
 use crate::like_etcd::{Origin, Started};
 use crate::member_list::{Entry, Known, Report};
 use crate::wait::{ACCEPTOR_TIMEOUT, QUORUM_WAIT, Wait};
+use healing::{Healing, Step};
 pub(crate) use reason::Reason;
 pub use reason::Removed;
 use reason::{Loss, Others};
@@ -69,6 +79,12 @@ pub(crate) enum Event {
     /// The server at this address has all of its roles.
     Replaced(String),
     RoleStopped(RoleStop),
+    Examined(Finding),
+    /// The own acceptor's disk in the roster that a quorum of the others confirms.
+    Confirmed(Result<DiskId, Obstacle>),
+    /// An empty acceptor starts in place of the stopped one.
+    SetAside,
+    CannotHeal(String),
     Timer,
 }
 
@@ -113,6 +129,14 @@ pub(crate) enum Task {
     AwaitForgotten,
     AwaitReplacement,
     AwaitRoleStop,
+    /// Looks at the own acceptor and its directory.
+    Examine,
+    /// Asks the other acceptors which disk the roster has for this one.
+    Confirm,
+    /// Renames the directory of the stopped acceptor, and starts an empty one to replace this disk.
+    SetAside(Label, DiskId),
+    /// Asks the leader to replace the confirmed disk.
+    Replace,
 }
 
 /// Why the roles are stopped.
@@ -120,7 +144,7 @@ pub(crate) enum Task {
 pub(crate) enum End {
     /// The new home is complete, and the server begins again.
     Loaded,
-    /// The server begins again, to force a new cluster.
+    /// The server begins again, to force a new cluster or to rejoin its own.
     Retry,
     Stop(Box<Reason>),
 }
@@ -136,6 +160,7 @@ enum State {
     Lingering,
     Loading,
     Listening,
+    Healing(Healing),
     Serving,
     Explaining(Loss),
     Ended,
@@ -159,6 +184,8 @@ pub(crate) struct Machine {
     intent: Option<Intent>,
     /// The running roles. Their home has the newest list that has this member.
     roles: Started,
+    /// The end of the acceptor, while it is undecided what follows from that.
+    acceptor_stop: Option<RoleStop>,
 }
 
 fn tasks<const N: usize>(tasks: [Task; N]) -> Vec<Action> {
@@ -167,7 +194,7 @@ fn tasks<const N: usize>(tasks: [Task; N]) -> Vec<Action> {
 
 impl Machine {
     pub(crate) fn new(intent: Option<Intent>) -> Machine {
-        Machine { state: State::Ended, intent, roles: Started::default() }
+        Machine { state: State::Ended, intent, roles: Started::default(), acceptor_stop: None }
     }
 
     pub(crate) fn deployment(&self) -> Deployment {
@@ -176,11 +203,12 @@ impl Machine {
 
     pub(crate) fn on(&mut self, now: Duration, event: Event) -> Vec<Action> {
         use State::{
-            Checking, Ended, Explaining, Forming, Joining, Lingering, Listening, Loading, Observing, Serving,
-            Starting,
+            Checking, Ended, Explaining, Forming, Healing, Joining, Lingering, Listening, Loading, Observing,
+            Serving, Starting,
         };
 
         let has_flags = self.intent.is_some();
+        let deployment = self.deployment();
         match (&mut self.state, event) {
             (Ended, Event::Begin) if has_flags => self.enter(Observing, Task::Observe(None)),
             (Ended, Event::Begin) => self.enter(Starting, Task::Start(None)),
@@ -207,19 +235,37 @@ impl Machine {
             (Lingering, Event::Timer) => self.stop(Reason::Disagreement),
             (Loading, Event::Loaded) => self.end(End::Loaded),
 
+            (Healing(_), Event::Timer) => tasks([Task::Examine]),
+            (Healing(_), Event::CannotHeal(why)) => self.give_up_healing(why),
+            (Healing(healing), Event::Examined(finding)) => {
+                let step = healing.on_examined(finding, self.acceptor_stop.as_ref());
+                self.heal(step)
+            }
+            (Healing(healing), Event::Confirmed(disk)) => {
+                let step = healing.on_confirmed(now, disk, self.acceptor_stop.as_ref(), deployment);
+                self.heal(step)
+            }
+            (Healing(_), Event::SetAside) => {
+                self.acceptor_stop = None;
+                tasks([Task::Examine])
+            }
+
             (Listening, Event::Timer) => tasks([Task::Settle(ACCEPTOR_WAIT)]),
             (Listening, Event::Settled(_)) => self.serve(),
             (Serving, Event::Listed(known, disk)) => self.on_listed(known, disk),
             (Serving | Explaining(_), Event::Settled(known)) => self.on_settled(known),
 
-            (Forming(_) | Serving, Event::Replaced(address)) => self.stop(Reason::Replaced(address)),
+            (Forming(_) | Healing(_) | Serving, Event::Replaced(address)) => {
+                self.stop(Reason::Replaced(address))
+            }
             (Listening | Serving, Event::Forgotten) => self.stop(Reason::Outdated(self.own())),
-            (Forming(_) | Listening | Serving, Event::Twin(twin)) => {
+            (Forming(_) | Listening | Healing(_) | Serving, Event::Twin(twin)) => {
                 self.stop(Reason::twin(&twin, self.roles.home.as_ref().map(|home| home.record.own())))
             }
-            (Forming(_) | Lingering | Loading | Listening | Serving, Event::RoleStopped(stop)) => {
-                self.on_role_stopped(stop)
-            }
+            (
+                Forming(_) | Lingering | Loading | Listening | Healing(_) | Serving,
+                Event::RoleStopped(stop),
+            ) => self.on_role_stopped(stop),
             _ => Vec::new(),
         }
     }
@@ -262,6 +308,13 @@ impl Machine {
         let listed = report.known.list.at(&wanted.peer_urls).max_by_key(|member| member.is_admitted).cloned();
 
         match listed {
+            Some(own) if self.intent.as_ref().is_some_and(|it| it.may_rejoin_as(&own, &report.known)) => {
+                if !report.has_quorum {
+                    return vec![Action::Wait(Wait::NoQuorumToHeal(Deployment::LikeEtcd))];
+                }
+                let waited = now - *listed_since.get_or_insert(now);
+                self.rejoin(waited, Origin::Announced { seed, number: own.number, known: report.known })
+            }
             Some(own)
                 if own.is_admitted
                     && (report.has_quorum || now > *listed_since.get_or_insert(now) + QUORUM_WAIT) =>
@@ -277,6 +330,26 @@ impl Machine {
             }))]),
             None => self.stop(Reason::NotAnnounced(wanted)),
         }
+    }
+
+    /// A voter without a home writes no record until `heal_after` has passed.
+    fn rejoin(&mut self, waited: Duration, origin: Origin) -> Vec<Action> {
+        if self.intent().rejoin == Rejoin::Due {
+            return tasks([Task::Start(Some(origin))]);
+        }
+
+        let left = self.intent().heal_after.unwrap_or_default().saturating_sub(waited);
+        if !left.is_zero() {
+            return vec![Action::Wait(Wait::HealDelay(left))];
+        }
+
+        // Its volume may have been mounted meanwhile, so it reads the directory again.
+        self.retry(Rejoin::Due)
+    }
+
+    fn retry(&mut self, rejoin: Rejoin) -> Vec<Action> {
+        self.intent.as_mut().expect("only a member rejoins").rejoin = rejoin;
+        self.end(End::Retry)
     }
 
     /// The home was made for another URL. That is a move, unless a quorum expects another member
@@ -297,7 +370,8 @@ impl Machine {
 
     fn on_started(&mut self, now: Duration, roles: Started) -> Vec<Action> {
         self.roles = roles;
-        let Started { ref home, needs_formation, is_load, listening_time } = self.roles;
+        self.acceptor_stop = None;
+        let Started { ref home, needs_formation, is_load, listening_time, .. } = self.roles;
         let is_sole_voter = home.as_ref().is_some_and(|home| home.record.is_sole_voter());
 
         let mut actions = match home {
@@ -320,7 +394,7 @@ impl Machine {
             // of its own, so nobody could stop it (S12). But the others keep dialing it.
             actions.extend(self.enter(State::Listening, Task::Sleep(time)));
         } else {
-            actions.extend(self.serve());
+            actions.extend(self.heal_or_serve());
         }
 
         // This comes last, so that a role which has stopped already doesn't look like the last one.
@@ -330,13 +404,19 @@ impl Machine {
 
     fn on_surveyed(&mut self, now: Duration, founding: Founding) -> Vec<Action> {
         match founding {
+            // A disk with a history takes no part in a formation.
+            _ if self.acceptor_stop.is_some() && self.roles.heal_after.is_some() => self.heal_or_serve(),
             Founding::Untouched => self.consent(now),
             Founding::Begun => tasks([Task::Form]),
             Founding::Done if self.roles.is_load => self.enter(State::Loading, Task::Load),
-            Founding::Done => self.serve(),
+            Founding::Done => self.heal_or_serve(),
             Founding::Without(_) if self.roles.is_load => self.stop(Reason::LoadOvertaken),
             Founding::Without(report) => {
                 let listed = report.known.list.at(&self.own().peer_urls).next().cloned();
+                if listed.as_ref().is_some_and(|own| self.intent().may_rejoin_as(own, &report.known)) {
+                    return self.retry(Rejoin::Waiting);
+                }
+
                 self.stop(match listed {
                     Some(own) if own.is_admitted => Reason::LostVote(Loss::LeftOut, own, Others::of(&report)),
                     Some(_) => Reason::AnnouncedFounder,
@@ -356,11 +436,43 @@ impl Machine {
 
         // Another founder may still tell of that cluster. With a cluster file, the acceptor must
         // run to be replaced.
-        let has_waited = now > *forming.claimed_since.get_or_insert(now) + QUORUM_WAIT;
+        let may_heal = self.intent.as_ref().is_some_and(|intent| intent.heal_after.is_some());
+        let has_waited = !may_heal && now > *forming.claimed_since.get_or_insert(now) + QUORUM_WAIT;
         if self.roles.home.as_ref().is_some_and(|home| has_waited || home.record.is_sole_voter()) {
             return self.stop(Reason::LostVote(Loss::Claimed(claim), self.own(), Others::NotAsked));
         }
         vec![Action::Wait(Wait::Claimed(claim.to_string(), self.deployment()))]
+    }
+
+    fn heal_or_serve(&mut self) -> Vec<Action> {
+        let Some(delay) = self.roles.heal_after else { return self.serve() };
+        let has_waited = self.intent.as_ref().is_some_and(|intent| intent.rejoin == Rejoin::Due);
+        let delay = if has_waited { Duration::ZERO } else { delay };
+        self.enter(State::Healing(Healing::new(delay)), Task::Examine)
+    }
+
+    fn heal(&mut self, step: Step) -> Vec<Action> {
+        match step {
+            Step::Confirm => tasks([Task::Confirm]),
+            Step::SetAside(label, lost) => tasks([Task::SetAside(label, lost)]),
+            Step::Replace => tasks([Task::Replace]),
+            Step::Wait(why) => vec![Action::Wait(why)],
+            Step::Serve => self.serve(),
+            Step::GiveUp(why) => self.give_up_healing(why),
+        }
+    }
+
+    /// Continues as a server without `heal_after` would.
+    fn give_up_healing(&mut self, why: String) -> Vec<Action> {
+        warn!("this member doesn't replace its disk, although heal_after is set: {why}");
+        self.state = State::Serving;
+
+        match (self.acceptor_stop.take(), &self.intent) {
+            (Some(stop), Some(_)) => self.explain(Loss::Halted(stop.halt.fact)),
+            (None, Some(_)) => self.explain(Loss::Empty),
+            (Some(stop), None) => self.on_role_stopped(stop),
+            (None, None) => Vec::new(),
+        }
     }
 
     fn serve(&mut self) -> Vec<Action> {
@@ -381,6 +493,11 @@ impl Machine {
             return tasks([look]);
         }
 
+        // Either the member is being removed, or this is a disk that it has replaced.
+        if self.acceptor_stop.is_some() && record.known.is_replicated {
+            return tasks([Task::Settle(Duration::MAX)]);
+        }
+
         // Without a replicated list, an empty acceptor must run to be replaced.
         match disk.map(|disk| disk.cluster()) {
             Some(cluster) if record.known.is_replicated && cluster != record.known.cluster => {
@@ -390,8 +507,26 @@ impl Machine {
         }
     }
 
-    fn on_role_stopped(&mut self, RoleStop { node, halt, is_last }: RoleStop) -> Vec<Action> {
-        let is_acceptor = matches!(node, NodeId::Acceptor(_));
+    fn on_role_stopped(&mut self, stop: RoleStop) -> Vec<Action> {
+        let is_acceptor = matches!(stop.node, NodeId::Acceptor(_));
+        if is_acceptor
+            && self.roles.heal_after.is_some()
+            && matches!(self.state, State::Forming(_) | State::Healing(_))
+        {
+            if matches!(stop.halt.cause, HaltCause::Damaged | HaltCause::Removed) {
+                self.acceptor_stop = Some(stop);
+                return tasks([Task::AwaitRoleStop]);
+            }
+
+            // Any other cause, such as a rollback or a foreign directory, needs an operator.
+            self.state = State::Serving;
+        }
+
+        if is_acceptor && stop.halt.cause == HaltCause::Removed {
+            self.acceptor_stop = Some(stop.clone());
+        }
+
+        let RoleStop { halt, is_last, .. } = stop;
         let is_displaced = halt.cause == HaltCause::Displaced;
         // A failed disk ends the whole process (S3), and so does a cluster that gives way (S13).
         if !halt.cause.is_of_data() || is_displaced && (is_acceptor || is_last) {
@@ -438,8 +573,10 @@ impl Machine {
             None if home.is_formed() => Others::HaveNoQuorum,
             None => Others::NotAsked,
         };
-        let State::Explaining(loss) = std::mem::replace(&mut self.state, State::Serving) else {
-            return tasks([Task::Look(None)]);
+        let loss = match (std::mem::replace(&mut self.state, State::Serving), self.acceptor_stop.take()) {
+            (State::Explaining(loss), _) => loss,
+            (_, Some(stop)) => Loss::Halted(stop.halt.fact),
+            (_, None) => return tasks([Task::Look(None)]),
         };
 
         // Only its acceptor can tell that a sole member needs `--force-new-cluster`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use hyper::Uri;
 pub(crate) use synod_console::host_check::host;
 use synod_operator::text::excerpt;
+pub use synod_protocol::cluster::parse_duration as duration;
 
 /// Parses a duration in Go's syntax, or nanoseconds as in etcd's config file. As in etcd, 0 means
 /// ten minutes, and the minimum is 0.1 s.
@@ -14,26 +15,6 @@ use synod_operator::text::excerpt;
 pub fn interval(text: &str) -> Result<Duration, String> {
     let time = duration(text)?;
     Ok(if time.is_zero() { Duration::from_secs(600) } else { time.max(Duration::from_millis(100)) })
-}
-
-/// Parses a duration in Go's syntax, or nanoseconds.
-///
-/// # Errors
-/// If the text is in neither form.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let is_number = |character: char| character.is_ascii_digit() || character == '.';
-    let (mut rest, mut ns) = (text, 0.0);
-    while !rest.is_empty() {
-        let (number, after) =
-            rest.split_at(rest.find(|character| !is_number(character)).unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-        let units = [("ns", 1.0), ("us", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
-        match (number.parse::<f64>(), units.iter().find(|(name, _)| *name == unit || number == text)) {
-            (Ok(number), Some((_, unit_ns))) => (rest, ns) = (after, ns + number * unit_ns),
-            _ => return Err(format!("{text:?} isn't like 500ms, 5s or 1m30s")),
-        }
-    }
-    Ok(Duration::from_nanos(ns as u64))
 }
 
 /// Validates a URL, and normalizes it to `SCHEME://HOST:PORT`. `unix://PATH` and `unixs://PATH`

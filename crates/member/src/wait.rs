@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use synod_operator::membership::Obstacle;
 use synod_protocol::advice::{Deployment, ROUTINE_WAIT, Remedy};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -12,6 +13,8 @@ use tracing::{info, warn};
 pub(crate) const ACCEPTOR_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a voter without data waits for a quorum, which may know that it was replaced.
 pub(crate) const QUORUM_WAIT: Duration = Duration::from_secs(10);
+/// Time between two checks of a member that waits to replace its disk. Each dials all members.
+const HEAL_POLL: Duration = Duration::from_secs(2);
 /// How long a wait lasts before it is logged.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 
@@ -50,6 +53,16 @@ pub(crate) enum Wait {
     Unhealthy(String),
     #[error("--quota-backend-bytes: {0}")]
     Quota(String),
+    #[error("its acceptor is loading its journal")]
+    OwnAcceptor,
+    #[error("its acceptor is empty, and no other member reports a cluster")]
+    Unformed,
+    #[error("this member's votes are missing: is its volume mounted? It replaces its disk in {} s, because heal_after is set", .0.as_secs() + 1)]
+    HealDelay(Duration),
+    #[error("this member can't replace its disk yet: {0}")]
+    Obstacle(Obstacle),
+    #[error("this member can't replace its disk, because no quorum of the others answers. Keep every directory. If they can't come back, {}", Remedy::Recover.worded(*.0))]
+    NoQuorumToHeal(Deployment),
 }
 
 /// A wait for other servers, which may start much later.
@@ -71,7 +84,11 @@ impl Waiting {
             if waited < ROUTINE_WAIT { info!("waits: {why}") } else { warn!("waits: {why}") }
         }
 
-        (waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(500))
+        match why {
+            Wait::HealDelay(left) => HEAL_POLL.min(*left),
+            Wait::Unformed | Wait::Obstacle(_) | Wait::NoQuorumToHeal(_) => HEAL_POLL,
+            _ => (waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(500)),
+        }
     }
 
     pub(crate) async fn pause(&mut self, why: Wait) {

@@ -9,6 +9,7 @@ mod laggards;
 mod last_history;
 mod lost_host;
 mod reconfiguration;
+mod self_replacement;
 
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ pub use last_history::{LastHistory, wait_for_backfill};
 #[doc(hidden)]
 pub use lost_host::{HostError, HostReplacement};
 pub use reconfiguration::reconfigure;
+#[doc(hidden)]
+pub use self_replacement::{Confirmation, Obstacle};
 
 /// Timeout for one reply.
 pub const RPC_TIMEOUT: Duration = Duration::from_secs(5);

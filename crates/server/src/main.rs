@@ -17,7 +17,7 @@ use synod_gateway::composition::{
 use synod_gateway::like_etcd;
 use synod_gateway::settings::Settings;
 use synod_journal::directory::{Readers, replace};
-use synod_protocol::cluster::{Settings as FileSettings, tables};
+use synod_protocol::cluster::{Override, Settings as FileSettings, tables};
 use synod_protocol::{ClientId, Cluster};
 use tracing::{info, warn};
 
@@ -53,6 +53,10 @@ struct Flags {
     /// set, except before a restore
     #[arg(long, env = "SYNOD_NEW_CLUSTER")]
     new_cluster: bool,
+    /// Let the server replace its own acceptor's disk: a corrupt one at once, an empty one after
+    /// this time, such as 10m. The default is heal_after in the cluster file, or else off
+    #[arg(long, env = "SYNOD_HEAL_AFTER", value_name = "DURATION")]
+    heal_after: Option<String>,
     /// Where the keys are. auto takes what the directory has, begins in memory, and moves to disk
     /// before memory runs out. disk converts the memory engine's directory, for good
     #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Auto)]
@@ -164,8 +168,14 @@ impl Flags {
         let command = Flags::command();
         let variables = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str());
         let known: BTreeSet<String> = variables.chain(["SYNOD_ENDPOINTS"]).map(Into::into).collect();
-        let (overrides, unknown) =
+        let (mut overrides, unknown) =
             synod_daemon::tuning_overrides(&self.set, &known, std::env::vars_os()).map_err(Failure::from)?;
+        if let Some(value) = self.heal_after.clone().filter(|value| !value.is_empty()) {
+            // It may come from the environment, so `--set` takes precedence.
+            let source_name = "--heal-after or SYNOD_HEAL_AFTER".into();
+            overrides.insert(0, Override { source_name, key: FileSettings::HEAL_KEY.into(), value });
+        }
+
         let (mut cluster, settings) = self.cluster.load_with_settings(&overrides)?;
         synod_daemon::fit_to_memory(&mut cluster, &settings);
         synod_daemon::warn_of_settings(&cluster, &settings, &unknown);

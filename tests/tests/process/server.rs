@@ -13,6 +13,7 @@ mod names;
 mod restart_files;
 mod rotation;
 mod scene;
+mod self_replacement;
 mod snapshots;
 
 use std::os::linux::net::SocketAddrExt;

@@ -21,6 +21,7 @@ mod quiet;
 mod request_size;
 #[path = "../../src/restored.rs"]
 mod restored;
+mod self_replacement;
 mod slowness;
 
 use std::time::Duration;

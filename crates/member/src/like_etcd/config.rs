@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::ValueEnum;
 use synod_daemon::{Failure, LogFormat};
-use synod_protocol::cluster::Override;
+use synod_protocol::cluster::{Override, parse_delay};
 use tracing::{info, warn};
 
 use super::compaction::AutoCompaction;
@@ -39,6 +40,7 @@ pub struct MemberConfig {
     /// The size quota, or 0 for none.
     pub(super) quota_bytes: u64,
     pub(super) compaction: Option<AutoCompaction>,
+    pub(super) heal_after: Option<Duration>,
 }
 
 impl MemberConfig {
@@ -77,6 +79,12 @@ impl MemberConfig {
             warnings.push(flags.cite("listen-peer-urls", why));
         }
 
+        let variable = variables.get("SYNOD_HEAL_AFTER").map_or("", String::as_str);
+        let heal_after = match &flags.heal_after {
+            Some(text) => parse_delay(text).map_err(|why| anyhow!("--heal-after: {why}"))?,
+            None => parse_delay(variable).map_err(|why| anyhow!("SYNOD_HEAL_AFTER: {why}"))?,
+        };
+
         let data_dir = flags.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", plan::name(&flags)));
         Ok(MemberConfig {
             data_dir: std::path::absolute(data_dir)?,
@@ -87,6 +95,7 @@ impl MemberConfig {
             max_learners: flags.max_learners.unwrap_or(1),
             quota_bytes: flags.quota_backend_bytes.map_or(0, |QuotaBytes(bytes)| bytes),
             compaction: AutoCompaction::of(&flags)?,
+            heal_after,
             flags,
             warnings,
         })

@@ -4,13 +4,15 @@
 //! Some decisions only prepare another. The directory is observed again after them, so a start that
 //! follows a crash takes the same way as one that has had none.
 
+use std::time::Duration;
+
 use anyhow::Error;
 
 use super::config::MemberConfig;
 use super::etcd_member::RestoredMember;
 use super::home::{Home, Record, Stage};
 use super::plan;
-use crate::member_list::Entry;
+use crate::member_list::{Entry, Known};
 
 /// The source in the record of a forced start.
 pub(crate) const OWN_STATE: &str = "own state";
@@ -55,6 +57,19 @@ pub(crate) struct Intent {
     formation: Option<u64>,
     /// Whether this start has found already that the acceptor can't vote.
     pub(crate) has_lost_vote: bool,
+    pub(crate) heal_after: Option<Duration>,
+    pub(crate) rejoin: Rejoin,
+}
+
+/// How far a voter without a home is on its way back into its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Rejoin {
+    #[default]
+    NotBegun,
+    /// It has found its cluster running, so it joins whatever its flags say.
+    Waiting,
+    /// `heal_after` has passed too.
+    Due,
 }
 
 impl Intent {
@@ -67,7 +82,14 @@ impl Intent {
             value_bytes: plan::value_bytes(&config.flags),
             formation: Record::of_flags(config).ok().map(|record| record.formation),
             has_lost_vote: false,
+            heal_after: config.heal_after,
+            rejoin: Rejoin::NotBegun,
         }
+    }
+
+    /// Whether a member without data may become `own`, the entry at its URL, with a new disk.
+    pub(crate) fn may_rejoin_as(&self, own: &Entry, known: &Known) -> bool {
+        self.heal_after.is_some() && own.name == self.name && known.can_replace_disk_of(own)
     }
 
     /// The member that the flags describe.
@@ -103,7 +125,8 @@ impl Intent {
     fn outdates(&self, home: &Home) -> bool {
         let record = &home.record;
         let is_same = self.formation == Some(record.formation) && self.value_bytes == record.value_bytes;
-        !home.is_formed() && (!is_same || self.joins && record.stage == Stage::LeftOut)
+        let is_left_out = self.joins && record.stage == Stage::LeftOut || self.rejoin != Rejoin::NotBegun;
+        !home.is_formed() && (!is_same || is_left_out)
     }
 
     /// The member with the name and the URL of these flags, if the record is another one's.
@@ -180,7 +203,9 @@ pub(crate) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
         (Loading::Begun(_) | Loading::WithoutRecord, _) => Decision::Tidy(Chore::AbandonLoad),
         (Loading::Nothing, Content::Restored(restored)) => Decision::Load(restored, None),
         (Loading::Nothing, Content::HidesLegacy) => Decision::Tidy(Chore::AbandonFormation),
-        (Loading::Nothing, Content::Nothing) if intent.joins => Decision::Join,
+        (Loading::Nothing, Content::Nothing) if intent.joins || intent.rejoin != Rejoin::NotBegun => {
+            Decision::Join
+        }
         (Loading::Nothing, Content::Nothing) => Decision::Form,
         (Loading::Nothing, Content::Home(home)) => {
             match (home.record.stage, intent.mistaken_for(&home.record)) {

@@ -17,8 +17,9 @@ use super::yaml::{self, Node};
 
 pub(super) const INSECURE: &str = "insecure";
 pub(super) const CHECK_CONFIG: &str = "check-config";
+pub(super) const HEAL_AFTER: &str = "heal-after";
 /// Synod's own flags, which also count beside a config file.
-const OWN_FLAGS: [&str; 2] = [INSECURE, CHECK_CONFIG];
+const OWN_FLAGS: [&str; 3] = [INSECURE, CHECK_CONFIG, HEAL_AFTER];
 /// A flag with one of these words in its name concerns security.
 const SECURITY_WORDS: [&str; 9] =
     ["auth", "ca", "cert", "cipher", "crl", "key", "password", "tls", "security"];
@@ -59,7 +60,9 @@ impl FlagTexts {
         for (variable, value) in variables.filter(|(_, value)| !value.is_empty()) {
             let written = Written::new(&variable, "=", &value);
             match variable.strip_prefix("ETCD_").map(usual_spelling) {
-                Some(name) if name == INSECURE || Row::of(stable_name(&name)).is_some() => {
+                Some(name)
+                    if name == INSECURE || name == HEAL_AFTER || Row::of(stable_name(&name)).is_some() =>
+                {
                     flags.set(&name, value, written)
                 }
                 // As in etcd, a variable that is no flag is ignored, whatever its name.

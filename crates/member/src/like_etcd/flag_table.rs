@@ -118,6 +118,8 @@ macro_rules! table {
             pub insecure: Switch,
             /// Synod's own flag that validates the configuration instead of starting.
             pub check_config: Switch,
+            /// Synod's own flag that turns self-replacement on.
+            pub(super) heal_after: Option<String>,
             /// How the user wrote each of etcd's flags above.
             pub(super) written: BTreeMap<&'static str, Written>,
             /// The flags above that are given, and not as false.

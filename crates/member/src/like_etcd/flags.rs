@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::flag_sources::{CHECK_CONFIG, FlagTexts, INSECURE};
+use super::flag_sources::{CHECK_CONFIG, FlagTexts, HEAL_AFTER, INSECURE};
 pub use super::flag_table::Flags;
 use super::flag_types::{FlagType, Switch, inside_quotes, is_off, is_plain_false};
 use crate::syntax::is_https;
@@ -20,6 +20,7 @@ impl Flags {
         let switch = |name| texts.given(name).map_or(Ok(Switch::default()), Switch::parse);
         flags.insecure = switch(INSECURE)?;
         flags.check_config = switch(CHECK_CONFIG)?;
+        flags.heal_after = texts.get(HEAL_AFTER).map(Into::into);
         flags.meaningless = texts.meaningless().map(|(name, why)| (name.into(), why)).collect();
         flags.check_protections(&texts)?;
 

@@ -16,6 +16,7 @@ use synod_protocol::cluster::{Protection, Settings};
 use synod_protocol::member_key::MemberKey;
 use synod_protocol::{Cluster, ClusterId, NodeId, Predecessors, Slot, wire};
 use tracing::warn;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::certificates::{PEER_TLS_DIR, PeerSecurity};
 use super::config::MemberConfig;
@@ -63,6 +64,25 @@ pub(crate) struct Record {
     /// The digests of the other members' keys, by their numbers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) key_digests: BTreeMap<u16, String>,
+}
+
+/// The optional field of a record's file. It is the hash of that file with this field empty, so it
+/// also covers the fields of later releases. Releases before 0.1.5 ignore and drop it.
+#[derive(Deserialize)]
+struct Checksum {
+    checksum: Option<String>,
+}
+
+fn checksum_of(text: &str) -> String {
+    format!("{:016x}", xxh3_64(text.as_bytes()))
+}
+
+/// Whether this is a record's file with a correct checksum, or with none.
+fn is_intact(file: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(file) else { return false };
+    serde_json::from_str(text).is_ok_and(|Checksum { checksum }| {
+        checksum.is_none_or(|it| it == checksum_of(&text.replacen(&it, "", 1)))
+    })
 }
 
 /// The last turn that a member's life has taken.
@@ -166,10 +186,18 @@ impl Record {
         };
 
         let damaged = || without_record(format!("{} is damaged", path.display()));
+        ensure!(is_intact(&text), damaged());
         let record: Record = serde_json::from_slice(&text).with_context(damaged)?;
         ensure!(record.format <= FORMAT, "{} is of a newer release: start that one", path.display());
         record.known.list.by_number(record.number).with_context(damaged)?;
         Ok(Some(record))
+    }
+
+    /// The text of its file.
+    fn text(&self) -> Result<String> {
+        let plain = serde_json::to_string_pretty(self)?;
+        let with = |checksum: &str| plain.replacen('{', &format!("{{\n  \"checksum\": \"{checksum}\","), 1);
+        Ok(with(&checksum_of(&with(""))))
     }
 
     pub(crate) fn own(&self) -> &Entry {
@@ -236,10 +264,25 @@ impl Home {
 
     pub(crate) fn save_record(&self) -> Result<()> {
         // An earlier release has spelled it differently, and the disk may be full.
-        if Record::read(&self.path).is_ok_and(|saved| saved.as_ref() == Some(&self.record)) {
-            return Ok(());
+        let is_saved = Record::read(&self.path).is_ok_and(|saved| saved.as_ref() == Some(&self.record));
+        let written = write_private(&self.path.join(RECORD_FILE), &self.record.text()?);
+        if is_saved { Ok(()) } else { written }
+    }
+
+    /// Rewrites a corrupt record. A missing or different one isn't touched, because the directory
+    /// may have been wiped or replaced.
+    pub(super) fn repair_record(&self) -> Result<()> {
+        let path = self.path.join(RECORD_FILE);
+        // The page cache would hide corruption on the disk. If this fails, the cache is checked.
+        if let Ok(file) = fs::File::open(&path) {
+            let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
         }
-        write_private(&self.path.join(RECORD_FILE), &serde_json::to_string_pretty(&self.record)?)
+
+        if fs::read(&path).is_ok_and(|file| !is_intact(&file)) {
+            self.save_record()?;
+            warn!("{} was corrupt, and has been rewritten from memory", path.display());
+        }
+        Ok(())
     }
 
     /// Writes the record, and the cluster file for the `synod` command.
@@ -299,4 +342,21 @@ pub(crate) fn keep_etcd_out(member: &Path) -> Result<()> {
     // A script may have made etcd's directories in advance.
     let _ = fs::remove_dir(member.join(GUARD_FILE));
     write_private(&member.join(GUARD_FILE), GUARD_TEXT)
+}
+
+#[test]
+fn no_flipped_bit_changes_a_record_unnoticed() {
+    let record = Record { format: FORMAT, number: 2, value_bytes: 77, ..Record::default() };
+    let file = record.text().unwrap().into_bytes();
+    assert!(is_intact(&file));
+    assert!(is_intact(&serde_json::to_vec(&record).unwrap()), "the checksum is optional");
+
+    for bit in 0..8 * file.len() {
+        let mut flipped = file.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(
+            !is_intact(&flipped) || serde_json::from_slice::<Record>(&flipped).unwrap() == record,
+            "{bit}"
+        );
+    }
 }

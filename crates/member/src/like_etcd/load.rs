@@ -32,6 +32,7 @@ use super::files::make_directory;
 use super::home::{Home, Record};
 use super::plan::{self, DEFAULT_PEER_URL};
 use super::roles::MemberRoles;
+use crate::healing::directory::AcceptorDirectory;
 use crate::member_list::{Entry, MemberList};
 use crate::wait::{Wait, Waiting};
 
@@ -151,9 +152,10 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     // A file without members keeps the recovery from asking any process.
     let (acceptors, proposers, learners) = Default::default();
     let nobody = Cluster { acceptors, proposers, learners, observers: BTreeMap::new(), ..file };
-    let paths = Vec::from_iter(
-        own.roles().map(|(node, _)| old.directory_of(node)).into_iter().filter(|it| it.exists()),
-    );
+    let mut paths = Vec::from(own.roles().map(|(node, _)| old.directory_of(node)));
+    // An interrupted self-replacement has left the newest votes in the renamed directory.
+    paths.extend(AcceptorDirectory(paths[0].clone()).last_corrupt().map(|copy| copy.path));
+    paths.retain(|path| path.exists());
 
     let rescue = host::spawn_blocking(move || examine(&nobody, &paths)).await?.map_err(|error| {
         let outcome = match error.downcast_ref() {

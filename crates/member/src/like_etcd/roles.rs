@@ -15,7 +15,7 @@ use synod_protocol::member_key::KeySource;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, Profile, ProposerId};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::certificates::{CLIENT_TLS_DIR, PeerSecurity};
@@ -26,12 +26,15 @@ use super::join::{first_report, settle};
 use super::own_roles::OwnRoles;
 use super::plan;
 use crate::composition::{Composition, Founding, REPLY_TIMEOUT, open_port};
+use crate::healing::Healer;
 use crate::member_list::{Known, MemberList, Registry};
-use crate::syntax::{is_connectable, is_https, socket_path};
+use crate::syntax::{address, is_connectable, is_https, socket_path};
 use crate::wait::QUORUM_WAIT;
 
 /// Time between two looks at the roster.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two checks of the record on disk.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(5);
 /// The age at which generated certificates are renewed.
 const CERT_RENEW_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -45,6 +48,7 @@ pub(crate) struct MemberRoles {
     pub(crate) settings: Settings,
     pub(crate) registry: Arc<Registry>,
     pub(super) gate: Arc<PeerGate>,
+    pub(crate) healer: Healer,
     /// The home as it is on disk.
     saved: Arc<tokio::sync::Mutex<Home>>,
     started: Mutex<BTreeSet<NodeId>>,
@@ -112,6 +116,12 @@ impl MemberRoles {
         let gate = Arc::new(PeerGate::new(&config.flags, &security, home.clone(), Arc::clone(&registry)));
         server.roles().set_gate(gate.clone());
 
+        let [(acceptor, listed), ..] = home.record.own().roles();
+        let is_listed_here = home.record.known.list.at(&config.peer_urls).any(|it| it.number == number);
+        let advertised = config.peer_urls.iter().map(|url| address(url).to_string());
+        let addresses = advertised.chain(is_listed_here.then_some(listed)).collect();
+        let healer = Healer::new(AcceptorId(number), home.directory_of(acceptor), addresses);
+
         let saved = Arc::new(home.clone().into());
         let roles = MemberRoles {
             server,
@@ -121,6 +131,7 @@ impl MemberRoles {
             settings,
             registry,
             gate,
+            healer,
             saved,
             started: Mutex::default(),
             moved: Mutex::default(),
@@ -171,6 +182,22 @@ impl MemberRoles {
 
         let security = self.security.clone();
         host::spawn_blocking(move || home.save(&security).map(|()| *saved = home)).await?
+    }
+
+    /// Rewrites the record from memory if its file is corrupt.
+    pub(super) async fn repair_record(&self) {
+        let saved = Arc::clone(&self.saved).lock_owned().await;
+        if let Ok(Err(error)) = host::spawn_blocking(move || saved.repair_record()).await {
+            warn!("this member can't restart, because its record is corrupt: {error:#}");
+        }
+    }
+
+    /// Does so from time to time.
+    pub(super) async fn scrub_record(&self) -> Infallible {
+        loop {
+            sleep(SCRUB_INTERVAL).await;
+            self.repair_record().await;
+        }
     }
 
     /// The list, once its roster isn't the one that was `seen`, or after a while.

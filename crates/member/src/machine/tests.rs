@@ -99,6 +99,7 @@ fn event(name: &str, has_flags: bool) -> Event {
             home: has_flags.then(|| home(name)),
             needs_formation: name == "new" || name == "load",
             is_load: name == "load",
+            heal_after: None,
             listening_time: Some(Duration::from_secs(1)),
         }),
         "untouched" => Event::Surveyed(Founding::Untouched),
@@ -193,6 +194,44 @@ fn s13_a_founder_that_is_called_forms_nothing_until_the_calls_end() {
             assert_eq!(step(&mut founder, second, "untouched")[1], "Do(Form)");
             step(&mut founder, second, "claimed");
             assert!(step(&mut founder, second, "untouched")[1].starts_with(expected), "{state} at {second}");
+        }
+    }
+}
+
+#[test]
+fn only_a_corrupt_journal_or_an_overtaken_replacement_is_set_aside() {
+    use HaltCause::*;
+    let listed = DiskId(1);
+
+    for state in ["starting", "file-starting"] {
+        for cause in [Damaged, Removed, LostVotes, Unusable, Displaced, Failed, DirectoryLost, Misconfigured]
+        {
+            for replaces in [None, Some(listed), Some(DiskId(2))] {
+                let mut machine = machine(state);
+                let Event::Started(roles) = event("old", state == "starting") else { unreachable!() };
+                let [.., last] = [
+                    Event::Started(Started { heal_after: Some(Duration::MAX), ..roles }),
+                    Event::RoleStopped(RoleStop {
+                        node: AcceptorId(1).into(),
+                        halt: cause.because(""),
+                        is_last: false,
+                    }),
+                    Event::Examined(Finding {
+                        disk: crate::healing::OwnDisk::Silent,
+                        replaces,
+                        corrupt: None,
+                    }),
+                    Event::Confirmed(Ok(listed)),
+                ]
+                .map(|event| machine.on(Duration::ZERO, event));
+
+                let expected = cause == Damaged || cause == Removed && replaces == Some(listed);
+                assert_eq!(
+                    matches!(last[..], [Action::Do(Task::SetAside(..))]),
+                    expected,
+                    "{state} {cause:?} {replaces:?}"
+                );
+            }
         }
     }
 }

@@ -49,6 +49,13 @@ pub struct Known {
     pub(crate) list: MemberList,
 }
 
+impl Known {
+    /// Whether `member` votes, and the other voters are a majority that could give it a new disk.
+    pub(crate) fn can_replace_disk_of(&self, member: &Entry) -> bool {
+        self.is_replicated && member.is_admitted && self.list.voters().count() > 2
+    }
+}
+
 /// The newest list that other members report.
 #[derive(Debug, Default)]
 pub(crate) struct Report {

@@ -187,7 +187,7 @@ async fn cluster_version(cluster: &ScopedCluster) -> Option<ClusterVersion> {
 }
 
 /// Makes the new acceptors join the cluster, and returns their disk ids.
-async fn join_acceptors(
+pub(super) async fn join_acceptors(
     current: &ScopedCluster,
     membership: &Membership,
     now: &Roster,
@@ -218,7 +218,7 @@ async fn join_acceptors(
 /// Asks the leader for the next roster until it is in force, and every reachable process has
 /// learned it. Returns `None` if another reconfiguration has replaced the roster on which it was
 /// based.
-async fn drive_reconfiguration(
+pub(super) async fn drive_reconfiguration(
     current: &ScopedCluster,
     rosters: &Rosters,
     next: Roster,

@@ -74,7 +74,7 @@ fn decision(content: &str, loading: &str, flags: &str) -> String {
         name: "a".into(),
         peer_urls: vec!["http://a:1".into()],
         formation: Some(0),
-        value_bytes: 0,
+        ..Intent::default()
     };
     match decide(Found { content, loading }, &intent) {
         Decision::Load(_, Some(_)) | Decision::Force(_, Some(_)) => "goes on".into(),

@@ -1,0 +1,121 @@
+//! What self-replacement keeps on disk. It never deletes votes.
+//!
+//! | name | content |
+//! |---|---|
+//! | `a1/replaces` | The marker, which has the id of the lost disk. |
+//! | `a1.corrupt-TIME-DISK` | The corrupt directory of that disk. `TIME` is in Unix seconds. |
+//! | `a1.unused-TIME-DISK` | A replacement for that disk which other changes have overtaken. |
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use synod_journal::directory::{remove_file, replace_file};
+use synod_protocol::DiskId;
+
+const MARKER: &str = "replaces";
+/// A disk that corrupts data again within this time is probably failing.
+const MIN_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Why a directory is set aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Label {
+    Corrupt,
+    Unused,
+}
+
+/// A corrupt directory that was set aside.
+#[derive(Debug)]
+pub(crate) struct CorruptCopy {
+    pub(crate) path: PathBuf,
+    pub(crate) disk: DiskId,
+    /// When it was renamed, since 1970.
+    time: Duration,
+}
+
+/// The configured path of an acceptor's directory.
+#[derive(Clone, Debug)]
+pub(crate) struct AcceptorDirectory(pub(crate) PathBuf);
+
+fn parse_disk(text: &str) -> Option<DiskId> {
+    u64::from_str_radix(text.trim(), 16).ok().map(DiskId)
+}
+
+impl AcceptorDirectory {
+    pub(super) fn marker(&self) -> Option<DiskId> {
+        parse_disk(&fs::read_to_string(self.0.join(MARKER)).ok()?)
+    }
+
+    pub(super) fn write_marker(&self, lost: DiskId) -> Result<()> {
+        if self.marker() == Some(lost) {
+            return Ok(());
+        }
+        replace_file(&self.0, MARKER, format!("{:016x}\n", lost.0).as_bytes())
+            .with_context(|| format!("cannot write to {}", self.0.display()))
+    }
+
+    pub(super) fn remove_marker(&self) -> Result<()> {
+        Ok(remove_file(&self.0, MARKER)?)
+    }
+
+    /// Follows symbolic links, so that the new directory is on the same volume as the old one.
+    fn resolved(&self) -> PathBuf {
+        self.0.canonicalize().or_else(|_| std::path::absolute(&self.0)).unwrap_or_else(|_| self.0.clone())
+    }
+
+    pub(crate) fn last_corrupt(&self) -> Option<CorruptCopy> {
+        let own = self.resolved();
+        let prefix = format!("{}.corrupt-", own.file_name()?.to_string_lossy());
+        let parse = |entry: fs::DirEntry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let (time, disk) = name.strip_prefix(&prefix)?.split_once('-')?;
+            let time = Duration::from_secs(time.parse().ok()?);
+            Some(CorruptCopy { path: entry.path(), disk: parse_disk(disk)?, time })
+        };
+        fs::read_dir(own.parent()?).ok()?.flatten().filter_map(parse).max_by_key(|copy| copy.time)
+    }
+
+    /// Renames the directory, and makes an empty one. Returns the new name of the old one.
+    pub(super) fn set_aside(&self, label: Label, lost: DiskId, now: Duration) -> Result<PathBuf> {
+        if label == Label::Corrupt
+            && let Some(last) = self.last_corrupt()
+        {
+            ensure!(
+                now.abs_diff(last.time) >= MIN_INTERVAL,
+                "it was corrupt less than a day ago too, so the hardware may be failing (to allow another attempt, move {} \
+                 away and restart)",
+                last.path.display()
+            );
+        }
+
+        let own = self.resolved();
+        check_space(&own)?;
+
+        let word = if label == Label::Corrupt { "corrupt" } else { "unused" };
+        let mut aside = own.clone().into_os_string();
+        aside.push(format!(".{word}-{}-{:016x}", now.as_secs(), lost.0));
+        fs::rename(&own, &aside).with_context(|| {
+            format!(
+                "cannot rename {}, which needs a writable parent and must not be a mount point",
+                own.display()
+            )
+        })?;
+
+        fs::create_dir(&own)
+            .and_then(|()| fs::File::open(own.join(".."))?.sync_all())
+            .with_context(|| format!("cannot make the directory {}", own.display()))?;
+        Ok(aside.into())
+    }
+}
+
+/// The new journal gets about as large as the old one, which stays.
+fn check_space(directory: &Path) -> Result<()> {
+    let sizes = fs::read_dir(directory)?.flatten().filter_map(|entry| Some(entry.metadata().ok()?.len()));
+    let needed: u64 = sizes.sum();
+    let disk = rustix::fs::statvfs(directory)?;
+    let free = disk.f_bavail * disk.f_frsize;
+
+    ensure!(free >= needed, "a new journal needs {needed} bytes of free space, and the disk has {free}");
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! The state `Healing`: decides when a server replaces its own acceptor's disk.
+//!
+//! Each round examines the acceptor, asks the other members, and takes one step. Corruption proves
+//! that the volume is mounted and that the old disk won't vote again, so it is healed at once. An
+//! empty directory proves neither, so it waits for `heal_after`.
+
+use std::time::Duration;
+
+use synod_daemon::RoleStop;
+use synod_operator::membership::Obstacle;
+use synod_protocol::advice::Deployment;
+use synod_protocol::{DiskId, HaltCause};
+
+use crate::healing::directory::Label;
+use crate::healing::{Finding, OwnDisk};
+use crate::wait::Wait;
+
+/// What the server does next.
+#[derive(Debug)]
+pub(super) enum Step {
+    Confirm,
+    SetAside(Label, DiskId),
+    Replace,
+    Wait(Wait),
+    Serve,
+    /// It continues as it would without `heal_after`, for this reason.
+    GiveUp(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Healing {
+    /// How long an empty acceptor waits.
+    delay: Duration,
+    /// The finding of this round.
+    finding: Option<Finding>,
+    /// The roster's disk, and since when it is known to be missing.
+    missing: Option<(DiskId, Duration)>,
+}
+
+impl Healing {
+    pub(super) fn new(delay: Duration) -> Healing {
+        Healing { delay, finding: None, missing: None }
+    }
+
+    /// `stop` is how the acceptor has ended, if it has.
+    pub(super) fn on_examined(&mut self, finding: Finding, stop: Option<&RoleStop>) -> Step {
+        self.finding = Some(finding);
+        match (stop.map(|stop| stop.halt.cause), finding.disk) {
+            (Some(HaltCause::Removed), _) if finding.replaces.is_none() => {
+                Step::GiveUp("the cluster has removed this disk".into())
+            }
+            (Some(_), _) | (None, OwnDisk::Empty | OwnDisk::Joined) => Step::Confirm,
+            (None, OwnDisk::Silent) => Step::Wait(Wait::OwnAcceptor),
+            (None, OwnDisk::Intact) => Step::Serve,
+        }
+    }
+
+    /// `listed` is the acceptor's disk in the confirmed roster.
+    pub(super) fn on_confirmed(
+        &mut self,
+        now: Duration,
+        listed: Result<DiskId, Obstacle>,
+        stop: Option<&RoleStop>,
+        deployment: Deployment,
+    ) -> Step {
+        let Some(finding) = self.finding.take() else { return Step::Wait(Wait::OwnAcceptor) };
+        let listed = match listed {
+            Ok(disk) => disk,
+            // An acceptor that runs may have become a member since it was examined.
+            Err(why @ Obstacle::InUse(_)) if stop.is_none() => return Step::Wait(Wait::Obstacle(why)),
+            Err(why) if why.is_permanent() => return Step::GiveUp(why.to_string()),
+            Err(Obstacle::NoCluster) if stop.is_none() && deployment != Deployment::LikeEtcd => {
+                return Step::Wait(Wait::Unformed);
+            }
+            Err(Obstacle::NoQuorum | Obstacle::NoCluster) => {
+                return Step::Wait(Wait::NoQuorumToHeal(deployment));
+            }
+            Err(why) => return Step::Wait(Wait::Obstacle(why)),
+        };
+
+        let is_begun = finding.replaces == Some(listed);
+        match stop.map(|stop| stop.halt.cause) {
+            Some(HaltCause::Damaged) => Step::SetAside(Label::Corrupt, listed),
+            // A new disk that waits through several other changes considers itself removed (M10).
+            Some(_) if is_begun => Step::SetAside(Label::Unused, listed),
+            Some(_) => Step::GiveUp("the cluster has removed this disk".into()),
+            None if is_begun => Step::Replace,
+            None if finding.disk == OwnDisk::Empty && finding.corrupt == Some(listed) => Step::Replace,
+            // If it has joined, the disk that it was meant to replace is gone from the roster. The
+            // one that is there doesn't answer either, and gets the same time to return.
+            None => self.after_delay(now, listed),
+        }
+    }
+
+    fn after_delay(&mut self, now: Duration, listed: DiskId) -> Step {
+        self.missing.take_if(|(disk, _)| *disk != listed);
+        let (_, since) = *self.missing.get_or_insert((listed, now));
+
+        let left = self.delay.saturating_sub(now - since);
+        if left.is_zero() { Step::Replace } else { Step::Wait(Wait::HealDelay(left)) }
+    }
+}

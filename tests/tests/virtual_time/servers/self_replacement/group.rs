@@ -1,0 +1,215 @@
+//! Servers with `heal_after`, from a cluster file or in etcd mode, behind one interface.
+
+use std::cell::{Cell, RefCell};
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use synod_client::{Client, Options};
+use synod_gateway::composition::{self, RolePlan, ServerPlan};
+use synod_link::host;
+use synod_operator::membership::discover;
+use synod_protocol::cluster::{Protection, Settings, tables};
+use synod_protocol::{AcceptorId, Cluster, ClusterVersion, DiskId, LearnerId, NodeId, ProposerId};
+use tokio::time::sleep;
+
+use crate::parameters::Engines;
+use crate::servers::etcds::{Etcd, hosts_of};
+use crate::servers::{Running, until};
+
+pub(super) const HEAL_AFTER: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Mode {
+    File,
+    Etcd,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Loss {
+    Corrupt,
+    CorruptWithLearner,
+    Acceptor,
+    Everything,
+}
+
+/// Members are named by their indices, which are one less than the ids of their roles.
+pub(super) struct Group {
+    pub(super) mode: Mode,
+    pub(super) count: usize,
+    /// Both modes use their hosts and directories.
+    pub(super) members: [Etcd; 5],
+    file: Cluster,
+    settings: Settings,
+    servers: [RefCell<Option<Running>>; 5],
+    writes: Cell<u32>,
+}
+
+pub(super) fn acceptor(index: usize) -> AcceptorId {
+    AcceptorId(index as u16 + 1)
+}
+
+pub(super) fn roles(index: usize) -> [NodeId; 3] {
+    let AcceptorId(id) = acceptor(index);
+    [AcceptorId(id).into(), ProposerId(id).into(), LearnerId(id).into()]
+}
+
+impl Group {
+    pub(super) async fn form(mode: Mode, count: usize, version: ClusterVersion) -> Group {
+        let members: [Etcd; 5] = hosts_of(Engines::Memory);
+        let index = |node: NodeId| node.to_string()[1..].parse::<usize>().unwrap() - 1;
+        let size = count as u16;
+        let tables =
+            tables((size, size, size), |node| format!("{}:2380", members[index(node)].host.address()));
+        let text = format!(
+            "name = 'x'\n[settings]\nheal_after = '{HEAL_AFTER:?}'\ninitial_cluster_version = {version}\n\
+             [tuning]\nsegment_bytes = 65536\n{tables}"
+        );
+        let file = Cluster { protection: Protection::Insecure, ..Cluster::parse(&text, &[]).unwrap() };
+        let settings = Settings::parse(&text).unwrap();
+        let mut group =
+            Group { mode, count, members, file, settings, servers: Default::default(), writes: 0.into() };
+
+        let founders = Vec::from_iter(&group.members[..count]);
+        for index in 0..count {
+            group.members[index].set_cluster(&founders, "new");
+            group.start(index);
+        }
+        group.until_healthy().await;
+
+        // The flags that have formed the cluster often stay.
+        if host::random() {
+            founders.iter().for_each(|member| member.set_cluster(&founders, "existing"));
+        }
+        if mode == Mode::Etcd {
+            group.file = group.members[0].file();
+        }
+        group.write().await;
+        sleep(Duration::from_millis(1_500)).await;
+        group
+    }
+
+    pub(super) fn file(&self) -> &Cluster {
+        &self.file
+    }
+
+    pub(super) fn start(&self, index: usize) {
+        self.start_as(index, index);
+    }
+
+    /// Starts the host `index` with the configuration of the member `identity`.
+    pub(super) fn start_as(&self, index: usize, identity: usize) {
+        self.kill(index);
+        let member = &self.members[index];
+        if self.mode == Mode::Etcd {
+            let Etcd { name, .. } = &self.members[identity];
+            let url = self.members[identity].peer_url();
+            return member.restart(&format!(
+                "--heal-after {HEAL_AFTER:?} --name {name} --initial-advertise-peer-urls {url}"
+            ));
+        }
+
+        let role = |node: NodeId| RolePlan {
+            node,
+            listen: "0.0.0.0:2380".into(),
+            directory: self.home(index).join(node.to_string()),
+        };
+        let plan = ServerPlan {
+            cluster: self.file.clone(),
+            settings: self.settings.clone(),
+            roles: roles(identity).map(role).into(),
+            engine: member.engine,
+            gateway: Some(member.address()),
+            gateway_settings: Default::default(),
+            is_new_cluster: true,
+        };
+        self.servers[index]
+            .replace(Some(Running::start(&member.host, |stop| composition::serve(plan, stop))));
+    }
+
+    pub(super) fn kill(&self, index: usize) {
+        self.members[index].kill();
+        self.servers[index].take();
+    }
+
+    pub(super) fn home(&self, index: usize) -> PathBuf {
+        self.members[index].directory().join("member")
+    }
+
+    pub(super) fn journal(&self, index: usize) -> PathBuf {
+        self.home(index).join(acceptor(index).to_string())
+    }
+
+    /// Kills the member, and damages its data.
+    pub(super) fn lose(&self, index: usize, loss: Loss) {
+        self.kill(index);
+        match loss {
+            Loss::Corrupt => corrupt(self.journal(index), "segment-"),
+            Loss::CorruptWithLearner => {
+                corrupt(self.journal(index), "segment-");
+                corrupt(self.home(index).join(roles(index)[2].to_string()), "checkpoint-");
+            }
+            Loss::Acceptor => fs::remove_dir_all(self.journal(index)).unwrap(),
+            Loss::Everything => self.members[index].wipe(),
+        }
+    }
+
+    /// The number of corrupt directories that the host has set aside.
+    pub(super) fn renamed(&self, index: usize) -> usize {
+        files(self.home(index), ".corrupt-").len()
+    }
+
+    pub(super) async fn disk(&self, index: usize) -> Option<DiskId> {
+        discover(&self.file, TIMEOUT).await.unwrap().rosters.now.disks.get(&acceptor(index)).copied()
+    }
+
+    pub(super) async fn until_healthy(&self) {
+        for member in &self.members[..self.count] {
+            until(&format!("the health of {}", member.name), async || {
+                assert_eq!(member.error(), None);
+                member.is_healthy().await
+            })
+            .await;
+        }
+    }
+
+    /// Waits until the host has logged these words, or has exited with them.
+    pub(super) async fn until_said(&self, index: usize, words: &str) {
+        let member = &self.members[index];
+        until(words, async || (member.log() + &member.error().unwrap_or_default()).contains(words)).await;
+    }
+
+    pub(super) fn client(&self) -> Client {
+        Client::connect(self.file.clone(), Options { deadline: TIMEOUT })
+    }
+
+    /// Checks all earlier writes, and adds one.
+    pub(super) async fn write(&self) {
+        let client = self.client();
+        for number in 0..self.writes.get() {
+            assert!(client.get(format!("k{number}")).await.unwrap().value.is_some(), "k{number} is lost");
+        }
+        client.put(format!("k{}", self.writes.get()), "kept").await.unwrap();
+        self.writes.set(self.writes.get() + 1);
+    }
+}
+
+/// The files in `directory` with this part in their names, in order.
+pub(super) fn files(directory: PathBuf, part: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().map(Result::unwrap);
+    let mut paths = Vec::from_iter(
+        entries.filter(|it| it.file_name().to_str().unwrap().contains(part)).map(|it| it.path()),
+    );
+    paths.sort();
+    paths
+}
+
+/// Flips a bit in the header of each such file.
+pub(super) fn corrupt(directory: PathBuf, part: &str) {
+    for path in files(directory, part) {
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[20] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+}
