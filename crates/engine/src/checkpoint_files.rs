@@ -8,11 +8,13 @@
 //!
 //! This upholds the disk's part of S7 (each checkpoint is the state of one slot), and of S8 and S11
 //! (a slot is reported as synced only when it is). A crash at any moment leaves the latest synced
-//! checkpoint (I16). Corrupt files are quarantined under another name, and are never served or
-//! removed (I12). The caller provides the thread.
+//! checkpoint (I16). Recovery quarantines corrupt files under another name, and never serves or
+//! removes them (I12). If a scrub finds one, the next checkpoint is full. The caller provides the
+//! thread.
 
 mod format;
 mod recovery;
+mod scrub;
 mod survey;
 
 use std::io;
@@ -24,9 +26,11 @@ use synod_protocol::{ClusterId, LearnerId};
 use synod_store::{Cursor, DeltaBase, MemorySnapshot, SnapshotDelta, StateSnapshot};
 
 use format::{FileHeader, Writer};
+use scrub::ChainIntegrity;
 
 use crate::checkpoint_writer::{CheckpointStep, CheckpointWriter};
 use crate::data_dir::{checkpoint_name, create_empty, should_abandon_write};
+use crate::integrity::Integrity;
 pub use recovery::{QuarantinedFile, RecoveredState, VerifyReport, read, verify};
 pub(crate) use recovery::{Target, read_into, recover};
 pub(crate) use survey::survey;
@@ -169,6 +173,7 @@ pub struct CheckpointFiles<D: Disk> {
     /// The highest number that any file here ever had.
     number: u64,
     pending: Option<PendingCheckpoint<D::File>>,
+    integrity: ChainIntegrity,
 }
 
 impl<D: Disk> CheckpointFiles<D> {
@@ -247,12 +252,21 @@ impl<D: Disk> CheckpointFiles<D> {
         self.number = self.number.max(file.header.number);
         self.chain.pop_if(|last| last.header.number == file.header.number);
         self.chain.push(file);
+        self.integrity.set_chain(&self.chain);
         for file in &obsolete {
-            self.disk
-                .remove(&checkpoint_name(file.header.number))
-                .map_err(CheckpointError::io("remove an older checkpoint"))?;
+            match self.disk.remove(&checkpoint_name(file.header.number)) {
+                // This checkpoint may be the repair of a missing file.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.map_err(CheckpointError::io("remove an older checkpoint"))?,
+            }
         }
         Ok(())
+    }
+
+    /// The handle through which a scrub checks these files.
+    #[doc(hidden)]
+    pub fn integrity(&self) -> Box<dyn Integrity> {
+        Box::new(self.integrity.clone())
     }
 
     /// The peak disk usage in bytes for a state of the current size: a full checkpoint, incremental
@@ -279,6 +293,7 @@ impl<D: Disk> CheckpointWriter for CheckpointFiles<D> {
     ) -> Result<CheckpointStep, CheckpointError> {
         assert!(self.pending.is_none(), "one checkpoint at a time");
         if is_replaced
+            || self.integrity.corruption().is_some()
             || self.latest.iter().chain(&self.before_latest).any(|base| snapshot.removes_quota_of(base))
         {
             self.latest = None;

@@ -28,8 +28,8 @@ pub trait CheckpointWriter {
     /// Why the process must end.
     type Error: Display;
 
-    /// Begins a checkpoint of `snapshot`, which is newer than the last one. `is_replaced` says that
-    /// a snapshot from a peer has replaced the learner's state since the last checkpoint.
+    /// Begins a checkpoint of `snapshot`, which is no older than the last one. `is_replaced` says
+    /// that a snapshot from a peer has replaced the learner's state since the last checkpoint.
     fn begin(
         &mut self,
         snapshot: StateSnapshot<Self::Snapshot>,

@@ -18,25 +18,28 @@ mod backfill;
 mod backpressure;
 mod frame;
 mod retention;
+mod scrub;
 mod writer;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use synod_journal::io_errors::is_missing;
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::metamorphic::Cap;
+use synod_protocol::scrub::ScrubTarget;
 use synod_protocol::{ClusterVersion, Revision, Slot};
 use synod_store::history::{
-    HistoryPosition, HistoryReadError, HistoryStore, OlderEnd, Page, ResumeState, SeekTarget,
+    EntryOffset, HistoryPosition, HistoryReadError, HistoryStore, OlderEnd, Page, ResumeState, SeekTarget,
 };
 use tracing::warn;
 
+use crate::integrity::lock;
 use backpressure::{Backpressure, MAX_PENDING_BYTES, MIN_PENDING_BYTES, PAUSE_MS};
 use frame::{FrameHeader, Packer};
 use retention::Retention;
@@ -115,6 +118,10 @@ struct FileSet {
     truncations: u64,
     /// Whether the last read has failed.
     is_failing: bool,
+    /// Where the pages of the newest segment end.
+    written_to: EntryOffset,
+    /// The segments that the running scrub checks, except those whose number a backfill has reused.
+    scrubbed: Vec<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -195,6 +202,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         }
         let resume = resume.unwrap_or_default();
         file_set.compacted = resume.compacted;
+        file_set.written_to = end;
         let files = HistoryFiles {
             disk,
             max_bytes,
@@ -261,6 +269,35 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let (page, head) = (frame.read_page(&file, offset)?, frame.page);
         // The file may have been recycled meanwhile.
         Ok(page.filter(|page| page.head == head && start.is_at_or_after(head.from)))
+    }
+}
+
+impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
+    /// The segments, as far as they are written now.
+    #[doc(hidden)]
+    pub fn scrub_targets(&self) -> Vec<ScrubTarget> {
+        let mut file_set = lock(&self.file_set);
+        file_set.scrubbed = file_set.files.iter().map(|file| file.number).collect();
+
+        let ends = file_set.files.iter().skip(1).map(|next| next.from.spot).chain([file_set.written_to]);
+        let target = |(&number, end)| scrub::target(self.disk.clone(), number, end);
+        file_set.scrubbed.iter().zip(ends).map(target).collect()
+    }
+
+    /// Drops the history up to the end of this target, since it must have no gaps (D9). A backfill
+    /// may then fetch that part again. Returns false if the target isn't in use.
+    #[doc(hidden)]
+    pub fn on_corrupt_file(&self, name: &str) -> bool {
+        let mut file_set = lock(&self.file_set);
+        let mut numbers = file_set.files.iter().map(|file| file.number);
+        let found =
+            numbers.find(|number| scrub::target_name(*number) == name && file_set.scrubbed.contains(number));
+        let Some(number) = found else { return false };
+
+        file_set.drop_files(number);
+        file_set.is_full = false;
+        (self.wake_writer)();
+        true
     }
 }
 
@@ -413,10 +450,6 @@ impl FileSet {
 
 fn segment_name(number: u64) -> String {
     format!("pages-{number:012}")
-}
-
-fn lock<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
-    what.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Maps "the file, or that part of it, doesn't exist" to `None`. Other errors may be transient.

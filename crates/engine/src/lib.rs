@@ -7,6 +7,7 @@
 //! | [`history`] | the segment files of the MVCC history, which both engines use |
 //! | `checkpoint_writer` | [`CheckpointWriter`], the checkpoint interface of both engines |
 //! | `conversion` | the choice of an engine, and the move from checkpoint files to an LSM tree |
+//! | `integrity` | the interface through which a scrub checks either engine |
 //! | `data_dir` | the names in a data directory |
 //!
 //! Neither engine has a write-ahead log: the acceptors hold the log, and a restarted learner
@@ -19,6 +20,8 @@ mod compat;
 pub mod conversion;
 mod data_dir;
 pub mod history;
+#[doc(hidden)]
+pub mod integrity;
 pub mod lsm;
 
 pub use checkpoint_writer::{CheckpointStep, CheckpointWriter};

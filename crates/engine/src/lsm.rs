@@ -44,6 +44,7 @@ mod policy;
 pub(crate) mod room;
 mod run_heap;
 mod sampler;
+mod scrub;
 mod snapshot;
 mod span_counts;
 mod storage;

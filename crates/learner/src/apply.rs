@@ -3,9 +3,9 @@
 //!
 //! These are the only two ways in which the applied slot advances. Subsystems that depend on it
 //! have an `on_applied` and an `on_installed` handler, which [`ApplyLoop::apply`] and
-//! [`ApplyLoop::install`] call. The loop stops at a missing slot, or for one of the reasons that
-//! [`Stall`] names. Chosen slots then wait in the log: this is the learner's backpressure on
-//! writers (I14).
+//! [`ApplyLoop::install`] call. The loop stops at a missing slot, while a corrupt store is being
+//! replaced, or for one of the reasons that [`Stall`] names. Chosen slots then wait in the log:
+//! this is the learner's backpressure on writers (I14).
 
 mod observer;
 mod stall;
@@ -108,7 +108,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
         if stall == Some(Stall::MissingLeaseOwners) {
             self.fetch_lease_owners(effects);
         }
-        stall.is_none()
+        stall.is_none() && !self.snapshot_receiver.is_repairing()
     }
 
     /// Only a peer's snapshot can supply the lease owners that this state lacks (S7).
@@ -173,8 +173,10 @@ impl<S: Storage> ApplyLoop<'_, S> {
     pub(crate) fn install(&mut self, machine: StateMachine<S>, effects: &mut Out) {
         let (before, slot) = (self.state.machine.applied(), machine.applied());
         self.replication.on_progress();
+        // An idle learner is repaired by a snapshot of its own slot.
+        let is_idle_repair = self.snapshot_receiver.is_repairing() && slot == before;
         self.snapshot_receiver.finish(self.replication.log().known());
-        if slot <= before {
+        if slot <= before && !is_idle_repair {
             // Slots from the log have overtaken the snapshot.
             return warn!(%slot, applied = %before, "drops a snapshot that is older than its own state");
         }

@@ -18,7 +18,7 @@ use synod_store::{StateMachine, StateSnapshot, Storage};
 use tracing::{debug, info, warn};
 
 use crate::disk_full::DiskFullBackoff;
-use crate::state::State;
+use crate::state::{Corruption, State};
 use crate::timer::{Out, Timer};
 
 /// The timer of timed checkpoints.
@@ -228,7 +228,15 @@ impl Checkpoints {
         &mut self,
         state: &mut State<S>,
     ) -> Option<Checkpoint<S::Snapshot>> {
+        if let Some(corruption) = state.corruption {
+            // More checkpoints beside a corrupt table would only bring its merge nearer.
+            let is_due =
+                self.repairs(corruption) || self.is_disk_full() || state.machine.storage().wants_checkpoint();
+            return if is_due { self.begin(state) } else { None };
+        }
+
         match self.is_needed(state) {
+            true if self.is_unsaved => self.begin(state),
             true if self.released < self.synced && self.synced == state.machine.applied() => {
                 // A timed checkpoint holds everything already.
                 (self.released, self.since_bytes, self.is_requested) = (self.synced, 0, false);
@@ -238,6 +246,11 @@ impl Checkpoints {
             false if self.is_time_due => self.begin_timed(state),
             false => None,
         }
+    }
+
+    /// Whether the next checkpoint would repair this corruption.
+    fn repairs(&self, corruption: Corruption) -> bool {
+        corruption == Corruption::Rewritable || self.is_unsaved
     }
 
     #[cold]
@@ -270,10 +283,11 @@ impl Checkpoints {
         tuning.checkpoint_bytes.min(self.acceptor_free_bytes)
     }
 
-    /// Whether there are applied slots that no checkpoint holds, and a checkpoint can begin.
+    /// Whether no intact checkpoint holds the state, and a checkpoint can begin.
     pub(crate) fn may_begin<S: Storage>(&self, state: &State<S>) -> bool {
+        let is_repair = self.is_unsaved || state.corruption == Some(Corruption::Rewritable);
         // A state that may be wrong must not replace a checkpoint that is right.
-        state.machine.applied() > self.synced
+        (state.machine.applied() > self.synced || is_repair)
             && self.stage == Stage::Idle
             && !state.suspects_divergence
             && state.machine.storage().is_collected()
@@ -292,10 +306,11 @@ impl Checkpoints {
     /// Bytes in a second at which the checkpoint under way should be written. Once the next
     /// checkpoint is due, the rate rises with the log that has come since: by a quarter for each
     /// quarter of an interval. So the log that acceptors must keep grows only with the square root
-    /// of the state's size. A peer's snapshot is hurried, since a copy is missing until it is
-    /// saved; and so is a checkpoint for which the leader waits.
-    pub(crate) fn bytes_per_s(&self, tuning: &Tuning) -> u64 {
-        if self.is_unsaved || self.requested_above.is_some() {
+    /// of the state's size. A peer's snapshot or a repair is hurried, since a copy is missing until
+    /// it is saved; and so is a checkpoint for which the leader waits.
+    pub(crate) fn bytes_per_s<S: Storage>(&self, state: &State<S>) -> u64 {
+        let tuning = &state.config.tuning;
+        if self.is_unsaved || state.corruption.is_some() || self.requested_above.is_some() {
             return tuning.checkpoint_bytes_per_s.saturating_mul(HURRY_FACTOR);
         }
         let quarters = self.since_bytes / (self.interval_bytes(tuning) / 4).max(1);

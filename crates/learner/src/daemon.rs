@@ -10,6 +10,7 @@ mod history_thread;
 mod legacy_version;
 mod rate_limit;
 mod restart_files;
+mod scrub;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -35,6 +36,7 @@ use engine_choice::max_loaded_bytes;
 use engine_move::EngineMove;
 use history_thread::HistoryThread;
 use restart_files::RestartFiles;
+use scrub::StateFiles;
 use upkeep::Upkeep;
 
 /// Buffers that the largest messages need don't shrink. Below this, they may fill the memory.
@@ -78,10 +80,11 @@ pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service
     let convert = deferred_conversion(unopened.clone(), data_dir.into(), config.clone());
     let directory = writer.disk().share();
     let mut learner = Learner::recovered(config, recovered.machine, recovered.cluster);
+    let files = StateFiles::new(data_dir, writer.integrity(), &mut learner);
     let new_storage = move |_: &MemoryStorage| Ok(Some(MemoryStorage::seeded(seed)));
     let checkpoints = start_threads(&setup, data_dir, &mut learner, writer, new_storage)?;
     let is_history_closed = checkpoints.history().closed_check();
-    let upkeep = Upkeep::new(checkpoints, gauge, Some(EngineMove::new(engine, directory.share())));
+    let upkeep = Upkeep::new(checkpoints, files, gauge, Some(EngineMove::new(engine, directory.share())));
 
     let data_dir = data_dir.to_path_buf();
     Ok(setup.service(learner, upkeep).reopened_by(
@@ -166,9 +169,10 @@ fn on_disk(
     }
 
     let mut learner = Learner::recovered(Config { engine: "disk", ..config }, opened.machine, opened.cluster);
+    let files = StateFiles::new(data_dir, opened.stores.integrity(), &mut learner);
     let new_storage = move |state: &_| opened.folders.create_empty(state);
     let checkpoints = start_threads(&setup, data_dir, &mut learner, opened.stores, new_storage)?;
-    Ok(setup.service(learner, Upkeep::new(checkpoints, gauge, None)))
+    Ok(setup.service(learner, Upkeep::new(checkpoints, files, gauge, None)))
 }
 
 /// Opens the files beside the state for a learner that hasn't started, and starts their threads.

@@ -21,7 +21,7 @@ use crate::read::{QuorumReads, RangeQueries};
 use crate::replication::{Demand, Relay, Replication};
 use crate::restart::Restart;
 use crate::session::{Forwarder, SessionExpiry, Sessions};
-use crate::snapshot::{SnapshotReceiver, SnapshotSender};
+use crate::snapshot::{SnapshotReceiver, SnapshotSender, StoreRepair};
 use crate::state::State;
 use crate::watch::Watches;
 
@@ -38,6 +38,7 @@ pub struct Learner<S: Storage = MemoryStorage> {
     pub(crate) checkpoints: Checkpoints,
     pub(crate) snapshot_sender: SnapshotSender<S>,
     pub(crate) snapshot_receiver: SnapshotReceiver<S>,
+    pub(crate) store_repair: StoreRepair,
     pub(crate) divergence: DivergenceDetector,
     pub(crate) history: LocalHistory,
     pub(crate) tombstones: TombstoneCollector,
@@ -73,6 +74,7 @@ impl<S: Storage> Learner<S> {
             checkpoints: Checkpoints::new(applied),
             snapshot_sender: SnapshotSender::default(),
             snapshot_receiver: SnapshotReceiver::new(),
+            store_repair: StoreRepair::default(),
             divergence: DivergenceDetector::new(applied, machine.state_hash()),
             history: LocalHistory::new(&machine, tuning.history_bytes),
             tombstones: TombstoneCollector::default(),
@@ -207,7 +209,7 @@ impl<S: Storage> Learner<S> {
 
     /// The rate limit of the checkpoint that is being written, in bytes per second.
     pub fn checkpoint_bytes_per_s(&self) -> u64 {
-        self.checkpoints.bytes_per_s(&self.state.config.tuning)
+        self.checkpoints.bytes_per_s(&self.state)
     }
 
     /// The checkpoint is durable up to `synced`. `None` means that the disk was full.

@@ -72,6 +72,7 @@ use read::{GetHandler, PendingRead, QueryContext, QuorumReply, RangeQueries, Rea
 use replication::RELAY_TIMER;
 pub use restart::Restart;
 use session::SessionExpiry;
+use state::Corruption;
 use timer::Out;
 pub use timer::Timer;
 use watch::WatchContext;
@@ -147,6 +148,7 @@ impl<S: Storage> Learner<S> {
     fn on_chains(&mut self, from: LearnerId, mut chains: StateHashes, effects: &mut Out) {
         chains.told.truncate(MAX_CHAINS_PER_MESSAGE);
         if let Some(applied) = chains.told.iter().map(|(slot, _)| *slot).max() {
+            self.store_repair.on_peer_progress(from, applied);
             self.snapshot_sender.on_peer_progress(from, applied, self.replication.log().tail_first());
         }
         self.state.suspects_divergence = self.divergence.on_chains(from, chains, &self.state, effects);
@@ -165,10 +167,11 @@ impl<S: Storage> Learner<S> {
         // An older leader raises the version to whatever all learners allow, so they allow no more
         // than 2.
         let version = state.version.map(|version| BatchVersion::from(version).min(BatchVersion::V2));
+        // A synced state counts (S11) only if it is right (S7), and its files are intact.
+        let is_unfit = state.suspects_divergence || state.corruption.is_some();
         let subscribe = Subscribe {
             next: log.next(),
-            // A synced state counts (S11) only if it is right (S7).
-            synced: if state.suspects_divergence { Slot::ZERO } else { self.checkpoints.released() },
+            synced: if is_unfit { Slot::ZERO } else { self.checkpoints.released() },
             pinned: self.pinned(),
             wants: if log.is_far_behind() { StreamMode::Nothing } else { self.demand.stream_mode() },
             known: state.rosters.version(),
@@ -184,7 +187,10 @@ impl<S: Storage> Learner<S> {
     }
 
     fn on_subscribe_timer(&mut self, effects: &mut Out) {
-        // A checkpoint may have ended a stall.
+        let needs_repair = self.state.corruption == Some(Corruption::Table) && !self.checkpoints.is_unsaved();
+        self.store_repair.on_tick(needs_repair, &mut self.snapshot_receiver, &self.state, effects);
+
+        // A checkpoint or an abandoned repair may have ended a stall.
         self.apply_loop().run(effects);
         self.demand.on_subscribe_tick(self.sessions.has_clients());
         self.lease_expiry.on_subscribe_tick(&self.state);
@@ -239,6 +245,7 @@ impl<S: Storage> Learner<S> {
                 }
             }
             Control::Backfill(note) => self.history.on_backfill_note(from, note, &mut self.state, effects),
+            Control::Health(report) => self.store_repair.on_report(from, report.scrub),
             Control::HearsLeader => self.relay.on_hears_leader(from, &self.state),
             Control::AskReadSlot(round, roster) if self.state.is_trusted_source(from) => {
                 self.quorum_reads.on_peer_request(from, round, roster)
@@ -681,6 +688,7 @@ impl<S: Storage> Role for Learner<S> {
             false => self.state.connected.remove(&peer),
         };
         if let NodeId::Learner(peer) = peer {
+            self.store_repair.on_link(peer);
             self.history.drive_backfill(&mut self.state, effects, |backfill, _| backfill.on_link(peer));
         }
         match (peer, up) {

@@ -10,8 +10,10 @@ mod keyless;
 mod log_pins;
 mod rate_limit;
 mod receiver;
+mod repair;
 mod sender;
 
 pub(crate) use keyless::send_keyless_state;
 pub(crate) use receiver::SnapshotReceiver;
+pub(crate) use repair::StoreRepair;
 pub(crate) use sender::SnapshotSender;

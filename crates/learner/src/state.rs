@@ -18,6 +18,16 @@ use synod_store::{StateMachine, Storage};
 
 use crate::config::Config;
 
+/// What a scrub has found in the last durable checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only a daemon has files"))]
+pub(crate) enum Corruption {
+    /// The next checkpoint rewrites the corrupt file from memory.
+    Rewritable,
+    /// A table of the disk engine is corrupt, so the state can't be read completely.
+    Table,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State<S: Storage> {
     pub(crate) config: Config,
@@ -31,6 +41,8 @@ pub(crate) struct State<S: Storage> {
     pub(crate) machine: StateMachine<S>,
     /// Whether the replicated state may be wrong (S7). If so, it is revealed to nobody.
     pub(crate) suspects_divergence: bool,
+    /// It is present until the repair is durable.
+    pub(crate) corruption: Option<Corruption>,
     /// Whether a backfill is worth waiting for.
     pub(crate) expects_history: bool,
     /// What the proposers were told: the handicap of a leader that has only this learner.
@@ -58,6 +70,7 @@ impl<S: Storage> State<S> {
             version: machine.cluster_version(),
             machine,
             suspects_divergence: false,
+            corruption: None,
             expects_history: false,
             handicap: Handicap::None,
             cluster,

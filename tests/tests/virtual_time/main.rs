@@ -21,6 +21,7 @@ macro_rules! in_both_programs {
 mod backfill;
 mod backups;
 mod client;
+mod corrupt_learners;
 mod daemons;
 mod data_model;
 mod disk_engine;

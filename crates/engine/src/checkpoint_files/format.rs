@@ -13,12 +13,14 @@
 //! Numbers are little-endian. Out of scope: names, directories and syncs (the parent module has
 //! them), and the meaning of the chunks (the store decodes and checks them).
 
-use std::io::IoSlice;
+use std::io::{IoSlice, Read};
 
 use bytes::{Buf, BufMut, Bytes};
 use synod_journal::DiskFile;
 use synod_protocol::{ClusterId, LearnerId};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+
+use crate::integrity::{ensure_intact, hash_all};
 
 const MAGIC: [u8; 8] = *b"synodckp";
 const FORMAT: u32 = 1;
@@ -125,8 +127,35 @@ pub(super) fn peek(start: &[u8]) -> Option<(FileHeader, &[u8])> {
 /// The checksum of the bytes at `offset` of checkpoint `number`. It covers both numbers, which
 /// detects misdirected writes.
 fn checksum(number: u64, offset: u64, bytes: &[u8]) -> u64 {
-    let seed = number.rotate_left(32) ^ offset;
-    xxh3_64_with_seed(bytes, seed)
+    xxh3_64_with_seed(bytes, seed(number, offset))
+}
+
+fn seed(number: u64, offset: u64) -> u64 {
+    number.rotate_left(32) ^ offset
+}
+
+/// Checks every byte of checkpoint `number`. Unlike [`Reader`], it buffers no chunk: a corrupt
+/// length must not exhaust the memory that holds the only intact copy.
+pub(super) fn verify(number: u64, file: &mut dyn Read, size: u64) -> std::io::Result<()> {
+    let mut header = [0; HEADER_BYTES];
+    file.read_exact(&mut header)?;
+    ensure_intact(FileHeader::read(&header).is_ok_and(|header| header.number == number))?;
+
+    let mut offset = HEADER_BYTES as u64;
+    loop {
+        let mut frame = [0; FRAME_BYTES];
+        file.read_exact(&mut frame)?;
+        let mut frame = frame.as_slice();
+        let length = frame.get_u32_le();
+        let bytes = if length == END { END_BYTES as u64 } else { u64::from(length) };
+
+        let hash = hash_all(Xxh3::with_seed(seed(number, offset)), (&mut *file).take(bytes))?;
+        ensure_intact(hash.digest() == frame.get_u64_le())?;
+        offset += FRAME_BYTES as u64 + bytes;
+        if length == END {
+            return ensure_intact(offset == size);
+        }
+    }
 }
 
 /// A checkpoint being written.

@@ -16,6 +16,7 @@ use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::{MemoryStorage, SnapshotError, SnapshotLoader, StateMachine, Storage};
 
 use super::format::{FileError, Reader};
+use super::scrub::ChainIntegrity;
 use super::{CheckpointError, CheckpointFile, CheckpointFiles, Options};
 use crate::data_dir::{
     QUARANTINE_PREFIX, checkpoint_name, checkpoint_number, checkpoint_numbers, store_number,
@@ -120,7 +121,21 @@ impl Recovery {
     pub(crate) fn resume<D: Disk>(self, disk: D, options: Options) -> (CheckpointFiles<D>, RecoveredState) {
         let Recovery { state, chain, number } = self;
         let latest = state.cluster.map(|_| state.machine.snapshot().delta_base());
-        (CheckpointFiles { disk, options, chain, latest, before_latest: None, number, pending: None }, state)
+        let integrity = ChainIntegrity::default();
+        integrity.set_chain(&chain);
+        (
+            CheckpointFiles {
+                disk,
+                options,
+                chain,
+                latest,
+                before_latest: None,
+                number,
+                pending: None,
+                integrity,
+            },
+            state,
+        )
     }
 }
 

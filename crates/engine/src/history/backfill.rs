@@ -148,6 +148,7 @@ impl FileSet {
         }
 
         self.dropped.retain(|number| *number != segment.number);
+        self.scrubbed.retain(|number| *number != segment.number);
         self.recycled.take_if(|recycled| recycled.number == segment.number);
         self.sparse_index.retain(|((number, _), _)| *number > segment.number);
         self.files.push_front(segment);

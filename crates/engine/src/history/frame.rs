@@ -36,6 +36,18 @@ const MIN_COPY_BYTES: Cap<usize> = Cap::size(512, 25..=60);
 /// The two ends of values are compared in steps of this many bytes.
 const STEP_BYTES: usize = 32;
 
+/// The bytes of a segment.
+pub(super) trait FrameSource {
+    /// See [`DiskFile::read_at`].
+    fn fill(&self, offset: u64, buffer: &mut [u8]) -> Result<()>;
+}
+
+impl<F: DiskFile> FrameSource for F {
+    fn fill(&self, offset: u64, buffer: &mut [u8]) -> Result<()> {
+        self.read_at(offset, buffer)
+    }
+}
+
 /// The header of a page, and the form that the page has in its file.
 #[derive(Clone, Copy)]
 pub(super) struct FrameHeader {
@@ -48,9 +60,9 @@ pub(super) struct FrameHeader {
 
 impl FrameHeader {
     /// Returns `None` if the frame at `offset` is missing, or its header is corrupt.
-    pub(super) fn read(file: &impl DiskFile, offset: u64) -> Result<Option<FrameHeader>> {
+    pub(super) fn read(file: &impl FrameSource, offset: u64) -> Result<Option<FrameHeader>> {
         let mut bytes = [0; TRIPLE_BYTES + PageHeader::BYTES];
-        let Some(()) = if_exists(file.read_at(offset, &mut bytes[..PageHeader::BYTES]))? else {
+        let Some(()) = if_exists(file.fill(offset, &mut bytes[..PageHeader::BYTES]))? else {
             return Ok(None);
         };
         let [MAGIC, frame_bytes, copies] = decode_triple(&bytes) else {
@@ -60,7 +72,7 @@ impl FrameHeader {
                 copies: 0,
             }));
         };
-        let rest = file.read_at(offset + PageHeader::BYTES as u64, &mut bytes[PageHeader::BYTES..]);
+        let rest = file.fill(offset + PageHeader::BYTES as u64, &mut bytes[PageHeader::BYTES..]);
         let page = if_exists(rest)?.and_then(|()| PageHeader::read(&bytes[TRIPLE_BYTES..]));
         let min_bytes = copies.saturating_mul(TRIPLE_BYTES as u64).saturating_add(bytes.len() as u64);
         let is_sound = |page: &PageHeader| {
@@ -70,9 +82,9 @@ impl FrameHeader {
     }
 
     /// Reads the page of the frame at `offset`. Returns `None` if it is truncated or corrupt.
-    pub(super) fn read_page(&self, file: &impl DiskFile, offset: u64) -> Result<Option<Page>> {
+    pub(super) fn read_page(&self, file: &impl FrameSource, offset: u64) -> Result<Option<Page>> {
         let mut frame = vec![0; self.bytes as usize];
-        let Some(()) = if_exists(file.read_at(offset, &mut frame))? else { return Ok(None) };
+        let Some(()) = if_exists(file.fill(offset, &mut frame))? else { return Ok(None) };
         if self.copies == 0 {
             return Ok(Page::read(&frame.into()));
         }
@@ -88,7 +100,7 @@ impl FrameHeader {
             };
             page.extend_from_slice(before);
             page.resize((at + length) as usize, 0);
-            let Some(()) = if_exists(file.read_at(source, &mut page[at as usize..]))? else {
+            let Some(()) = if_exists(file.fill(source, &mut page[at as usize..]))? else {
                 return Ok(None);
             };
         }

@@ -277,7 +277,8 @@ impl FileSet {
         self.files.extend((file.bytes == 0).then_some(file));
         let Some(last) = self.files.back_mut() else { return false };
         for frame in run {
-            let PageHeader { from, bytes, .. } = frame.page.head;
+            let PageHeader { from, to, bytes, .. } = frame.page.head;
+            self.written_to = to.spot;
             if (last.page_bytes + bytes) / INDEX_INTERVAL_BYTES.get()
                 > last.page_bytes / INDEX_INTERVAL_BYTES.get()
             {

@@ -5,7 +5,7 @@
 //! | hidden item | why |
 //! |---|---|
 //! | `current_version`, with its levels and runs | Readers pin a version, and the policy needs its shape. |
-//! | `Table`, with `get`, `range`, `metadata`, `path`, `tombstone_count`, its sequence numbers; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
+//! | `Table`, with `get`, `range`, `metadata`, `path`, `checksum`, `tombstone_count`, its sequence numbers; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
 //! | `Table::is_deleted` | Large files are removed on another thread. |
 //! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | Nothing else tells which key lies at an offset, or a table's size before compression. |
 //! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |

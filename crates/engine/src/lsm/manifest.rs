@@ -7,7 +7,7 @@
 //! compares their checksums at each read.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,7 @@ use bytes::{Buf, TryGetError};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::error::EngineError;
+use crate::integrity::hash_all;
 
 /// The file that names the manifest.
 pub(super) const CURRENT: &str = "current";
@@ -58,6 +59,11 @@ pub(super) fn read_current(folder: &Path) -> Result<Option<(u64, u128)>, EngineE
         (rest == [0]).then_some(found)
     };
     read().map(Some).ok_or_else(|| damaged("the file `current` can't be read"))
+}
+
+/// The contents of `current` for the manifest with this number and checksum.
+pub(super) fn encode_current(number: u64, checksum: u128) -> Vec<u8> {
+    [&number.to_le_bytes()[..], &checksum.to_le_bytes(), &[0]].concat()
 }
 
 /// The current manifest. Returns `None` if the folder has no tree.
@@ -167,14 +173,6 @@ pub(super) fn check_tables(folder: &Path, manifest: &Manifest) -> Result<(), Eng
 
 /// Reads a whole table. Returns its length in bytes, and whether its checksum is right.
 pub(super) fn verify_table(folder: &Path, table: TableRef) -> io::Result<(u64, bool)> {
-    let mut file = File::open(table_path(folder, table.id))?;
-    let (mut hash, mut total, mut chunk) = (Xxh3::new(), 0, vec![0; 1 << 20]);
-    loop {
-        let bytes = file.read(&mut chunk)?;
-        if bytes == 0 {
-            return Ok((total, hash.digest128() == table.checksum));
-        }
-        hash.update(&chunk[..bytes]);
-        total += bytes as u64;
-    }
+    let file = File::open(table_path(folder, table.id))?;
+    Ok((file.metadata()?.len(), hash_all(Xxh3::new(), file)?.digest128() == table.checksum))
 }

@@ -65,7 +65,7 @@ impl OwnerFile {
         format!("{fields} {:016x}\n", xxh3_64(fields.as_bytes()))
     }
 
-    fn read(text: &str) -> Option<OwnerFile> {
+    pub(super) fn read(text: &str) -> Option<OwnerFile> {
         let (fields, _) = text.trim_end().rsplit_once(' ')?;
         let formats = [StoreFormat::Compressed, StoreFormat::Upgraded, StoreFormat::First];
         let format = formats.into_iter().find(|format| fields.starts_with(format.prefix()))?;

@@ -25,6 +25,7 @@ use super::merger::Merger;
 use super::open::open;
 use super::options::Options;
 use super::owner::{OwnerFile, StoreFormat, failed, find_owner, store_path, write_owner};
+use super::scrub::StoreIntegrity;
 use super::snapshot::DiskSnapshot;
 use super::storage::DiskStorage;
 use super::tree::Tree;
@@ -32,6 +33,7 @@ use crate::checkpoint_writer::{CheckpointStep, CheckpointWriter};
 use crate::data_dir::{
     QUARANTINE_PREFIX, checkpoint_numbers, names, remove_store, should_abandon_write, store_number,
 };
+use crate::integrity::Integrity;
 
 /// Writes checkpoints of the state into its store.
 pub struct LsmCheckpointWriter {
@@ -45,6 +47,7 @@ pub struct LsmCheckpointWriter {
     /// The slot of a checkpoint that is written but not committed yet, and the `owner` that commits
     /// it.
     pending_owner: Option<(Slot, OwnerFile)>,
+    integrity: StoreIntegrity,
 }
 
 /// The opened directory.
@@ -144,6 +147,8 @@ pub fn open_or_convert(
     };
     let cluster = owner.map(|owner| owner.cluster);
     let written = (machine.applied() > Slot::ZERO).then(|| machine.storage().flusher());
+    let integrity = StoreIntegrity::default();
+    written.iter().for_each(|store| integrity.on_owner(store.tree()));
     let stores = LsmCheckpointWriter {
         merger: Merger::default(),
         directory: locked,
@@ -151,6 +156,7 @@ pub fn open_or_convert(
         owner,
         written,
         pending_owner: None,
+        integrity,
     };
     Ok(OpenedDataDir { machine, cluster, stores, folders, set_aside })
 }
@@ -214,6 +220,23 @@ impl LsmCheckpointWriter {
         self.merger.use_thread();
     }
 
+    /// The handle through which a scrub checks the current store.
+    #[doc(hidden)]
+    pub fn integrity(&self) -> Box<dyn Integrity> {
+        Box::new(self.integrity.clone())
+    }
+
+    /// Keeps a corrupt store that has been replaced, for diagnosis.
+    fn set_aside(&self, replaced: OwnerFile) {
+        let directory = self.directory.path();
+        match quarantine(directory, &replaced.store_dir(directory), true) {
+            Ok(renamed) => {
+                tracing::warn!(renamed = %renamed.display(), "set the corrupt store aside; it is no longer needed, and you can delete it")
+            }
+            Err(error) => tracing::warn!(%error, "can't set the replaced store aside, so it is removed"),
+        }
+    }
+
     /// Waits for a merge that a checkpoint of `tree` may not pass: its store is about to be
     /// removed, or the disk might lack room to merge a backlog. A rewrite of the whole tree takes
     /// too long for the latter, and rather ends if its room is taken.
@@ -268,7 +291,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
             number,
             format: StoreFormat::of(snapshot.cluster_version()),
         };
-        if self.owner == Some(owner) {
+        if self.owner == Some(owner) && !self.integrity.is_owner_corrupt() {
             return Ok(CheckpointStep::Over(Some(snapshot.applied())));
         }
         self.pending_owner = Some((snapshot.applied(), owner));
@@ -282,13 +305,24 @@ impl CheckpointWriter for LsmCheckpointWriter {
             Err(error) if should_abandon_write(&error) => return Ok(CheckpointStep::Over(None)),
             written => written.map_err(failed("write the owner of", self.directory.path()))?,
         }
-        self.owner = Some(owner);
+
+        let replaced = self.owner.replace(owner).filter(|older| older.number != owner.number);
+        let was_corrupt = self.integrity.has_corrupt_table();
+        self.written.iter().for_each(|store| self.integrity.on_owner(store.tree()));
+        if was_corrupt && let Some(replaced) = replaced {
+            self.set_aside(replaced);
+        }
         self.remove_before(owner.number);
         Ok(CheckpointStep::Over(Some(slot)))
     }
 
     fn tidy(&mut self) -> Result<bool, String> {
         let Some(store) = &self.written else { return Ok(false) };
+
+        // A merge that reads a corrupt block stops the process, so it waits as long as it can.
+        if self.integrity.has_corrupt_table() && !store.tree().has_backlog() {
+            return Ok(false);
+        }
 
         // `owner` must be durable first: an earlier release would take such a table for damage.
         let owner = self.owner.filter(|owner| Some(owner.number) == store_number(store.folder()));

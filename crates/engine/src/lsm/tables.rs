@@ -76,7 +76,7 @@ impl Tables {
         self.is_indexed
     }
 
-    fn all(&self) -> impl Iterator<Item = &Table> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Table> {
         self.runs.iter().flatten()
     }
 

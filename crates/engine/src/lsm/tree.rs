@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use lsm_tree::compaction::Leveled;
@@ -34,6 +34,7 @@ use super::sampler::Sampler;
 use super::tables::Tables;
 use super::write_lock::WriteLock;
 use crate::data_dir::should_abandon_write;
+use crate::integrity::lock;
 
 /// The maximum number of table files that are open at once.
 const MAX_OPEN_FILES: u64 = 400;
@@ -75,6 +76,9 @@ struct Shared {
     tree: RwLock<AnyTree>,
     /// What readers see.
     tables: Mutex<Arc<Tables>>,
+    /// The number and checksum of the published manifest. The tree doesn't keep the checksum, so it
+    /// is read back from `current`. If that fails, scrubs skip both files until the next manifest.
+    current: Mutex<Option<(u64, u128)>>,
     /// The target size of a compacted table in bytes: about one batch, so that no compaction delays
     /// many batches.
     table_bytes: u64,
@@ -121,11 +125,6 @@ struct Rewrites {
     skips: u32,
     /// Whether the log says that the room is lacking.
     has_warned: bool,
-}
-
-/// Ignores poison: a panic can't leave this data half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn sync(path: &Path) -> Result<(), EngineError> {
@@ -185,6 +184,7 @@ impl Tree {
         let folder = folder.to_path_buf();
         let (write_lock, unsynced_bytes) = Default::default();
         let shared = Arc::new(Shared {
+            current: manifest::read_current(&folder).ok().flatten().into(),
             folder,
             tree: tree.into(),
             tables,
@@ -570,6 +570,16 @@ impl Tree {
         Arc::clone(&lock(&self.0.tables))
     }
 
+    /// The number and checksum of the published manifest.
+    pub(super) fn published_manifest(&self) -> Option<(u64, u128)> {
+        *lock(&self.0.current)
+    }
+
+    /// The number of the manifest that `current` names. It waits while that file is being replaced.
+    pub(super) fn newest_manifest(&self) -> u64 {
+        self.inner().current_version().id()
+    }
+
     /// Publishes the tree's current version to readers, and releases older manifests.
     fn publish(&self) -> Result<(), EngineError> {
         let tree = self.inner();
@@ -579,6 +589,8 @@ impl Tree {
             // Not every release of the tree has done so: see `internals`.
             let synced = sync(&manifest::path(self.folder(), newer.manifest()));
             synced.map_err(|error| EngineError::Halfway(Box::new(error)))?;
+            let current = manifest::read_current(self.folder()).ok().flatten();
+            *lock(&self.0.current) = current;
         }
         *lock(&self.0.tables) = Arc::new(newer);
         Ok(tree.get_version_history_lock().maintenance(self.folder(), SeqNo::MAX)?)

@@ -20,6 +20,8 @@ use synod_protocol::{ClusterVersion, Revision, Slot};
 use synod_store::history::{History, HistoryPosition, HistoryReadError};
 use synod_store::{Change, HistoryEntry, RecordRef};
 
+use crate::scrub::{assert_notices_changes, passes};
+
 const BUDGET: u64 = 100_000;
 const CHAIN: u64 = 7;
 const LARGE_DISK: Capacity = Capacity::UNKNOWN;
@@ -246,4 +248,31 @@ fn from_cluster_version_3_on_an_update_writes_its_value_once_and_damage_is_found
         bytes
     });
     assert!(bytes[1] < bytes[0] * 6 / 10, "{bytes:?}");
+}
+
+#[test]
+fn i12_a_scrub_checks_the_pages_in_use_while_the_history_grows_and_expires() {
+    for version in [ClusterVersion::V2, ClusterVersion::V3] {
+        let mut fixture = Fixture::new("scrubbed", LARGE_DISK);
+        fixture.files.set_cluster_version(Some(version));
+        for hour in 0..40 {
+            let targets = fixture.files.scrub_targets();
+            fixture.update(3, 3_600 * hour);
+            for target in targets {
+                assert!(passes(&fixture.path, &target) || !fixture.files.on_corrupt_file(&target.name));
+            }
+        }
+        assert_notices_changes(&fixture.path, fixture.files.scrub_targets().last().unwrap());
+
+        // A crash leaves a torn page behind the checkpoint.
+        let last = fixture.paths().pop().unwrap();
+        fs::write(&last, [fs::read(&last).unwrap(), vec![7; 500]].concat()).unwrap();
+        (fixture.history, fixture.files) = open(&fixture.disk, fixture.history.end_position());
+        let targets = fixture.files.scrub_targets();
+        assert!(targets.iter().all(|target| passes(&fixture.path, target)));
+
+        assert_notices_changes(&fixture.path, &targets[1]);
+        assert!(fixture.files.on_corrupt_file(&targets[1].name));
+        assert_eq!(fixture.files.scrub_targets().len(), targets.len() - 2);
+    }
 }

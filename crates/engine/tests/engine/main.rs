@@ -16,6 +16,7 @@ mod long_history;
 mod long_keys;
 mod merges;
 mod range_delete;
+mod scrub;
 #[path = "../../../../tests/src/skip.rs"]
 mod skip;
 mod slow_history;

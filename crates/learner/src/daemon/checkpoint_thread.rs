@@ -130,6 +130,10 @@ impl<S: Storage> CheckpointThread<S> {
         &self.history
     }
 
+    pub(crate) fn restart_files(&self) -> &RestartFiles {
+        &self.restart
+    }
+
     /// Reports a finished checkpoint to the learner, and updates the files beside its state.
     pub(crate) fn after_batch(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         match self.done.try_recv() {
@@ -216,10 +220,10 @@ impl<S: Storage> CheckpointThread<S> {
     /// Makes a last checkpoint, if there is time for it.
     pub(crate) fn write_last(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         self.hurry();
-        self.wait(learner)?;
+        self.wait(learner, SHUTDOWN_TIMEOUT)?;
         if let Some(last) = learner.last_checkpoint() {
             self.begin(last)?;
-            self.wait(learner)?;
+            self.wait(learner, SHUTDOWN_TIMEOUT)?;
         }
         Ok(())
     }
@@ -229,11 +233,16 @@ impl<S: Storage> CheckpointThread<S> {
         self.restart.close(learner);
     }
 
-    fn wait(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
+    /// Waits for the checkpoint under way, however long it takes.
+    pub(crate) fn finish(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
+        self.wait(learner, Duration::MAX)
+    }
+
+    fn wait(&mut self, learner: &mut Learner<S>, timeout: Duration) -> Result<(), String> {
         if !learner.is_writing_checkpoint() {
             return Ok(());
         }
-        match self.done.recv_timeout(SHUTDOWN_TIMEOUT) {
+        match self.done.recv_timeout(timeout) {
             Ok(done) => learner.on_checkpoint(done?),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Err(THREAD_ENDED.into()),

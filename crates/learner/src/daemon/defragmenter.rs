@@ -28,7 +28,10 @@ impl Defragmenter {
         if slot <= self.done {
             return Defragmentation::Done;
         }
-        if slot > learner.machine().applied() || learner.state.suspects_divergence {
+        if slot > learner.machine().applied()
+            || learner.state.suspects_divergence
+            || learner.state.corruption.is_some()
+        {
             return Defragmentation::Behind;
         }
         if self.failed >= slot {

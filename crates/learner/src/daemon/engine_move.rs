@@ -139,7 +139,9 @@ impl EngineMove {
             self.disk_trouble = self.lack_of_room(learner);
             self.disk_ticks = ROOM_TICKS;
         }
-        let choice = choose(Facts { can_convert: self.disk_trouble.is_none(), ..facts });
+        // Until a corrupt checkpoint is rewritten, only memory has the state.
+        let can_convert = self.disk_trouble.is_none() && learner.state.corruption.is_none();
+        let choice = choose(Facts { can_convert, ..facts });
 
         let before = self.obstacle.take();
         match choice {
@@ -208,6 +210,7 @@ impl EngineMove {
             Stage::Checkpointing if learner.checkpoints.is_disk_full() => {
                 self.postpone("no space for a checkpoint")
             }
+            Stage::Checkpointing if learner.state.corruption.is_some() => self.stage = Stage::Due,
             Stage::Checkpointing => self.convert(learner, gauge.usage().limit_bytes),
             Stage::Converting(result) => match result.try_recv() {
                 Ok(Err(why)) if self.has_checkpoints() => self.postpone(&why),

@@ -11,6 +11,7 @@ use synod_daemon::host;
 use synod_engine::history::{HISTORY_DIR, HistoryFiles};
 use synod_journal::directory::folder::Folder;
 use synod_journal::io_errors::{ErrorClass, retry_transient};
+use synod_protocol::scrub::ScrubTarget;
 use synod_store::Storage;
 use tracing::{info, warn};
 
@@ -94,6 +95,23 @@ impl HistoryThread {
     #[inline]
     pub(crate) fn after_batch<S: Storage>(&self, learner: &Learner<S>) {
         self.0.set_cluster_version(learner.machine().cluster_version());
+    }
+
+    pub(crate) fn scrub_targets(&self) -> Vec<ScrubTarget> {
+        self.0.scrub_targets()
+    }
+
+    /// Returns false unless this is a file of the history, and still in use.
+    pub(crate) fn on_corrupt_file<S: Storage>(&self, learner: &mut Learner<S>, file: &str) -> bool {
+        let is_in_use = self.0.on_corrupt_file(file);
+        if is_in_use {
+            warn!(
+                file,
+                "drops its history up to the end of a corrupt file, and fetches what its peers have of it; no key is lost"
+            );
+            learner.enable_backfill();
+        }
+        is_in_use
     }
 
     /// Makes the history durable, up to the checkpoint that is about to be written.

@@ -6,10 +6,12 @@
 //! learner works without either file, so a failure to write one is only logged.
 
 use std::fs;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use synod_journal::directory::{remove_file, replace_file};
 use synod_protocol::role::Role;
+use synod_protocol::scrub::ScrubTarget;
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::wire;
 use synod_store::Storage;
@@ -25,7 +27,7 @@ pub(crate) struct RestartFiles {
     directory: PathBuf,
     /// The number of the newest roster that needn't be written.
     roster_number: u64,
-    /// What the file had at the start.
+    /// What the file has.
     found: Option<Members>,
 }
 
@@ -59,10 +61,38 @@ impl RestartFiles {
         }) {
             return;
         }
-        let bytes = [&wire::hash_of(&members).to_le_bytes()[..], &wire::encode_opaque(&members)].concat();
-        if let Err(error) = replace_file(&self.directory, MEMBERS, &bytes) {
+        if self.save(&members) {
+            self.found = Some(members);
+        }
+    }
+
+    /// Returns whether the file was written.
+    fn save(&self, members: &Members) -> bool {
+        let bytes = [&wire::hash_of(members).to_le_bytes()[..], &wire::encode_opaque(members)].concat();
+        let saved = replace_file(&self.directory, MEMBERS, &bytes);
+        if let Err(error) = &saved {
             warn!(%error, "can't write the file {MEMBERS}: keep the cluster file up to date");
         }
+        saved.is_ok()
+    }
+
+    pub(crate) fn scrub_target(&self) -> Option<ScrubTarget> {
+        let verify = |file: &mut dyn Read, _| {
+            let mut bytes = Vec::new();
+            file.read_to_end(&mut bytes)?;
+            decode(&bytes).map(drop).ok_or(ErrorKind::InvalidData.into())
+        };
+        self.found.is_some().then(|| ScrubTarget { name: MEMBERS.into(), verify: Box::new(verify) })
+    }
+
+    /// Rewrites the file from memory. Returns false if the name is that of another file.
+    pub(crate) fn on_corrupt_file(&self, name: &str) -> bool {
+        if name == MEMBERS
+            && let Some(members) = &self.found
+        {
+            self.save(members);
+        }
+        name == MEMBERS
     }
 
     /// The process ends.

@@ -1,15 +1,17 @@
-//! What a learner's event loop does between two batches: it keeps checkpoints going, and watches
-//! the memory.
+//! What a learner's event loop does between two batches: it keeps checkpoints going, watches the
+//! memory, and repairs corrupt files.
 
 use synod_console::memory::{MemoryGauge, Usage};
 use synod_daemon::Maintenance;
 use synod_protocol::role::{Never, Persist};
+use synod_protocol::scrub::ScrubTarget;
 use synod_protocol::{ClientId, ClusterVersion, Defragmentation, MemoryReport, Slot};
 use synod_store::Storage;
 
 use super::checkpoint_thread::CheckpointThread;
 use super::defragmenter::Defragmenter;
 use super::engine_move::EngineMove;
+use super::scrub::StateFiles;
 use crate::learner::Learner;
 
 /// The memory's limits are read again after this many ticks. They lie in several files, and rarely
@@ -18,6 +20,7 @@ const LIMIT_TICKS: u64 = 5;
 
 pub(super) struct Upkeep<S: Storage> {
     checkpoints: CheckpointThread<S>,
+    files: StateFiles,
     gauge: MemoryGauge,
     defragmenter: Defragmenter,
     /// Absent with the disk engine.
@@ -28,10 +31,16 @@ pub(super) struct Upkeep<S: Storage> {
 impl<S: Storage> Upkeep<S> {
     pub(super) fn new(
         checkpoints: CheckpointThread<S>,
+        files: StateFiles,
         gauge: MemoryGauge,
         engine_move: Option<EngineMove>,
     ) -> Self {
-        Upkeep { defragmenter: Defragmenter::default(), checkpoints, gauge, engine_move, ticks: 0 }
+        Upkeep { defragmenter: Defragmenter::default(), checkpoints, files, gauge, engine_move, ticks: 0 }
+    }
+
+    /// Whether a conversion has taken over the checkpoint files. It verifies and removes them.
+    fn is_converting(&self) -> bool {
+        self.engine_move.as_ref().is_some_and(EngineMove::forbids_checkpoints)
     }
 }
 
@@ -46,6 +55,7 @@ impl<S: Storage> Persist<Never> for Upkeep<S> {
 impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
     fn after_batch(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         self.checkpoints.after_batch(learner)?;
+        self.files.after_batch(learner);
         match &mut self.engine_move {
             Some(engine_move) => engine_move.after_batch(learner, &mut self.checkpoints, &self.gauge),
             None => {
@@ -66,6 +76,7 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
             self.gauge.refresh();
         }
         self.ticks += 1;
+        self.files.on_tick();
 
         match &mut self.engine_move {
             Some(engine_move) => engine_move.on_tick(),
@@ -78,6 +89,23 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
         let is_moving = self.engine_move.as_ref().is_some_and(EngineMove::is_under_way);
         let warning = self.engine_move.as_ref().and_then(EngineMove::warning);
         (limit_bytes < u64::MAX).then_some(MemoryReport { used_bytes, limit_bytes, is_moving, warning })
+    }
+
+    fn scrub_targets(&mut self, _learner: &Learner<S>) -> Vec<ScrubTarget> {
+        let mut targets = if self.is_converting() { Vec::new() } else { self.files.targets() };
+        targets.extend(self.checkpoints.restart_files().scrub_target());
+        targets.extend(self.checkpoints.history().scrub_targets());
+        targets
+    }
+
+    fn on_corrupt_file(&mut self, learner: &mut Learner<S>, name: &str) -> Result<bool, String> {
+        Ok(self.checkpoints.restart_files().on_corrupt_file(name)
+            || self.checkpoints.history().on_corrupt_file(learner, name)
+            || (!self.is_converting() && self.files.on_corrupt_file(learner, name)))
+    }
+
+    fn unrepaired(&self, learner: &Learner<S>) -> Vec<String> {
+        Vec::from_iter(self.files.describe(learner))
     }
 
     fn defragment(&mut self, learner: &Learner<S>, slot: Slot) -> Defragmentation {
@@ -101,8 +129,9 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
     }
 
     fn on_shutdown(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
-        if !self.engine_move.as_ref().is_some_and(EngineMove::forbids_checkpoints) {
+        if !self.is_converting() {
             self.checkpoints.write_last(learner)?;
+            self.files.verify_at_shutdown(learner, &mut self.checkpoints)?;
         }
         self.checkpoints.close(learner);
         Ok(())

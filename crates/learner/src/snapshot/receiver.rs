@@ -40,6 +40,8 @@ const MAX_DOUBLINGS: u32 = 3;
 /// The most chunks that are asked for at once, and the same on a narrow link.
 const WINDOW: u64 = 4;
 const NARROW_WINDOW: u64 = 2;
+/// A repair is abandoned after this many milliseconds without a chunk.
+const MAX_REPAIR_IDLE_MS: u64 = 3_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SnapshotReceiver<S> {
@@ -50,6 +52,9 @@ pub(crate) struct SnapshotReceiver<S> {
     rate_limit: JoinRateLimit,
     /// How many snapshots were installed.
     installed: u64,
+    /// Whether an abandoned repair has left a partial store. The host removes that when it supplies
+    /// the next storage.
+    has_leftover: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -58,6 +63,8 @@ struct Download<S> {
     min_slot: Slot,
     /// The peer that is asked.
     source: Option<LearnerId>,
+    /// In a [repair](super::repair), the only peer that may be asked.
+    repair_source: Option<LearnerId>,
     /// Peers that can't help.
     refused: BTreeSet<LearnerId>,
     /// The slot of the snapshot, and the state built so far. Absent until the first chunk comes.
@@ -91,6 +98,7 @@ impl<S> Download<S> {
         Download {
             min_slot,
             source,
+            repair_source: None,
             refused,
             building,
             cursor: START_CURSOR,
@@ -107,11 +115,22 @@ impl<S> Download<S> {
         }
     }
 
+    /// The oldest snapshot that may replace a state at `applied`.
+    fn oldest_useful(&self, applied: Slot) -> Slot {
+        self.min_slot.max(if self.repair_source.is_some() { applied } else { applied.next() })
+    }
+
     /// Throws away the chunks that have come.
     fn start_over(&mut self) {
-        let Download { source, is_stuck_logged, idle_ms, has_lost_window, .. } = *self;
-        *self =
-            Download { source, is_stuck_logged, idle_ms, has_lost_window, ..Download::new(self.min_slot) };
+        let Download { source, repair_source, is_stuck_logged, idle_ms, has_lost_window, .. } = *self;
+        *self = Download {
+            source,
+            repair_source,
+            is_stuck_logged,
+            idle_ms,
+            has_lost_window,
+            ..Download::new(self.min_slot)
+        };
     }
 
     /// Asks for the chunk after the last one that was asked for, if the window has room.
@@ -135,7 +154,13 @@ impl<S> Download<S> {
 
 impl<S: Storage> SnapshotReceiver<S> {
     pub(crate) fn new() -> SnapshotReceiver<S> {
-        SnapshotReceiver { storage: None, download: None, rate_limit: JoinRateLimit::default(), installed: 0 }
+        SnapshotReceiver {
+            storage: None,
+            download: None,
+            rate_limit: JoinRateLimit::default(),
+            installed: 0,
+            has_leftover: false,
+        }
     }
 
     /// Whether a peer is asked for chunks. Then missing slots needn't be fetched.
@@ -237,12 +262,14 @@ impl<S: Storage> SnapshotReceiver<S> {
 
     /// Whether an empty storage is needed to build a peer's snapshot in.
     pub(crate) fn needs_storage(&self) -> bool {
-        self.download.as_ref().is_some_and(|download| download.building.is_none()) && self.storage.is_none()
+        self.download.as_ref().map_or(self.has_leftover, |download| download.building.is_none())
+            && self.storage.is_none()
     }
 
     pub(crate) fn on_storage(&mut self, storage: S) {
         assert!(storage.is_empty(), "S7: a snapshot is built in an empty store, this one has keys");
         self.storage = Some(storage);
+        self.has_leftover = false;
     }
 
     /// Nobody keeps the next slot any more; the lowest slot kept is `floor`. Begins to fetch a
@@ -258,6 +285,34 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.rate_limit.begin(applied == Slot::ZERO, known);
         self.request_chunk(state, effects);
         self.set_timer(state, effects);
+    }
+
+    /// Begins to fetch a snapshot from `source`, to replace a corrupt store.
+    pub(super) fn begin_repair(&mut self, source: LearnerId, state: &State<S>, effects: &mut Out) {
+        let source = Some(source);
+        self.download = Some(Download { source, repair_source: source, ..Download::new(Slot::FIRST) });
+        self.request_chunk(state, effects);
+        self.set_timer(state, effects);
+    }
+
+    /// Whether a repair is fetching a snapshot. No slot is applied meanwhile, because the snapshot
+    /// must not replace a newer state (S7).
+    #[inline]
+    pub(crate) fn is_repairing(&self) -> bool {
+        self.download.as_ref().is_some_and(|download| download.repair_source.is_some())
+    }
+
+    /// Abandons a repair that makes no progress, so that the learner serves again.
+    pub(super) fn abandon_stuck_repair(&mut self, state: &State<S>) {
+        let Some(download @ Download { repair_source: Some(source), .. }) = &self.download else { return };
+        if !state.is_connected(*source)
+            || download.backoff.is_full()
+            || download.idle_ms >= MAX_REPAIR_IDLE_MS
+        {
+            warn!(%source, "the snapshot for the repair didn't arrive; keeps its corrupt store, and tries again later");
+            self.has_leftover = true;
+            self.download = None;
+        }
     }
 
     /// Slots up to `applied` were learned from the log. Cancels the transfer, unless its snapshot
@@ -315,6 +370,11 @@ impl<S: Storage> SnapshotReceiver<S> {
             state.connected_learners().filter(|peer| state.is_trusted_source(*peer)).collect();
         let Some(download) = &mut self.download else { return };
         download.is_pipelined = false;
+        if download.repair_source.is_some() {
+            download.source = download.repair_source;
+            return;
+        }
+
         if peers.iter().all(|peer| download.refused.contains(peer)) {
             let Some((slot, _)) = download.building else {
                 log_stuck(state, download);
@@ -349,7 +409,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         let Some(from) = download.source else { return };
         download.was_requested = true;
         let slot = download.building.as_ref().map(|(slot, _)| *slot);
-        let min_slot = download.min_slot.max(state.machine.applied().next());
+        let min_slot = download.oldest_useful(state.machine.applied());
         if !download.is_pipelined {
             let fetch = SnapshotFetch { slot, least: min_slot, cursor: download.cursor.clone() };
             effects.send(from, ToLearner::SnapshotFetch(fetch));
@@ -376,7 +436,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         // asked in an endless loop.
         let all = state.peers().filter(|peer| state.is_connected(*peer)).count();
         let Some(download) = &mut self.download else { return };
-        if download.source == Some(from) && download.refused.len() < all {
+        if download.source == Some(from) && download.refused.len() < all && download.repair_source.is_none() {
             self.rotate_source(state);
             // If the late reply of the next peer is arriving, it isn't asked again.
             let source = self.download.as_ref().and_then(|download| download.source);
@@ -401,7 +461,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         };
         let is_wanted = match &download.building {
             Some((slot, _)) => *slot == chunk.slot,
-            None => chunk.slot >= download.min_slot && chunk.slot > applied,
+            None => chunk.slot >= download.oldest_useful(applied),
         };
         if !is_wanted || chunk.cursor != download.cursor {
             ignore_stale(from);
@@ -495,6 +555,10 @@ impl<S: Storage> SnapshotReceiver<S> {
             download.start_over();
             download.source = None;
             download.refused.insert(from);
+            // A repair has no other peer to try.
+            if download.repair_source.is_some() {
+                download.idle_ms = MAX_REPAIR_IDLE_MS;
+            }
         }
     }
 

@@ -26,7 +26,7 @@ use tracing::{info, warn};
 
 use super::log_pins::LogPins;
 use crate::query::report_loading;
-use crate::state::State;
+use crate::state::{Corruption, State};
 use crate::timer::{Out, Timer};
 
 /// Bytes of log that may be pinned for each byte sent. A joining learner never needs more
@@ -210,9 +210,9 @@ impl<S: Storage> SnapshotSender<S> {
             if fetch.cursor.is_empty() { Ok(Cursor::start()) } else { wire::decode_opaque(&fetch.cursor) };
         let position = position
             .map_err(|error| ProtocolViolation::new(from, format!("the cursor of a snapshot: {error}")))?;
-        // Nobody gets a state that may be wrong (S7).
-        let index =
-            if state.suspects_divergence { None } else { self.find_or_take(from, &fetch, state, effects) };
+        // Nobody gets a state that may be wrong (S7). Reading a corrupt table stops the process.
+        let is_unfit = state.suspects_divergence || state.corruption == Some(Corruption::Table);
+        let index = if is_unfit { None } else { self.find_or_take(from, &fetch, state, effects) };
         let Some(index) = index else {
             send_no_snapshot(from, none, effects);
             return Ok(());

@@ -1,0 +1,51 @@
+//! The [`Integrity`] of a chain of checkpoint files. A full checkpoint repairs any of them.
+
+use std::sync::{Arc, Mutex};
+
+use synod_protocol::scrub::ScrubTarget;
+
+use super::{CheckpointFile, format};
+use crate::data_dir::{checkpoint_name, checkpoint_number};
+use crate::integrity::{Integrity, Remedy, lock};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct ChainIntegrity(Arc<Mutex<Chain>>);
+
+#[derive(Debug, Default)]
+struct Chain {
+    numbers: Vec<u64>,
+    corrupt: Option<u64>,
+}
+
+impl ChainIntegrity {
+    /// Call it when `files` are durable, and before the files that they replace are removed.
+    pub(super) fn set_chain(&self, files: &[CheckpointFile]) {
+        let Chain { numbers, corrupt } = &mut *lock(&self.0);
+        *numbers = files.iter().map(|file| file.header.number).collect();
+        corrupt.take_if(|number| !numbers.contains(number));
+    }
+}
+
+impl Integrity for ChainIntegrity {
+    fn targets(&self, remedy: Remedy) -> Vec<ScrubTarget> {
+        if remedy != Remedy::Checkpoint {
+            return Vec::new();
+        }
+        let target = |&number: &u64| ScrubTarget {
+            name: checkpoint_name(number),
+            verify: Box::new(move |file, size| format::verify(number, file, size)),
+        };
+        lock(&self.0).numbers.iter().map(target).collect()
+    }
+
+    fn on_corrupt_file(&self, name: &str) -> bool {
+        let mut chain = lock(&self.0);
+        let number = checkpoint_number(name).filter(|number| chain.numbers.contains(number));
+        chain.corrupt = chain.corrupt.or(number);
+        number.is_some()
+    }
+
+    fn corruption(&self) -> Option<(String, Remedy)> {
+        Some((checkpoint_name(lock(&self.0).corrupt?), Remedy::Checkpoint))
+    }
+}

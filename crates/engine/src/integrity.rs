@@ -1,0 +1,54 @@
+//! What a scrub needs from an engine: the files of its last checkpoint, and a record of those that
+//! are corrupt (I12). The checkpoint writer updates both from its own thread.
+
+use std::io::{self, ErrorKind, Read};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use synod_protocol::scrub::ScrubTarget;
+use xxhash_rust::xxh3::Xxh3;
+
+/// How a corrupt file is repaired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// The next checkpoint rewrites it from memory, even if no slot was applied since the last one.
+    Checkpoint,
+    /// Its contents aren't in memory, so a peer's snapshot must replace the store.
+    Snapshot,
+}
+
+/// The integrity of the last durable checkpoint.
+pub trait Integrity: Send {
+    /// Its files that have this remedy.
+    fn targets(&self, remedy: Remedy) -> Vec<ScrubTarget>;
+
+    /// Records that a listed file is corrupt. Returns false if it has gone out of use.
+    fn on_corrupt_file(&self, name: &str) -> bool;
+
+    /// The name and remedy of the worst corrupt file, until its replacement is durable.
+    fn corruption(&self) -> Option<(String, Remedy)>;
+}
+
+/// The result of a verifier whose check has this outcome.
+pub(crate) fn ensure_intact(is_intact: bool) -> io::Result<()> {
+    if is_intact { Ok(()) } else { Err(mismatch()) }
+}
+
+pub(crate) fn mismatch() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "its contents don't match their checksum")
+}
+
+/// Ignores poison: a panic can't leave this crate's data half changed.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Adds everything that `file` yields to `hash`, in constant memory.
+pub(crate) fn hash_all(mut hash: Xxh3, mut file: impl Read) -> io::Result<Xxh3> {
+    let mut buffer = vec![0; 64 << 10];
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(hash),
+            bytes => hash.update(&buffer[..bytes]),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The [`Integrity`] of the store that `owner` names.
+//!
+//! Every checkpoint writes a new manifest and `current`, and can rewrite `owner`. A table exists
+//! only on disk. A start doesn't read whole tables, so the corrupt ones are listed in a file.
+//! Otherwise the store would count as a copy again after a restart (S11).
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::sync::{Arc, Mutex};
+
+use synod_journal::directory::replace_file;
+use synod_protocol::scrub::ScrubTarget;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+use super::manifest::{self, CURRENT, TABLES};
+use super::owner::OwnerFile;
+use super::tree::Tree;
+use crate::data_dir::OWNER;
+use crate::integrity::{Integrity, Remedy, ensure_intact, hash_all, lock};
+
+/// The file in a store that has the id of each corrupt table on a line.
+const CORRUPT_TABLES: &str = "corrupt-tables";
+/// More than an intact `owner` has.
+const MAX_OWNER_BYTES: u64 = 1 << 10;
+
+/// It is empty until the first checkpoint.
+#[derive(Clone, Default)]
+pub(super) struct StoreIntegrity(Arc<Mutex<Option<Store>>>);
+
+struct Store {
+    tree: Tree,
+    /// The name of its folder, with a slash.
+    prefix: String,
+    /// The manifest that the running scrub checks.
+    listed_manifest: Option<u64>,
+    /// A manifest's number, and the name of the corrupt file: that manifest or `current`.
+    corrupt_manifest: Option<(u64, String)>,
+    corrupt_tables: BTreeSet<u64>,
+    is_owner_corrupt: bool,
+}
+
+impl StoreIntegrity {
+    /// An intact `owner` names the store of `tree`.
+    pub(super) fn on_owner(&self, tree: &Tree) {
+        let mut store = lock(&self.0);
+        match &mut *store {
+            Some(store) if store.tree.folder() == tree.folder() => store.is_owner_corrupt = false,
+            Some(_) | None => *store = Some(Store::new(tree)),
+        }
+    }
+
+    pub(super) fn is_owner_corrupt(&self) -> bool {
+        lock(&self.0).as_ref().is_some_and(|store| store.is_owner_corrupt)
+    }
+
+    pub(super) fn has_corrupt_table(&self) -> bool {
+        lock(&self.0).as_ref().and_then(Store::corrupt_table).is_some()
+    }
+
+    /// A table that passes is no longer corrupt: its volume may have been unavailable.
+    fn table_target(&self, name: String, checksum: u128) -> ScrubTarget {
+        let ScrubTarget { name, verify } = hashed_target(name, checksum);
+        let shared = Arc::downgrade(&self.0);
+        let table = name.clone();
+        let verify = move |file: &mut dyn Read, size| {
+            verify(file, size)?;
+            if let Some(shared) = shared.upgrade()
+                && let Some(store) = &mut *lock(&shared)
+                && store.table_id(&table).is_some_and(|id| store.corrupt_tables.remove(&id))
+            {
+                store.save_corrupt_tables();
+            }
+            Ok(())
+        };
+        ScrubTarget { name, verify: Box::new(verify) }
+    }
+}
+
+impl Integrity for StoreIntegrity {
+    fn targets(&self, remedy: Remedy) -> Vec<ScrubTarget> {
+        let Some(store) = &mut *lock(&self.0) else { return Vec::new() };
+        if remedy == Remedy::Snapshot {
+            let tables = store.tree.tables();
+            return tables
+                .all()
+                .map(|table| self.table_target(store.table_name(table.id()), table.checksum().into_u128()))
+                .collect();
+        }
+
+        let mut targets = vec![ScrubTarget { name: OWNER.into(), verify: Box::new(verify_owner) }];
+        if let Some((number, checksum)) = store.tree.published_manifest() {
+            store.listed_manifest = Some(number);
+            let current = manifest::encode_current(number, checksum);
+            targets.push(hashed_target(format!("{}{CURRENT}", store.prefix), xxh3_128(&current)));
+            targets.push(hashed_target(format!("{}v{number}", store.prefix), checksum));
+        }
+        targets
+    }
+
+    fn on_corrupt_file(&self, name: &str) -> bool {
+        let Some(store) = &mut *lock(&self.0) else { return false };
+        if name == OWNER {
+            store.is_owner_corrupt = true;
+            return true;
+        }
+
+        if let Some(id) = store.table_id(name) {
+            let is_in_use = store.tree.tables().contains(id);
+            if is_in_use && store.corrupt_tables.insert(id) {
+                store.save_corrupt_tables();
+            }
+            return is_in_use;
+        }
+
+        // A newer manifest changes `current`, and removes the listed one.
+        let newest = store.tree.newest_manifest();
+        let is_in_use = name.starts_with(&store.prefix) && store.listed_manifest == Some(newest);
+        if is_in_use {
+            store.corrupt_manifest = Some((newest, name.into()));
+        }
+        is_in_use
+    }
+
+    fn corruption(&self) -> Option<(String, Remedy)> {
+        let Some(store) = &*lock(&self.0) else { return None };
+        if let Some(id) = store.corrupt_table() {
+            return Some((store.table_name(id), Remedy::Snapshot));
+        }
+        if store.is_owner_corrupt {
+            return Some((OWNER.into(), Remedy::Checkpoint));
+        }
+
+        let (number, name) = store.corrupt_manifest.as_ref()?;
+        (*number == store.tree.tables().manifest()).then(|| (name.clone(), Remedy::Checkpoint))
+    }
+}
+
+impl Store {
+    fn new(tree: &Tree) -> Store {
+        // Without the list, the next scrub finds these tables again.
+        let list = std::fs::read_to_string(tree.folder().join(CORRUPT_TABLES)).unwrap_or_default();
+        Store {
+            tree: tree.clone(),
+            prefix: format!("{}/", tree.folder().file_name().unwrap_or_default().display()),
+            listed_manifest: None,
+            corrupt_manifest: None,
+            corrupt_tables: list.lines().filter_map(|line| line.parse().ok()).collect(),
+            is_owner_corrupt: false,
+        }
+    }
+
+    fn table_name(&self, id: u64) -> String {
+        format!("{}{TABLES}/{id}", self.prefix)
+    }
+
+    fn table_id(&self, name: &str) -> Option<u64> {
+        name.strip_prefix(&self.prefix)?.strip_prefix(TABLES)?.strip_prefix('/')?.parse().ok()
+    }
+
+    /// A merge can replace a table without reading its corrupt part, such as a filter.
+    fn corrupt_table(&self) -> Option<u64> {
+        self.corrupt_tables.iter().copied().find(|id| self.tree.tables().contains(*id))
+    }
+
+    fn save_corrupt_tables(&self) {
+        let list: String = self.corrupt_tables.iter().map(|id| format!("{id}\n")).collect();
+        if let Err(error) = replace_file(self.tree.folder(), CORRUPT_TABLES, list.as_bytes()) {
+            tracing::warn!(%error, "can't write the file {CORRUPT_TABLES}; after a restart, the first scrub updates it");
+        }
+    }
+}
+
+/// A file whose whole contents have this checksum.
+fn hashed_target(name: String, checksum: u128) -> ScrubTarget {
+    let verify =
+        move |file: &mut dyn Read, _| ensure_intact(hash_all(Xxh3::new(), file)?.digest128() == checksum);
+    ScrubTarget { name, verify: Box::new(verify) }
+}
+
+fn verify_owner(file: &mut dyn Read, _size: u64) -> std::io::Result<()> {
+    let text = std::io::read_to_string(file.take(MAX_OWNER_BYTES))?;
+    ensure_intact(OwnerFile::read(&text).is_some())
+}

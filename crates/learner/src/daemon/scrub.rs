@@ -1,0 +1,155 @@
+//! Connects a learner's files to the daemon's scrubs, and tells the role what it must repair.
+
+use std::path::{Path, PathBuf};
+
+use synod_engine::integrity::{Integrity, Remedy};
+use synod_journal::Disk;
+use synod_journal::directory::folder::Folder;
+use synod_protocol::scrub::ScrubTarget;
+use synod_store::Storage;
+use tracing::{error, info};
+
+use super::checkpoint_thread::CheckpointThread;
+use crate::learner::Learner;
+use crate::state::Corruption;
+
+/// The files that hold the replicated state.
+pub(super) struct StateFiles {
+    directory: PathBuf,
+    integrity: Box<dyn Integrity>,
+    /// The free space on the disk. It is measured at most once per tick.
+    free_bytes: Option<u64>,
+}
+
+impl StateFiles {
+    /// For a learner that hasn't started. Its store may be known to be corrupt.
+    pub(super) fn new<S: Storage>(
+        directory: &Path,
+        integrity: Box<dyn Integrity>,
+        learner: &mut Learner<S>,
+    ) -> StateFiles {
+        let mut files = StateFiles { directory: directory.into(), integrity, free_bytes: None };
+        files.inform(learner);
+        files
+    }
+
+    pub(super) fn targets(&self) -> Vec<ScrubTarget> {
+        [Remedy::Checkpoint, Remedy::Snapshot]
+            .into_iter()
+            .flat_map(|remedy| self.integrity.targets(remedy))
+            .collect()
+    }
+
+    /// Returns false unless this is one of the files, and still in use.
+    pub(super) fn on_corrupt_file<S: Storage>(&mut self, learner: &mut Learner<S>, name: &str) -> bool {
+        let is_in_use = self.integrity.on_corrupt_file(name);
+        self.inform(learner);
+        is_in_use
+    }
+
+    pub(super) fn on_tick(&mut self) {
+        self.free_bytes = None;
+    }
+
+    #[inline]
+    pub(super) fn after_batch<S: Storage>(&mut self, learner: &mut Learner<S>) {
+        if learner.state.corruption.is_some() {
+            self.inform(learner);
+        }
+    }
+
+    /// Passes the engine's record of corruption to the role.
+    #[cold]
+    fn inform<S: Storage>(&mut self, learner: &mut Learner<S>) {
+        let corruption = self.integrity.corruption().map(|(_, remedy)| match remedy {
+            Remedy::Checkpoint => Corruption::Rewritable,
+            Remedy::Snapshot => Corruption::Table,
+        });
+        if corruption.is_none() && learner.state.corruption.is_some() {
+            info!("the corrupt files are repaired");
+        }
+        learner.state.corruption = corruption;
+
+        if corruption == Some(Corruption::Table) && self.free_bytes.is_none() {
+            let free_bytes = *self.free_bytes.insert(self.measure_free_bytes());
+            learner.store_repair.set_has_space(free_bytes >= second_store_bytes(learner));
+        }
+    }
+
+    fn measure_free_bytes(&self) -> u64 {
+        Folder(self.directory.clone()).capacity().free_bytes
+    }
+
+    /// Checks the files that can be rewritten from memory, and rewrites them if necessary. This is
+    /// the last chance, so it has no time limit.
+    pub(super) fn verify_at_shutdown<S: Storage>(
+        &mut self,
+        learner: &mut Learner<S>,
+        checkpoints: &mut CheckpointThread<S>,
+    ) -> Result<(), String> {
+        for file in
+            synod_daemon::find_corrupt_files(&self.directory, self.integrity.targets(Remedy::Checkpoint))
+        {
+            if self.integrity.on_corrupt_file(&file) {
+                error!(file, "a file is corrupt, and is rewritten before the process stops; check the disk");
+            }
+        }
+
+        // The checkpoint under way may be the repair, or may have begun before the finding.
+        if self.integrity.corruption().is_some() {
+            checkpoints.finish(learner)?;
+        }
+        self.inform(learner);
+        if learner.state.corruption == Some(Corruption::Rewritable) {
+            // Space may have been freed since the last attempt.
+            learner.checkpoints.on_retry_timer();
+            checkpoints.begin_now(learner)?;
+            checkpoints.finish(learner)?;
+            self.inform(learner);
+        }
+
+        if let Some((file, _)) = self.integrity.corruption() {
+            error!(
+                file,
+                "stops with a corrupt file; keep the data directory until another learner or a backup has supplied the state"
+            );
+        }
+        Ok(())
+    }
+
+    /// The corruption that isn't repaired yet, for operators.
+    pub(super) fn describe<S: Storage>(&self, learner: &Learner<S>) -> Option<String> {
+        let (file, remedy) = self.integrity.corruption()?;
+        let consequence = match remedy {
+            Remedy::Checkpoint => "a restart would lose its state",
+            Remedy::Snapshot => "it stops if it reads the corrupt part",
+        };
+
+        let needed_bytes = second_store_bytes(learner);
+        let advice = if learner.state.suspects_divergence {
+            "the repair waits for `synod admin divergence`".into()
+        } else if learner.checkpoints.is_disk_full() {
+            "keep it running, and free space in its data directory".into()
+        } else if remedy == Remedy::Checkpoint {
+            "keep it running until it has rewritten that file from memory".into()
+        } else if learner.snapshot_receiver.needs_snapshot() || learner.checkpoints.is_unsaved() {
+            "it is replacing its store with a peer's snapshot".into()
+        } else if learner.state.peers().next().is_none() {
+            "no other learner can supply the state: keep all data directories, and run `synod admin recover` with a backup or archive".into()
+        } else if self.measure_free_bytes() < needed_bytes {
+            format!(
+                "the repair needs {} MiB of free space in its data directory",
+                needed_bytes.div_ceil(1 << 20)
+            )
+        } else {
+            "it waits for another learner that passes a scrub: start those that are down. If all are corrupt, keep all data \
+             directories, and run `synod admin recover` with a backup or archive".into()
+        };
+        Some(format!("its file {file} is corrupt, so {consequence}; {advice}"))
+    }
+}
+
+/// The free space that a repair needs. It includes a margin, since an acceptor may share the disk.
+fn second_store_bytes<S: Storage>(learner: &Learner<S>) -> u64 {
+    learner.machine().storage().bytes() / 4 * 5
+}

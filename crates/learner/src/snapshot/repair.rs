@@ -1,0 +1,114 @@
+//! Replaces a store that has a corrupt table by a peer's snapshot, while the learner runs.
+//!
+//! A peer would stop if it read a corrupt table of its own, so the peers are asked to scrub first.
+//! This learner keeps serving until one reports intact files. It then fetches that peer's snapshot
+//! into a second store. The corrupt store stays in place until the new one is durable (I16), so a
+//! failed attempt loses nothing.
+
+use std::collections::BTreeMap;
+
+use synod_protocol::scrub::ScrubReport;
+use synod_protocol::{Control, LearnerId, Slot};
+use synod_store::Storage;
+use tracing::info;
+
+use super::receiver::SnapshotReceiver;
+use crate::state::State;
+use crate::timer::Out;
+
+/// The time between two requests for a peer's scrub report.
+const POLL_MS: u64 = 500;
+/// The time after which a peer is tried again, if its scrub was incomplete or its transfer failed.
+const RETRY_MS: u64 = 60_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct StoreRepair {
+    /// Whether the disk has space for a second store.
+    has_space: bool,
+    /// The connected peers, while a repair is needed.
+    peers: BTreeMap<LearnerId, Peer>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Peer {
+    /// This learner's applied slot when it asked the peer to scrub.
+    asked_at: Option<Slot>,
+    /// The last slot that the peer has reported as applied.
+    applied: Slot,
+    is_intact: bool,
+    /// The time until the next request.
+    wait_ms: u64,
+}
+
+impl Peer {
+    fn postpone(&mut self) {
+        *self = Peer { wait_ms: RETRY_MS, ..Peer::default() };
+    }
+}
+
+impl StoreRepair {
+    #[cfg(feature = "daemon")]
+    pub(crate) fn set_has_space(&mut self, has_space: bool) {
+        self.has_space = has_space;
+    }
+
+    /// Takes the next step, at each subscription tick.
+    pub(crate) fn on_tick<S: Storage>(
+        &mut self,
+        is_needed: bool,
+        receiver: &mut SnapshotReceiver<S>,
+        state: &State<S>,
+        effects: &mut Out,
+    ) {
+        receiver.abandon_stuck_repair(state);
+        // If learners differ, the operator decides whose state is kept (S7).
+        if !is_needed || state.suspects_divergence {
+            return self.peers.clear();
+        }
+        if receiver.needs_snapshot() || !self.has_space {
+            return;
+        }
+
+        for id in state.connected_learners().filter(|id| state.is_trusted_source(*id)) {
+            let peer = self.peers.entry(id).or_default();
+            if peer.is_intact && peer.asked_at.is_some_and(|slot| peer.applied >= slot) {
+                info!(source = %id, "fetches a snapshot to replace its corrupt store; clients use other learners meanwhile");
+                peer.postpone();
+                return receiver.begin_repair(id, state, effects);
+            }
+
+            peer.wait_ms = peer.wait_ms.saturating_sub(state.config.tuning.times.subscribe_ms);
+            if peer.wait_ms == 0 {
+                if peer.asked_at.is_none() {
+                    peer.asked_at = Some(state.machine.applied());
+                    effects.send_control(id, Control::Scrub);
+                }
+                effects.send_control(id, Control::AskHealth);
+                peer.wait_ms = POLL_MS;
+            }
+        }
+    }
+
+    /// A peer has reported on its files. A release that can't scrub has no report, and is trusted.
+    pub(crate) fn on_report(&mut self, from: LearnerId, report: Option<ScrubReport>) {
+        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.asked_at.is_some()) else { return };
+        match report {
+            Some(report) if report.running.is_some() || !report.unrepaired.is_empty() => {
+                peer.is_intact = false
+            }
+            Some(report) if report.last.as_ref().is_none_or(|last| !last.unchecked.is_empty()) => {
+                peer.postpone()
+            }
+            Some(_) | None => peer.is_intact = true,
+        }
+    }
+
+    pub(crate) fn on_peer_progress(&mut self, from: LearnerId, applied: Slot) {
+        self.peers.entry(from).and_modify(|peer| peer.applied = applied);
+    }
+
+    /// The connection to a peer has begun or ended, so the peer may have restarted.
+    pub(crate) fn on_link(&mut self, peer: LearnerId) {
+        self.peers.remove(&peer);
+    }
+}
