@@ -3,6 +3,7 @@
 //! happened. `lookup` finds that directory among the `registration`s of the running supervisors.
 
 mod command;
+mod data_faults;
 mod executor;
 mod logs;
 mod lookup;

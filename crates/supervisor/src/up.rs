@@ -127,7 +127,7 @@ impl Up {
             executor.on_formed();
             if socket.is_some() {
                 println!(
-                    "commands for this cluster: ps, logs, down, kill, start, restart, pause, resume, cut, heal, exec"
+                    "commands for this cluster: ps, logs, down, kill, start, restart, pause, resume, cut, heal, exec, corrupt, wipe"
                 );
             }
             self.supervise(&supervisor, &members, chaos).await

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::logs::Logs;
 use super::lookup::{Lookup, WhichSupervisor};
-use super::request::Request;
+use super::request::{Request, Victim};
 use super::socket::{ask, peer};
 
 /// Time for a supervisor to exit after `down`.
@@ -58,6 +58,29 @@ pub enum ControlCommand {
     /// A process whose parent has exited reaches every side. So does the supervisor's gateway: for
     /// etcd clients, start another `synod-gateway` with `exec`.
     Exec(Exec),
+    /// Flip one bit in a file that an acceptor or learner is using
+    Corrupt(DataFault),
+    /// Kill an acceptor or learner, delete its data, and start it again
+    Wipe(DataFault),
+}
+
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct DataFault {
+    /// An acceptor or learner, such as a2 or l1
+    #[arg(value_name = "PROCESS")]
+    name: String,
+    /// Do it even if the cluster may be unable to recover the data
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    supervisor: WhichSupervisor,
+}
+
+impl DataFault {
+    fn victim(&self) -> Victim {
+        Victim { name: self.name.clone(), is_forced: self.force }
+    }
 }
 
 #[doc(hidden)]
@@ -119,6 +142,8 @@ impl ControlCommand {
             ControlCommand::Pause(it) => (Request::Pause(it.names), it.supervisor),
             ControlCommand::Resume(it) => (Request::Resume(it.names), it.supervisor),
             ControlCommand::Cut(it) => (Request::Cut(it.names), it.supervisor),
+            ControlCommand::Corrupt(it) => (Request::Corrupt(it.victim()), it.supervisor),
+            ControlCommand::Wipe(it) => (Request::Wipe(it.victim()), it.supervisor),
             ControlCommand::Heal(supervisor) => (Request::Heal, supervisor),
         };
         let reply = ask(supervisor.connect().await?, &request).await?;

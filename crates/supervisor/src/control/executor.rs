@@ -10,8 +10,9 @@ use synod_protocol::message::Status;
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::time::timeout;
 
+use super::data_faults::{Corruptions, Survey, Target};
 use super::process_table::{process_json, process_table};
-use super::request::Request;
+use super::request::{Request, Victim};
 use crate::fault::kill::Kill;
 use crate::fault::pause::Pause;
 use crate::fault::{Fault, names, names_with_verb};
@@ -43,6 +44,7 @@ pub(crate) struct Executor<'a> {
     is_formed: watch::Sender<bool>,
     down: Notify,
     turn: Mutex<()>,
+    corruptions: Mutex<Corruptions>,
 }
 
 impl<'a> Executor<'a> {
@@ -62,6 +64,7 @@ impl<'a> Executor<'a> {
             is_formed: watch::Sender::new(false),
             down: Notify::new(),
             turn: Mutex::new(()),
+            corruptions: Mutex::default(),
         }
     }
 
@@ -80,6 +83,7 @@ impl<'a> Executor<'a> {
         let _turn = self.prepare(&request).await?;
         let cluster = format!("cluster {:?} in {}", self.local.cluster.name, self.local.data_dir.display());
 
+        let mut details = String::new();
         let done = match &request {
             Request::Ps => {
                 let tolerance = Tolerance::ask(self.supervisor).await;
@@ -104,16 +108,34 @@ impl<'a> Executor<'a> {
                 self.resume(&self.resolve_held(&self.expand_all(names, stays_down), Hold::Paused).await?)
                     .await?
             }
-            Request::Cut(names) => self.cut(&self.resolve(names).await?)?,
+            Request::Cut(names) => {
+                let done = self.cut(&self.resolve(names).await?)?;
+                details = self.describe_sides();
+                done
+            }
+            Request::Corrupt(victim) => {
+                let node = self.resolve_victim(victim).await?;
+                let target = Target::wait_for(node, &self.local.data_dir_of(node)).await?;
+                details = self.corruptions.lock().await.corrupt(node, target)?;
+                format!("{node} has a corrupt file")
+            }
+            Request::Wipe(victim) => {
+                let node = self.resolve_victim(victim).await?;
+                details = self.wipe(node).await?;
+                format!("{node} is restarted without its data")
+            }
             Request::Heal => self.heal(),
         };
 
-        let tolerance = Tolerance::ask(self.supervisor).await;
-        let what = format!("{done}; {tolerance}");
+        // The assessment would count a corrupt copy that no scrub has found yet.
+        let what = if matches!(request, Request::Corrupt(_)) {
+            done
+        } else {
+            format!("{done}; {}", Tolerance::ask(self.supervisor).await)
+        };
         self.supervisor.notice(&Notice::ByHand { what: what.clone() });
 
-        let sides = if matches!(request, Request::Cut(_)) { self.describe_sides() } else { String::new() };
-        Ok(format!("{what} ({cluster}){sides}"))
+        Ok(format!("{what} ({cluster}){details}"))
     }
 
     /// Waits until `request` can be carried out. A fault holds the returned lock meanwhile.
@@ -140,7 +162,10 @@ impl<'a> Executor<'a> {
         self.supervisor.wait_for(|state| state.has_polled_all().then_some(())).await;
 
         // What the user is told would be untrue a moment later, when chaos brings its victims back.
-        if matches!(request, Request::Kill(_) | Request::Pause(_) | Request::Cut(_)) {
+        if matches!(
+            request,
+            Request::Kill(_) | Request::Pause(_) | Request::Cut(_) | Request::Corrupt(_) | Request::Wipe(_)
+        ) {
             self.end_random_kills().await;
         }
         Ok(turn)
@@ -264,6 +289,42 @@ impl<'a> Executor<'a> {
         }
         ensure!(!nodes.is_empty(), "no process is named; nothing was done");
         Ok(nodes.into_iter().collect())
+    }
+
+    /// The named process, if its data may be destroyed.
+    async fn resolve_victim(&self, victim: &Victim) -> Result<NodeId> {
+        let nodes = self.resolve(std::slice::from_ref(&victim.name)).await?;
+        let [node @ (NodeId::Acceptor(_) | NodeId::Learner(_))] = nodes[..] else {
+            bail!("name one acceptor or learner, since only they have data; nothing was done")
+        };
+
+        if !victim.is_forced {
+            let members = self.supervisor.state().members();
+            let survey = Survey::take(members).await;
+            self.corruptions.lock().await.ensure_recoverable(node, &survey)?;
+        }
+        Ok(node)
+    }
+
+    /// Restarts `node` with an empty directory, and says what follows.
+    async fn wipe(&self, node: NodeId) -> Result<String> {
+        self.kill(&[node]).await;
+        let directory = self.local.data_dir_of(node);
+        if directory.exists() {
+            std::fs::remove_dir_all(&directory)
+                .with_context(|| format!("{node} is killed, but {} can't be deleted", directory.display()))?;
+        }
+        self.start(&[node]).await?;
+
+        Ok(if matches!(node, NodeId::Acceptor(_)) {
+            format!(
+                "\n  {node} has forgotten its promises, so it doesn't vote\n  to admit its empty disk: synod admin change --replace {node}"
+            )
+        } else {
+            format!(
+                "\n  {node} fetches the keys from the acceptors' log or from another learner\n  to watch that: synod status"
+            )
+        })
     }
 
     /// Asks the proposers, because the last poll of an idle supervisor may be seconds old.

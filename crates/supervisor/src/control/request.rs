@@ -18,6 +18,15 @@ pub(super) enum Request {
     Down,
     /// Places the sender's process beside a member. The reply is the path of the cluster file.
     Place(String),
+    Corrupt(Victim),
+    Wipe(Victim),
+}
+
+/// The process whose data is to be damaged.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Victim {
+    pub(super) name: String,
+    pub(super) is_forced: bool,
 }
 
 /// The text to print, or the error.

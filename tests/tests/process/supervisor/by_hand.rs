@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use synod_client::workload::{self, Config};
-use synod_tests::{DEADLINE, Daemons};
+use synod_protocol::{AcceptorId, LearnerId, NodeId};
+use synod_tests::{DEADLINE, Daemons, says};
 use tokio::time::{sleep, timeout};
 
 use super::{Supervisor, has_ended, wait_until_free};
@@ -141,4 +142,35 @@ async fn a_fault_of_the_leader_is_undone_by_the_same_name() {
         supervisor.control(&format!("{fault} leader"), 0, "").await;
         supervisor.control(&format!("{cure} leader"), 0, done).await;
     }
+}
+
+#[tokio::test]
+async fn data_is_corrupted_or_wiped_only_while_the_cluster_can_recover_it() {
+    let daemons = Daemons::prepare(
+        "by-hand-data",
+        (3, 1, 2),
+        "[tuning]\nsegment_bytes = 65536\ncheckpoint_bytes = 65536\n",
+    );
+    let supervisor = Supervisor::ready(&daemons, &["up"]).await;
+    daemons.client().put("k", vec![7; 70_000]).await.unwrap();
+    supervisor.control("wipe p1", 1, "only they have data").await;
+
+    for (victim, other, refusal) in
+        [(NodeId::from(LearnerId(1)), "l2", "last intact copy"), (AcceptorId(1).into(), "a2", "no quorum")]
+    {
+        for _ in 0..2 {
+            supervisor.control(&format!("corrupt {victim}"), 0, "synod admin scrub").await;
+        }
+        supervisor.control(&format!("corrupt {other}"), 1, refusal).await;
+        supervisor.control(&format!("wipe {other}"), 1, refusal).await;
+
+        let scrubbed = synod_operator::scrub(&daemons.cluster, &[victim], |_| {}).await.unwrap();
+        says(&scrubbed.to_string(), &["repaired"]);
+    }
+
+    supervisor.control("wipe l2", 0, "l2 fetches the keys").await;
+    supervisor.control("wipe a2", 0, "synod admin change --replace a2").await;
+    assert!(daemons.client().get("k").await.unwrap().value.is_some());
+    supervisor.control("wipe a3", 1, "--force").await;
+    supervisor.control("wipe a3 --force", 0, "no quorum").await;
 }

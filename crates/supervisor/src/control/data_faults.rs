@@ -1,0 +1,194 @@
+//! Faults that damage a process's data, and the check that the cluster can recover from them.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use synod_operator::StatusPoller;
+use synod_operator::rpc::Connection;
+use synod_protocol::message::Status;
+use synod_protocol::scrub::ScrubReport;
+use synod_protocol::{Cluster, NodeId, Slot};
+use tokio::time::{Instant, sleep};
+
+use crate::supervision::serves;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for a learner's first checkpoint, which a timer triggers.
+const FILE_TIMEOUT: Duration = Duration::from_secs(15);
+const FILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The checksum of a journal segment's head. The rest of a segment may be preallocated space.
+const SEGMENT_OFFSET: u64 = 72;
+/// Where that head has the number of the oldest segment that is still needed.
+const OLDEST_SEGMENT_OFFSET: u64 = 48;
+
+/// What the acceptors and learners that answer say about their data.
+pub(super) struct Survey {
+    members: Cluster,
+    replies: BTreeMap<NodeId, (Status, ScrubReport)>,
+}
+
+impl Survey {
+    pub(super) async fn take(members: Cluster) -> Survey {
+        let nodes = Vec::from_iter(members.nodes().map(|(node, _)| node));
+        let ask = |mut connection: Connection| async move {
+            let scrub = connection.health().await?.and_then(|report| report.scrub);
+            Ok((connection.status().await?, scrub.unwrap_or_default()))
+        };
+        let replies = StatusPoller::new(&members, nodes, REPLY_TIMEOUT).once(ask).await;
+        let replies = replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))).collect();
+        Survey { members, replies }
+    }
+}
+
+/// A bit that `corrupt` has flipped.
+struct Flip {
+    node: NodeId,
+    path: PathBuf,
+    offset: u64,
+    /// The byte after the flip.
+    byte: u8,
+}
+
+impl Flip {
+    /// Whether it is still in a file in use.
+    fn is_present(&self) -> bool {
+        read_at(&self.path, self.offset) == Some([self.byte]) && is_dropped_segment(&self.path) != Some(true)
+    }
+}
+
+/// A dropped segment keeps its name until it is recycled. Returns `None` outside of a journal.
+fn is_dropped_segment(path: &Path) -> Option<bool> {
+    let segments = numbered(path.parent()?, "segment-");
+    let (_, newest) = segments.last_key_value()?;
+    let oldest = u64::from_le_bytes(read_at(newest, OLDEST_SEGMENT_OFFSET)?);
+    Some(segments.range(..oldest).any(|(_, dropped)| dropped == path))
+}
+
+fn read_at<const N: usize>(path: &Path, offset: u64) -> Option<[u8; N]> {
+    let mut bytes = [0; N];
+    File::open(path).ok()?.read_exact_at(&mut bytes, offset).ok()?;
+    Some(bytes)
+}
+
+/// The corruption that this supervisor has caused. Its victims don't know of it until they scrub.
+#[derive(Default)]
+pub(super) struct Corruptions(Vec<Flip>);
+
+impl Corruptions {
+    fn affects(&self, node: NodeId) -> bool {
+        self.0.iter().any(|flip| flip.node == node && flip.is_present())
+    }
+
+    /// Fails unless the other members can replace the data of `victim`.
+    pub(super) fn ensure_recoverable(&self, victim: NodeId, survey: &Survey) -> Result<()> {
+        let mut intact = survey.replies.iter().filter_map(|(node, (status, scrub))| {
+            let is_intact = serves(status) && scrub.unrepaired.is_empty() && !self.affects(*node);
+            (*node != victim && is_intact).then_some(status)
+        });
+        let advice = "nothing was done; start or repair the others (`synod status`, `synod admin scrub`), or add --force";
+
+        if matches!(victim, NodeId::Acceptor(_)) {
+            let needed = survey.members.quorums.phase1().max(survey.members.quorums.phase2());
+            let voters = intact.filter(|status| matches!(status, Status::Acceptor(_))).count();
+            ensure!(
+                voters >= needed,
+                "without {victim}, the acceptors that vote and have intact data are no quorum ({voters} of {needed} needed); {advice}"
+            );
+            return Ok(());
+        }
+
+        // Another learner must be able to continue from its own disk and the acceptors' log.
+        let floors = survey.replies.values().filter_map(|(status, _)| match status {
+            Status::Acceptor(status) => Some(status.floor),
+            Status::Proposer(_) | Status::Learner(_) => None,
+        });
+        let floor = floors.max().unwrap_or(Slot(u64::MAX));
+        ensure!(
+            intact.any(
+                |status| matches!(status, Status::Learner(it) if !it.in_doubt && it.synced.next() >= floor)
+            ),
+            "{victim} may have the last intact copy of the keys; {advice}"
+        );
+        Ok(())
+    }
+
+    /// Flips a bit that a checksum covers, and says what follows.
+    pub(super) fn corrupt(&mut self, node: NodeId, target: Target) -> Result<String> {
+        let Target { path, offset, repair } = target;
+        // A second flip would undo the first.
+        if !self.0.iter().any(|flip| flip.path == path && flip.is_present()) {
+            let byte = flip_bit(&path, offset).with_context(|| format!("can't change {}", path.display()))?;
+            self.0.retain(Flip::is_present);
+            self.0.push(Flip { node, path: path.clone(), offset, byte });
+        }
+        Ok(format!(
+            "\n  one bit is flipped at offset {offset} of {}\n  when its next scrub finds that, {node} {repair}\n  to scrub now: synod admin scrub {node}",
+            path.display()
+        ))
+    }
+}
+
+fn flip_bit(path: &Path, offset: u64) -> std::io::Result<u8> {
+    let file = File::options().read(true).write(true).open(path)?;
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset)?;
+    byte[0] ^= 1;
+    file.write_all_at(&byte, offset)?;
+    file.sync_data()?;
+    Ok(byte[0])
+}
+
+/// A byte that a process relies on.
+pub(super) struct Target {
+    path: PathBuf,
+    offset: u64,
+    /// How the process repairs it.
+    repair: &'static str,
+}
+
+impl Target {
+    pub(super) async fn wait_for(node: NodeId, directory: &Path) -> Result<Target> {
+        let deadline = Instant::now() + FILE_TIMEOUT;
+        loop {
+            if let Some(target) = Target::find(directory) {
+                return Ok(target);
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "{node} has no data on disk yet; nothing was done; put a key, and try again"
+            );
+            sleep(FILE_POLL_INTERVAL).await;
+        }
+    }
+
+    fn find(directory: &Path) -> Option<Target> {
+        // Older segments may only be waiting to be recycled.
+        if let Some((_, path)) = numbered(directory, "segment-").pop_last() {
+            let repair =
+                "keeps voting, and has log truncation drop that segment; it can't restart until then";
+            return Some(Target { path, offset: SEGMENT_OFFSET, repair });
+        }
+
+        // A newer store or table may be unfinished, and a newer checkpoint is soon replaced.
+        let ((_, path), repair) = match numbered(directory, "store-").pop_first() {
+            Some((_, store)) => {
+                (numbered(&store.join("tables"), "").pop_first()?, "fetches the state from another learner")
+            }
+            None => (numbered(directory, "checkpoint-").pop_first()?, "rewrites its checkpoint from memory"),
+        };
+        let offset = path.metadata().ok()?.len().checked_sub(1)? / 2;
+        Some(Target { path, offset, repair })
+    }
+}
+
+/// The entries whose names are `prefix` and a number. Decimal numbers keep their order if they are
+/// read as hexadecimal.
+fn numbered(directory: &Path, prefix: &str) -> BTreeMap<u64, PathBuf> {
+    let entries = directory.read_dir().into_iter().flatten().flatten();
+    let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();
+    entries.filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path()))).collect()
+}
