@@ -65,6 +65,12 @@ impl Examiner {
         &self.files
     }
 
+    /// About a second has passed.
+    pub(crate) fn on_tick(&mut self, now: Duration, role: &impl Role, network: &Network) {
+        self.check_vote(now, role, network);
+        self.files.begin(now, network);
+    }
+
     pub(crate) fn on_introduction(&mut self, now: Duration, caller: &Introduction) {
         if caller.has_quorum && caller.lists_receiver {
             self.claim = caller.cluster.map(|cluster| (cluster, now));
@@ -77,7 +83,7 @@ impl Examiner {
         (now < at + Duration::from_millis(3 * network.cluster().tuning.reconnect_max_ms)).then_some(cluster)
     }
 
-    /// Why this acceptor's vote doesn't count, if that has lasted. Call it at each tick too.
+    /// Why this acceptor's vote doesn't count, if that has lasted.
     pub(crate) fn check_vote(
         &mut self,
         now: Duration,

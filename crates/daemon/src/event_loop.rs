@@ -599,7 +599,7 @@ where
                     self.watchdog.take_probe(),
                 );
 
-                self.examiner.check_vote(now, &self.process.role, &self.process.network);
+                self.examiner.on_tick(now, &self.process.role, &self.process.network);
                 self.monitor.log_changes(now, &self.process.network);
                 self.keep_placement();
                 self.poll_scrubber(now)?;

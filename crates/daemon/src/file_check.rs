@@ -63,6 +63,8 @@ pub(crate) struct FileCheck {
     cluster: Option<Result<Cluster, String>>,
     peer: Option<CertificateFault>,
     gateway: Option<CertificateFault>,
+    /// Whether its peer certificate has ever passed the checks that it applies to its peers.
+    has_passed_own_rules: bool,
 }
 
 impl FileCheck {
@@ -71,12 +73,27 @@ impl FileCheck {
             return;
         }
 
+        // Peers may have other CAs or allowed names, so only a change for the worse counts.
+        let refusal = synod_link::refusal_by_own_rules(network.cluster(), network.node);
+        let has_passed_own_rules = self.has_passed_own_rules || refusal.is_none();
+        let has_peers = network.cluster().addresses().len() > 1;
+        let bad_renewal =
+            if has_passed_own_rules && has_peers { refusal.map(CertificateFault::Refused) } else { None };
+
         *self = FileCheck {
+            has_passed_own_rules,
             valid_until: now + MAX_AGE,
             cluster: CLUSTER_FILE.get().map(|file| file.reload(network.node)),
-            peer: peer_certificate_fault(network.cluster(), network.node),
+            peer: peer_certificate_fault(network.cluster(), network.node).or(bad_renewal),
             gateway: gateway_certificate_fault(network.cluster()),
         };
+    }
+
+    /// Makes the first check, with which later ones are compared, even if nobody asks for a report.
+    pub(crate) fn begin(&mut self, now: Duration, network: &Network) {
+        if self.valid_until.is_zero() {
+            self.refresh(now, network);
+        }
     }
 
     /// Why a peer would refuse a new connection. The roles of a lone server have no such peer.

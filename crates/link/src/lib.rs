@@ -72,8 +72,8 @@ pub use survey::{last_call, last_call_for, other_clusters, warn_of_other_cluster
 #[doc(hidden)]
 pub use tls::{
     ANY_AUTHORITY_FILE, CertificateFault, ClientIdentity, EXPIRY_WARNING_DAYS, ExternalCertificates,
-    etcd_client_config, gateway_certificate_fault, peer_certificate_fault, report_expiry, trust_warning,
-    walk_der,
+    etcd_client_config, gateway_certificate_fault, peer_certificate_fault, refusal_by_own_rules,
+    report_expiry, trust_warning, walk_der,
 };
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,

@@ -257,6 +257,24 @@ pub fn peer_certificate_fault(cluster: &Cluster, node: NodeId) -> Option<Certifi
     })
 }
 
+/// Why a peer with the same TLS settings as `node` would refuse its external certificates.
+pub fn refusal_by_own_rules(cluster: &Cluster, node: NodeId) -> Option<String> {
+    let credentials = Source::of(cluster, &holder(node)).filter(Source::is_loaded)?.latest().ok()?;
+    let external = credentials.external.as_ref()?;
+    let refusal = |[file, _]: &[PathBuf; 2], dialed| {
+        let error = credentials.verify_peer(&certificates(file).ok()?, dialed, UnixTime::now()).err()?;
+        Some(format!("{}: {}", file.display(), describe(&error)))
+    };
+
+    // Without CAs, a handshake verifies nothing.
+    credentials.by_host.as_ref()?;
+    let as_server = refusal(&external.identity, Some(cluster.address(node)?));
+    if as_server.is_some() || !credentials.verifies_callers() {
+        return as_server;
+    }
+    refusal(external.client_identity.as_ref().unwrap_or(&external.identity), None)
+}
+
 /// The fault of a certificate of the gateway that runs in this process.
 pub fn gateway_certificate_fault(cluster: &Cluster) -> Option<CertificateFault> {
     let client_port = Source::of_gateway(cluster).filter(Source::is_loaded)?;

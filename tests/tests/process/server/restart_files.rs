@@ -76,13 +76,16 @@ let client = number + 3;
 
     let damage = [
         ("a restart would apply", "trust", scene.read("next.crt")),
-        ("new connections would fail", "own.crt", cannot_dial.clone()),
+        ("new connections would fail", "own.crt", cannot_dial),
     ];
     expect_no_reliance(&scene, "m1/member/cluster.toml", &damage);
 
-    // The member loads this certificate, so its probe must fail too.
-    assert!(scene.curl("http://@5/health").0);
-    scene.write("own.crt", &cannot_dial);
-    until("a failing probe", || !scene.curl("http://@5/health").0);
-    assert!(scene.curl("http://@4/health").0, "a peer's certificate fails the probe");
+    // The member loads these certificates, so its probe must fail too.
+    for (authority, names) in [("ca", "subjectAltName=DNS:elsewhere"), ("next", HOST)] {
+        until("a passing probe", || scene.curl("http://@5/health").0);
+        scene.issue("own", authority, "/CN=own", names);
+        until("a failing probe", || !scene.curl("http://@5/health").0);
+        assert!(scene.curl("http://@4/health").0, "a peer's certificate fails the probe");
+        scene.issue("own", "ca", "/CN=own", HOST);
+    }
 }
