@@ -9,8 +9,8 @@ use super::{VoteLog, VoteLogError};
 use crate::acceptor::Acceptor;
 use crate::free_space::Space;
 
-/// The size of a vote for the largest value that the default limits allow, with a margin.
-const LARGE_VOTE_BYTES: u64 = 2 << 20;
+/// With less space than this, a few ordinary writes fill the journal.
+const MIN_SPACE_BYTES: u64 = 64 << 10;
 
 impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
     fn after_batch(&mut self, acceptor: &mut Acceptor) -> Result<(), VoteLogError> {
@@ -48,7 +48,7 @@ impl<D: Disk> Maintenance<Acceptor> for VoteLog<D> {
         cannot_grow
             && matches!(
                 self.space(),
-                Space::Free { bytes: ..LARGE_VOTE_BYTES, .. } | Space::DiskFull(..LARGE_VOTE_BYTES)
+                Space::Free { bytes: ..MIN_SPACE_BYTES, .. } | Space::DiskFull(..MIN_SPACE_BYTES)
             )
     }
 
