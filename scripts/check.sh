@@ -158,15 +158,17 @@ page() {
     wasm=$(scripts/page.sh --check) && SYNOD_WASM=$wasm cargo test --locked --workspace --test process page::not_in_ci_ -- --ignored
 }
 
+idle=()
+# Some sandboxes don't offer this scheduling policy.
+! chrt --idle 0 true 2>/dev/null || idle=(--use-idle-time)
+
 # Runs tests in one build for all: a copy of the code, with the planted bugs behind switches. Many tests wait, so more run at
 # once than there are cores.
 in_copy() {
-    local skipped=() idle=()
+    local skipped=()
     # .ci/run sets this variable when test.sh has passed.
     [ -z "${SYNOD_TEST_SH_SECONDS:-}" ] || read -ra skipped < <(sed -n 's/^proofs=(\(.*\))$/\1/p' scripts/test.sh)
     skipped+=(not_in_ci_)
-    # Some sandboxes don't offer this scheduling policy.
-    ! chrt --idle 0 true 2>/dev/null || idle=(--use-idle-time)
     cargo run --locked --bin synod-mutants -- "$@" "${idle[@]}" --test -- --include-ignored "${skipped[@]/#/--skip=}" \
         --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
 }
