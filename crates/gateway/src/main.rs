@@ -109,6 +109,11 @@ fn default_address(gateways: &[String]) -> &str {
         .map_or(DEFAULT_ADDRESS, String::as_str)
 }
 
+/// Prints a message of `import` or `compare`, which have no log.
+fn tell_operator(line: &str) {
+    eprintln!("{line}");
+}
+
 async fn run(flags: Flags) -> Result<()> {
     let memory = synod_console::memory::environment_override();
     let (mut cluster, settings) = flags.cluster.load_with_settings(memory.as_slice())?;
@@ -116,7 +121,11 @@ async fn run(flags: Flags) -> Result<()> {
 
     let file = flags.cluster.cluster.unwrap_or_default();
     if let Some(warning) = synod_console::ClusterSource::warning_for(&cluster, &file) {
-        eprintln!("{warning}");
+        if flags.command.is_some() {
+            tell_operator(&format!("warning: {warning}"));
+        } else {
+            tracing::warn!("{warning}");
+        }
     }
 
     if !matches!(flags.command, Some(Command::Compare { .. })) {
@@ -129,12 +138,12 @@ async fn run(flags: Flags) -> Result<()> {
 
     match flags.command {
         Some(Command::Import { endpoint, prefix, options, resume, discard_synod_writes }) => {
-            eprintln!("importing into the cluster {:?} ({})", cluster.name, file.display());
+            tell_operator(&format!("importing into the cluster {:?} ({})", cluster.name, file.display()));
             let prepare = async {
                 let source = EtcdClient::connect_with(&endpoint, &options).await?;
                 if prefix.is_empty() && settings.initial_cluster_version >= ClusterVersion::V4 {
                     Import::check_source(&source, &KeyRange::all()).await?;
-                    FirstCopy::form(&cluster, &settings, |line| eprintln!("{line}")).await?;
+                    FirstCopy::form(&cluster, &settings, tell_operator).await?;
                 }
                 Import::prepare_with(cluster, source, prefix.into(), resume).await
             };
