@@ -127,6 +127,7 @@ async fn an_address_in_use_is_reported_with_advice() {
         data: None,
         version: None,
         recorded_version: None,
+        scrubs: Default::default(),
         loading: Default::default(),
     };
     let text = setup.endpoint().bind().await.err().unwrap().to_string();
