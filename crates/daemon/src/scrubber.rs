@@ -23,7 +23,7 @@ use pass::{Finding, Pass};
 /// The delay of the first scrub, which leaves the disk to a role that is catching up.
 const FIRST_DELAY: Duration = Duration::from_secs(20);
 
-/// The results of a role's scrubs. They outlive a reopening of its storage, which a repair may need.
+/// The results of a role's scrubs. They outlive a repair that reopens its storage.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScrubHistory(Arc<Mutex<Results>>);
 
@@ -68,7 +68,7 @@ impl Scrubber {
 
     /// Asks for a scrub that reads every file from now on.
     pub(crate) fn request(&mut self) {
-        // Another operator's scrub ends first. Otherwise frequent requests would starve the last files.
+        // Another operator's scrub ends first, or frequent requests would starve the last files.
         let was_awaited = std::mem::replace(&mut self.history.lock().is_awaited, true);
         if !was_awaited {
             self.pass = None;
@@ -95,14 +95,14 @@ impl Scrubber {
                     warn!(file, %error, "a scrub couldn't read a file");
                     self.unchecked.push(format!("{file}: {error}"));
                 }
-                Finding::End { files, bytes } => self.finish(files, bytes),
+                Finding::End { files, bytes } => self.finish(now, files, bytes),
             }
         }
 
         if self.pass.is_some() || now < self.due_at {
             return Ok(false);
         }
-        self.due_at = now.saturating_add(self.interval);
+        self.due_at = Duration::MAX;
         self.unchecked.clear();
         self.pass = Some(Pass::start(self.directory.clone(), storage.scrub_targets(role), self.bytes_per_s));
         Ok(true)
@@ -116,8 +116,12 @@ impl Scrubber {
         }
     }
 
-    fn finish(&mut self, files: u64, bytes: u64) {
+    fn finish(&mut self, now: Duration, files: u64, bytes: u64) {
+        // The interval begins now. Otherwise long scrubs would follow each other without a pause,
+        // and operators and repairing peers would never see one end.
         self.pass = None;
+        self.due_at = self.due_at.min(now.saturating_add(self.interval));
+
         let mut results = self.history.lock();
         let corrupt = results.corrupt.clone();
         info!(files, bytes, corrupt = corrupt.len(), "scrub completed");

@@ -108,7 +108,7 @@ fn run(directory: &Path, targets: Vec<ScrubTarget>, pace: &Pace, findings: &Send
     let _ = findings.send(Finding::End { files, bytes: pace.read_bytes.load(Relaxed) });
 }
 
-/// Whether data is lost. Bad sectors, and file systems with checksums, show that by an error number.
+/// Whether data is lost. Bad sectors and checksumming file systems show that by an error number.
 fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound)
         || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::NODATA))
