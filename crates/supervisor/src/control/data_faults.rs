@@ -51,6 +51,8 @@ struct Flip {
     offset: u64,
     /// The byte after the flip.
     byte: u8,
+    /// How many corrupt files the process had found before, if it answered.
+    found_before: Option<u64>,
 }
 
 impl Flip {
@@ -79,14 +81,18 @@ fn read_at<const N: usize>(path: &Path, offset: u64) -> Option<[u8; N]> {
 pub(super) struct Corruptions(Vec<Flip>);
 
 impl Corruptions {
-    fn affects(&self, node: NodeId) -> bool {
-        self.0.iter().any(|flip| flip.node == node && flip.is_present())
+    /// Whether `node` has a flip that its report doesn't cover yet. The files alone don't show every
+    /// repair, because a journal can drop a segment without writing a new head.
+    fn is_undetected(&self, node: NodeId, scrub: &ScrubReport) -> bool {
+        let is_found = |flip: &Flip| flip.found_before.is_some_and(|before| scrub.found_total > before);
+        self.0.iter().any(|flip| flip.node == node && flip.is_present() && !is_found(flip))
     }
 
     /// Fails unless the other members can replace the data of `victim`.
     pub(super) fn ensure_recoverable(&self, victim: NodeId, survey: &Survey) -> Result<()> {
         let mut intact = survey.replies.iter().filter_map(|(node, (status, scrub))| {
-            let is_intact = serves(status) && scrub.unrepaired.is_empty() && !self.affects(*node);
+            let is_intact =
+                serves(status) && scrub.unrepaired.is_empty() && !self.is_undetected(*node, scrub);
             (*node != victim && is_intact).then_some(status)
         });
         let advice = "nothing was done; start or repair the others (`synod status`, `synod admin scrub`), or add --force";
@@ -117,18 +123,34 @@ impl Corruptions {
     }
 
     /// Flips a bit that a checksum covers, and says what follows.
-    pub(super) fn corrupt(&mut self, node: NodeId, target: Target) -> Result<String> {
+    pub(super) fn corrupt(
+        &mut self,
+        node: NodeId,
+        target: Target,
+        survey: &Survey,
+        is_down: bool,
+    ) -> Result<String> {
         let Target { path, offset, repair } = target;
         // A second flip would undo the first.
         if !self.0.iter().any(|flip| flip.path == path && flip.is_present()) {
             let byte = flip_bit(&path, offset).with_context(|| format!("can't change {}", path.display()))?;
             self.0.retain(Flip::is_present);
-            self.0.push(Flip { node, path: path.clone(), offset, byte });
+            let found_before = survey.replies.get(&node).map(|(_, scrub)| scrub.found_total);
+            self.0.push(Flip { node, path: path.clone(), offset, byte, found_before });
         }
-        Ok(format!(
-            "\n  one bit is flipped at offset {offset} of {}\n  when its next scrub finds that, {node} {repair}\n  to scrub now: synod admin scrub {node}",
-            path.display()
-        ))
+
+        let outlook = match (is_down, node) {
+            (false, _) => format!(
+                "when its next scrub finds that, {node} {repair}\n  to scrub now: synod admin scrub {node}"
+            ),
+            (true, NodeId::Acceptor(_)) => format!(
+                "{node} is down, and will refuse to start with a corrupt journal\n  to give it an empty disk: synod-supervisor wipe {node}"
+            ),
+            (true, _) => format!(
+                "{node} is down; when its start or a scrub finds that, it fetches the keys again\n  to start it: synod-supervisor start {node}"
+            ),
+        };
+        Ok(format!("\n  one bit is flipped at offset {offset} of {}\n  {outlook}", path.display()))
     }
 }
 
@@ -191,4 +213,16 @@ fn numbered(directory: &Path, prefix: &str) -> BTreeMap<u64, PathBuf> {
     let entries = directory.read_dir().into_iter().flatten().flatten();
     let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();
     entries.filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path()))).collect()
+}
+
+#[test]
+fn a_flip_that_stays_on_disk_counts_until_a_scrub_has_found_it() {
+    let node = synod_protocol::AcceptorId(1).into();
+    let path = std::env::current_exe().unwrap();
+    let [byte] = read_at(&path, 0).unwrap();
+    let corruptions = Corruptions(vec![Flip { node, path, offset: 0, byte, found_before: Some(1) }]);
+
+    let report = |found_total| ScrubReport { found_total, ..ScrubReport::default() };
+    assert!(corruptions.is_undetected(node, &report(1)));
+    assert!(!corruptions.is_undetected(node, &report(2)));
 }

@@ -116,7 +116,10 @@ impl<'a> Executor<'a> {
             Request::Corrupt(victim) => {
                 let node = self.resolve_victim(victim).await?;
                 let target = Target::wait_for(node, &self.local.data_dir_of(node)).await?;
-                details = self.corruptions.lock().await.corrupt(node, target)?;
+                let members = self.supervisor.state().members();
+                let survey = Survey::take(members).await;
+                let is_down = stays_down(&self.supervisor.state(), node);
+                details = self.corruptions.lock().await.corrupt(node, target, &survey, is_down)?;
                 format!("{node} has a corrupt file")
             }
             Request::Wipe(victim) => {

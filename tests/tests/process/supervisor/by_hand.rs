@@ -173,4 +173,20 @@ async fn data_is_corrupted_or_wiped_only_while_the_cluster_can_recover_it() {
     assert!(daemons.client().get("k").await.unwrap().value.is_some());
     supervisor.control("wipe a3", 1, "--force").await;
     supervisor.control("wipe a3 --force", 0, "no quorum").await;
+
+    supervisor.control("kill a1", 0, "a1 is killed").await;
+    supervisor.control("corrupt a1 --force", 0, "will refuse to start").await;
+}
+
+#[tokio::test]
+async fn a_scrub_that_takes_longer_than_its_interval_reports_a_result() {
+    let settings =
+        "[settings]\nscrub_interval_s = 1\nscrub_bytes_per_s = 262144\n[tuning]\nsegment_bytes = 1048576\n";
+    let daemons = Daemons::prepare("by-hand-long-scrub", (1, 1, 1), settings);
+    let _supervisor = Supervisor::ready(&daemons, &["up"]).await;
+    daemons.client().put("k", vec![7; 500_000]).await.unwrap();
+
+    let acceptor = [AcceptorId(1).into()];
+    let scrub = synod_operator::scrub(&daemons.cluster, &acceptor, |_| {});
+    assert!(timeout(DEADLINE, scrub).await.expect("the scrub never ends").unwrap().is_clean());
 }
