@@ -66,9 +66,17 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
                 continue;
             }
 
-            // The acceptor answers at that URL, and may only be waiting for its disk.
-            if unlisted.is_empty() && timeout(PROMPT, roles.own().probes.report_of(acceptor)).await.is_err() {
-                continue;
+            // The acceptor answers at that URL. It may only be waiting for its disk, or have
+            // stopped until that disk is replaced.
+            if unlisted.is_empty() {
+                match timeout(PROMPT, roles.own().probes.report_of(acceptor)).await {
+                    Ok(Some(_)) => {}
+                    Ok(None) => {
+                        sleep(POLL_INTERVAL).await;
+                        continue;
+                    }
+                    Err(_) => continue,
+                }
             }
 
             let why = why_absent(&own, unlisted).await;

@@ -143,6 +143,7 @@ async fn two_of_three(group: &Group) {
     for index in 0..2 {
         expect_refusal(group, index, "admin recover").await;
     }
+    assert!(!group.members[0].log().contains("--listen-peer-urls for that"), "its URL isn't at fault");
 }
 
 async fn sole_member(group: &Group) {
