@@ -61,7 +61,7 @@ impl ClusterSource {
         };
         (!addresses.split(',').any(is_listed)).then(|| {
             format!(
-                "warning: this command uses {}, which lists no address of SYNOD_ENDPOINTS ({addresses:?}). `synod` and the \
+                "this command uses {}, which lists no address of SYNOD_ENDPOINTS ({addresses:?}). `synod` and the \
                  supervisor's control commands follow that variable, and may reach another cluster; unset it, or give them --cluster",
                 file.display()
             )

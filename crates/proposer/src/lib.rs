@@ -383,13 +383,6 @@ impl Proposer {
         self.intake.enqueue(from, propose, &mut leader.pipeline, tuning)
     }
 
-    /// A reader waits for `slot`, on which some acceptor voted under an earlier leader.
-    fn on_settle(&mut self, slot: Slot) {
-        if let Phase::Leading(leader) = &mut self.phase {
-            leader.pipeline.settle(slot, &self.config.tuning);
-        }
-    }
-
     fn on_accepted(&mut self, from: AcceptorId, accepted: &Accepted, effects: &mut Out) {
         match &mut self.phase {
             Phase::Leading(leader) if leader.ballot == accepted.ballot => {
@@ -549,7 +542,7 @@ impl Role for Proposer {
             (ToProposer::Propose(propose), NodeId::Client(_) | NodeId::Learner(_)) => {
                 self.on_propose(from, &propose, effects);
             }
-            (ToProposer::Settle { slot }, NodeId::Learner(_)) => self.on_settle(slot),
+            (ToProposer::Settle { slot }, NodeId::Learner(_)) => self.phase.on_settle(slot, &self.config),
             (ToProposer::Accepted(accepted), NodeId::Acceptor(from)) => {
                 self.on_accepted(from, &accepted, effects);
             }
@@ -594,12 +587,8 @@ impl Role for Proposer {
             (Control::Handicap(handicap), NodeId::Learner(from)) => {
                 self.subscribers.set_handicap(from, handicap);
             }
-            (Control::Settle(slot), NodeId::Acceptor(_)) => self.on_settle(slot),
-            (Control::AskTruncation(slot), NodeId::Acceptor(_)) => {
-                if let Phase::Leading(leader) = &mut self.phase {
-                    leader.hurry_truncation(slot);
-                }
-            }
+            (Control::Settle(slot), NodeId::Acceptor(_)) => self.phase.on_settle(slot, &self.config),
+            (Control::AskTruncation(slot), NodeId::Acceptor(_)) => self.phase.on_ask_truncation(slot),
             (Control::Delayed, NodeId::Acceptor(from)) => self.handover.on_delayed(from),
             (Control::LinkProbed(number, bytes), NodeId::Acceptor(from)) => {
                 self.handover.on_link_probed(from, number, bytes, effects);

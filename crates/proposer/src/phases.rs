@@ -22,6 +22,20 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
+    /// A reader waits for `slot`, on which some acceptor voted under an earlier leader.
+    pub(crate) fn on_settle(&mut self, slot: Slot, config: &Config) {
+        if let Phase::Leading(leader) = self {
+            leader.pipeline.settle(slot, &config.tuning);
+        }
+    }
+
+    /// An acceptor needs to drop the slots up to `last`.
+    pub(crate) fn on_ask_truncation(&mut self, last: Slot) {
+        if let Phase::Leading(leader) = self {
+            leader.hurry_truncation(last);
+        }
+    }
+
     /// The rosters in which this phase counts quorums. A pre-vote has none of its own, and uses the
     /// `known` ones.
     pub(crate) fn rosters<'a>(&'a self, known: &'a Rosters) -> &'a Rosters {

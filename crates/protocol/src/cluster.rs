@@ -6,7 +6,7 @@
 //! refused, and each error says what to do. Upholds a part of S12: the cluster id and every hello
 //! contain a hash of the [`Limits`].
 
-mod durations;
+mod delay;
 mod file;
 mod nodes;
 mod settings;
@@ -28,7 +28,7 @@ pub use crate::compat::in_cluster::*;
 pub use crate::limits::Limits;
 use crate::limits::MAX_VALUE_BYTES;
 #[doc(hidden)]
-pub use durations::{parse_delay, parse_duration};
+pub use delay::{parse_delay, parse_duration};
 pub use file::{ReadError, tables};
 use nodes::{check_address, nodes};
 pub use nodes::{is_loopback, port_of};

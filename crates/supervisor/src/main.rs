@@ -394,7 +394,7 @@ async fn up(
     if !flags.detached_child
         && let Some(warning) = ClusterSource::warning_for(&cluster, &file)
     {
-        eprintln!("{warning}");
+        eprintln!("warning: {warning}");
     }
 
     let data_dir =

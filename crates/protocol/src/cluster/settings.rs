@@ -31,7 +31,7 @@ pub struct Settings {
     pub memory_bytes: Option<u64>,
     /// If this is set, a server replaces its own acceptor: a corrupt one at once, and an empty one
     /// after this delay. Flags and environment set it as they do a tuning key.
-    #[serde(deserialize_with = "super::durations::deserialize_delay")]
+    #[serde(deserialize_with = "super::delay::deserialize_delay")]
     pub heal_after: Option<Duration>,
     /// Seconds between two scrubs of a data directory. With 0, it is scrubbed only on request.
     pub scrub_interval_s: u64,
