@@ -611,6 +611,7 @@ where
             // The HTTP client may have left.
             Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),
             Chore::Examine(reply) => drop(reply.send(self.examine(now)?)),
+            Chore::Verify(reply) => drop(reply.send(self.verify_files()?)),
             Chore::TryRead(probe) => {
                 let timeout = read_timeout(self.process.network.disk_delay());
                 if let Some((client, request)) = self.readiness.on_probe(now, timeout, probe) {

@@ -68,6 +68,8 @@ pub(crate) enum Chore {
     Tick(Tick),
     /// A probe asks for the role's condition.
     Examine(oneshot::Sender<crate::condition::RoleReport>),
+    /// Verifies the files unless they are known to be corrupt, and replies whether they are intact.
+    Verify(oneshot::Sender<bool>),
     /// A scrape needs a snapshot of the metrics.
     Scrape(oneshot::Sender<MetricsSnapshot>),
     /// A readiness probe asks whether a linearizable read succeeds.

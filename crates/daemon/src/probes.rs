@@ -77,6 +77,23 @@ impl Probes {
         self.ask(self.roles.iter().find(|role| role.node() == node)?, Chore::Examine).await.ok()
     }
 
+    /// Waits until the journal is known to be intact, if the cluster has too few acceptors to
+    /// replace this one. A repair needs the other roles, so call it before they stop.
+    pub(crate) async fn secure_journal(&self) {
+        // The proposer is asked, because a slow disk must not delay the stop in a larger cluster.
+        let Some(proposer) = self.proposer() else { return };
+        let Some(RoleReport { rosters, .. }) = self.report_of(proposer.into()).await else { return };
+        if !rosters.now.is_known() || rosters.now.quorums.failures_survived() > 0 {
+            return;
+        }
+
+        for acceptor in self.roles.iter().filter(|role| matches!(role.node(), NodeId::Acceptor(_))) {
+            while matches!(self.ask_within(Duration::MAX, acceptor, Chore::Verify).await, Ok(false)) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+
     /// Sets or clears the trouble that the server has noticed of `node`.
     pub fn set_noticed(&self, node: NodeId, trouble: Option<Trouble>) {
         self.noticed.send_replace(trouble.map(|trouble| (node, trouble)));

@@ -33,6 +33,8 @@ use crate::transport::listener::{Listener, MAX_HANDSHAKES, fit_connections_to_fd
 use crate::transport::reception::Reception;
 use crate::{logging, verdict};
 
+/// How long a stop waits for the repair of a journal.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 /// The stack of a role's thread: that of a daemon's main thread.
 const STACK_BYTES: usize = 8 << 20;
 /// Time between two notifications of the service manager, while roles load.
@@ -280,6 +282,9 @@ impl RoleSet {
     /// needs the others. A role that still loads isn't waited for: recovery may be interrupted
     /// anywhere (I16).
     pub async fn stop(self) -> Result<(), Failure> {
+        // If the repair doesn't end in time, the acceptor logs that when it stops.
+        let _ = timeout(REPAIR_TIMEOUT, self.probes().secure_journal()).await;
+
         let deployment = self.deployment();
         for are_proposers in [true, false] {
             let slots =

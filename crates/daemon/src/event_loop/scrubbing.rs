@@ -12,7 +12,7 @@ use synod_protocol::wire::Payload;
 
 use super::EventLoop;
 use crate::data_dir::{DataDir, cluster_version, placement};
-use crate::scrubber::{ScrubHistory, Scrubber};
+use crate::scrubber::{ScrubHistory, Scrubber, find_corrupt_files};
 
 impl<R, D> EventLoop<R, D>
 where
@@ -43,6 +43,20 @@ where
             self.recorded_version = None;
             self.version_retry_at = Some(now);
         }
+    }
+
+    /// Whether a restart would find intact files. This blocks the role, so it is only for a stop.
+    pub(super) fn verify_files(&mut self) -> Result<bool, Halt> {
+        if let Some(data) = &self.data
+            && self.disk.unrepaired(&self.process.role).is_empty()
+        {
+            for file in find_corrupt_files(&data.directory(), self.disk.scrub_targets(&self.process.role)) {
+                tracing::error!(file, "a file is corrupt, so the stop waits for its repair; check the disk");
+                let begun = self.disk.on_corrupt_file(&mut self.process.role, &file);
+                begun.map_err(|error| self.storage_failure("repair a corrupt file", &error))?;
+            }
+        }
+        Ok(self.disk.unrepaired(&self.process.role).is_empty())
     }
 
     pub(super) fn scrub_report(&self) -> Option<ScrubReport> {

@@ -79,3 +79,16 @@ fn i12_a_corrupt_journal_is_kept_and_reported_until_all_learners_have_checkpoint
         act_on(&mut fleet, "a1 is repaired", &other, true).await;
     });
 }
+
+#[test]
+fn i12_a_sole_server_repairs_its_journal_before_it_stops() {
+    for_seeds(async || {
+        let mut fleet = marked_fleet(Layout::Etcd, 1).await;
+        corrupt(&fleet, 0);
+        fleet.etcd(1).terminate().await;
+        assert!(fleet.etcd(1).log().contains("the stop waits for its repair"));
+
+        fleet.restart(0);
+        assert_eq!(fleet.client().get("marked").await.unwrap().value.unwrap(), MARK);
+    });
+}

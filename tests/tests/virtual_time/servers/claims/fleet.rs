@@ -165,7 +165,7 @@ impl Fleet {
         self.file = current_cluster(&self.file).await.with_attachment(None);
     }
 
-    fn etcd(&self, number: u16) -> &Etcd {
+    pub(super) fn etcd(&self, number: u16) -> &Etcd {
         &self.etcds[usize::from(number) - 1]
     }
 
