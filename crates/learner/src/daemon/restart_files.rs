@@ -78,9 +78,9 @@ impl RestartFiles {
 
     pub(crate) fn scrub_target(&self) -> Option<ScrubTarget> {
         let verify = |file: &mut dyn Read, _| {
-            let mut bytes = Vec::new();
-            file.read_to_end(&mut bytes)?;
-            decode(&bytes).map(drop).ok_or(ErrorKind::InvalidData.into())
+            let mut content = Vec::new();
+            file.read_to_end(&mut content)?;
+            decode(&content).map(drop).ok_or(ErrorKind::InvalidData.into())
         };
         self.found.is_some().then(|| ScrubTarget { name: MEMBERS.into(), verify: Box::new(verify) })
     }
