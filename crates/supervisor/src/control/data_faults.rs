@@ -81,8 +81,8 @@ fn read_at<const N: usize>(path: &Path, offset: u64) -> Option<[u8; N]> {
 pub(super) struct Corruptions(Vec<Flip>);
 
 impl Corruptions {
-    /// Whether `node` has a flip that its report doesn't cover yet. The files alone don't show every
-    /// repair, because a journal can drop a segment without writing a new head.
+    /// Whether `node` has a flip that its report doesn't cover yet. The files alone don't show
+    /// every repair, because a journal can drop a segment without writing a new head.
     fn is_undetected(&self, node: NodeId, scrub: &ScrubReport) -> bool {
         let is_found = |flip: &Flip| flip.found_before.is_some_and(|before| scrub.found_total > before);
         self.0.iter().any(|flip| flip.node == node && flip.is_present() && !is_found(flip))
