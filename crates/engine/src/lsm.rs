@@ -20,13 +20,14 @@
 //! process stops and leaves a marker file, so that the next start refuses the store (S3). A corrupt
 //! value is never served.
 
+mod block_prefix;
 mod bulk_load;
 pub(crate) mod convert;
-mod empty_ranges;
 mod encoding;
 mod error;
 mod flush;
 mod foreign_files;
+mod gaps;
 mod internals;
 mod key_index;
 mod long_keys;

@@ -196,7 +196,20 @@ impl Leases {
 
     /// The keys of a lease from `first` on, in order.
     pub fn keys_of(&self, id: LeaseId, first: Bytes) -> impl Iterator<Item = &Bytes> + '_ {
-        self.attachments_of(id, first).filter(move |key| !self.is_pending_detach(key, id))
+        let mut keys = self.attachments_of(id, first);
+        std::iter::from_fn(move || {
+            loop {
+                let key = keys.next()?;
+                let Some(pending) = self.pending.iter().find(|pending| pending.covers(key, id)) else {
+                    return Some(key);
+                };
+
+                // Under a tombstone, only the keys that were attached again count.
+                let next = pending.reattached.get_next(key).or(pending.keys.end.as_ref())?;
+                keys = self.attachments_of(id, next.clone());
+            }
+        })
+        .fuse()
     }
 
     fn attachments_of(&self, id: LeaseId, first: Bytes) -> impl Iterator<Item = &Bytes> + '_ {

@@ -52,6 +52,8 @@ pub use lease::MAX_LEASES;
 pub use lease::{Lease, Leases};
 pub use memory::{MemoryDeltaBase, MemorySnapshot, MemoryStorage};
 pub use observer::{ApplyObserver, TxnResults};
+#[doc(hidden)]
+pub use range_delete::EmptyRanges;
 pub use range_delete::{FilteredSnapshot, RangeDeleteStorage};
 pub use snapshot::{
     BackupError, BackupReader, BackupWriter, Chunk, Cursor, DeltaBase, SnapshotDelta, SnapshotError,

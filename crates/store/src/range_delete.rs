@@ -11,6 +11,7 @@
 //! No outcome depends on that pace (S7). No state snapshot is taken meanwhile, so tombstones appear
 //! in no file and no message: after a crash, the command is applied again.
 
+mod empty_ranges;
 mod tombstone;
 
 use std::collections::VecDeque;
@@ -30,6 +31,7 @@ use crate::lease::Leases;
 use crate::observer::ApplyObserver;
 use crate::quota::Quota;
 use crate::storage::{Record, RecordRef, Snapshot, Storage};
+pub use empty_ranges::EmptyRanges;
 pub use tombstone::FilteredSnapshot;
 use tombstone::{RangeTombstone, hides_none, is_visible};
 
@@ -41,6 +43,9 @@ pub struct RangeDeleteStorage<S: Storage> {
     tombstones: Vec<Arc<RangeTombstone>>,
     /// The progress of each tombstone's collection, in the same order.
     collections: VecDeque<Collection<S>>,
+    /// Ranges without visible keys, in which the engine may still have hidden ones. The engine is
+    /// told about them when all tombstones are collected.
+    empty_ranges: EmptyRanges,
     /// The number of keys, including deleted ones that phase 1 has not finished counting.
     len: u64,
 }
@@ -60,7 +65,13 @@ struct Collection<S: Storage> {
 
 impl<S: Storage> RangeDeleteStorage<S> {
     pub(crate) fn new(engine: S) -> RangeDeleteStorage<S> {
-        RangeDeleteStorage { len: engine.len(), engine, tombstones: Vec::new(), collections: VecDeque::new() }
+        RangeDeleteStorage {
+            len: engine.len(),
+            engine,
+            tombstones: Vec::new(),
+            collections: VecDeque::new(),
+            empty_ranges: EmptyRanges::default(),
+        }
     }
 
     /// Unwraps the engine's storage.
@@ -92,6 +103,7 @@ impl<S: Storage> RangeDeleteStorage<S> {
         });
         if lease.is_none() {
             self.engine.abandon(&keys);
+            self.empty_ranges.add(keys.borrowed());
         }
         self.tombstones.push(Arc::new(RangeTombstone {
             keys: keys.clone(),
@@ -182,6 +194,9 @@ impl<S: Storage> RangeDeleteStorage<S> {
         self.collections.pop_front();
         if self.is_collected() {
             self.engine.swept(self.len);
+            for keys in std::mem::take(&mut self.empty_ranges).ranges() {
+                self.engine.emptied(keys.borrowed());
+            }
         }
     }
 }
@@ -216,6 +231,9 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
         value: &[u8],
         stamp: impl FnOnce(Option<RecordRef<'_>>) -> KeyMetadata,
     ) -> KeyMetadata {
+        if !self.is_collected() {
+            self.empty_ranges.fill(key);
+        }
         self.engine.put(key, value, |before| {
             let before = before.filter(|record| is_visible(&self.tombstones, key, record.stamp));
             self.len += u64::from(before.is_none());
@@ -230,7 +248,11 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
     }
 
     fn emptied(&mut self, keys: KeyRange<&[u8]>) {
-        self.engine.emptied(keys);
+        if self.is_collected() {
+            self.engine.emptied(keys);
+        } else {
+            self.empty_ranges.add(keys);
+        }
     }
 
     fn len(&self) -> u64 {
@@ -280,7 +302,12 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
     }
 
     fn snapshot(&self) -> Self::Snapshot {
-        FilteredSnapshot::new(self.engine.snapshot(), self.tombstones.clone(), self.len)
+        FilteredSnapshot::new(
+            self.engine.snapshot(),
+            self.tombstones.clone(),
+            self.empty_ranges.clone(),
+            self.len,
+        )
     }
 }
 

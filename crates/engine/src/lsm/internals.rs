@@ -8,6 +8,7 @@
 //! | `Table`, with `get`, `range`, `metadata`, `path`, `checksum`, `tombstone_count`, its sequence numbers; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
 //! | `Table::is_deleted` | Large files are removed on another thread. |
 //! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | Nothing else tells which key lies at an offset, or a table's size before compression. |
+//! | `Table::cache`, `FilterBlock`, `Header`, the format of data blocks | A small record is read [without the rest of its block](super::block_prefix). |
 //! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |
 //! | `get_version_history_lock`, `maintenance` | Older versions would keep merged tables. |
 //! | `PullDown` | It merges level 0 within itself. No other crate can write a strategy. |

@@ -35,6 +35,13 @@ impl Entry<'_> {
         }
     }
 
+    pub(super) fn is_tombstone(&self) -> bool {
+        match self {
+            Entry::Overlay(_, record) => record.is_none(),
+            Entry::Record(entry) | Entry::Index(entry) => entry.key.is_tombstone(),
+        }
+    }
+
     /// `None` for a tombstone. The index takes its values from `zeros`.
     pub(super) fn record<'a>(&'a self, zeros: &'a mut Vec<u8>) -> Result<Option<RecordRef<'a>>, EngineError> {
         match self {

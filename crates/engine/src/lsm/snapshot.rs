@@ -9,19 +9,28 @@ use bytes::Bytes;
 use synod_protocol::message::KeyRange;
 use synod_store::{Record, RecordRef, Snapshot};
 
-use super::empty_ranges::EmptyRanges;
+use super::encoding;
+use super::error::EngineError;
+use super::gaps::{SnapshotGaps, lowest_key};
 use super::merge::{Entry, MergeIterator};
 use super::overlay::Overlay;
 use super::span_counts::SpanCounts;
 use super::tables::Tables;
 use super::tree::Tree;
 
+/// The cost of a seek, expressed as bytes read. A scan steps over a smaller gap.
+const SEEK_BYTES: u64 = 4 << 10;
+/// Near large blocks, a slice looks up this many records before it reads whole blocks.
+const MAX_LOOKUPS: usize = 128;
+
+type Visitor<'a> = &'a mut dyn FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>;
+
 /// A [`DiskStorage`](crate::DiskStorage) at one moment. It pins the files of its tables.
 #[derive(Clone)]
 pub struct DiskSnapshot {
     tree: Tree,
     tables: Arc<Tables>,
-    empty_ranges: EmptyRanges,
+    gaps: SnapshotGaps,
     counts: SpanCounts,
     live: Overlay,
     frozen: Option<Overlay>,
@@ -34,7 +43,7 @@ impl DiskSnapshot {
     /// Pins the tree's current tables, and puts these overlays on top of them.
     pub(super) fn new(
         tree: &Tree,
-        empty_ranges: EmptyRanges,
+        gaps: SnapshotGaps,
         counts: SpanCounts,
         live: Overlay,
         frozen: Option<Overlay>,
@@ -43,7 +52,7 @@ impl DiskSnapshot {
         DiskSnapshot {
             tree: tree.clone(),
             tables: tree.tables(),
-            empty_ranges,
+            gaps,
             counts,
             live,
             frozen,
@@ -63,6 +72,107 @@ impl DiskSnapshot {
 
     fn record_of<'a>(&self, entry: &'a Entry<'_>, zeros: &'a mut Vec<u8>) -> Option<RecordRef<'a>> {
         entry.record(zeros).unwrap_or_else(|error| self.tree.fail_stop(error))
+    }
+
+    /// Reads all sources in order. It seeks past known [gaps](super::gaps), and reports new ones.
+    fn slice_by_merging(
+        &self,
+        first: Bound<&[u8]>,
+        end: Option<&[u8]>,
+        max_bytes: u64,
+        visit: Visitor<'_>,
+    ) -> Option<Bytes> {
+        let known = self.gaps.known();
+        let is_wanted = |key: &[u8]| end.is_none_or(|end| key < end);
+        let mut merged = self.merged(match known.containing(&lowest_key(first)) {
+            Some(gap) => Bound::Included(gap.end.as_deref().filter(|next| is_wanted(next))?),
+            None => first,
+        });
+
+        let mut last_record: Option<Entry<'_>> = None;
+        let mut zeros = Vec::new();
+        loop {
+            // Pass the tombstones before the next record.
+            let start_bytes = merged.read_bytes;
+            let mut last_tombstone: Option<Entry<'_>> = None;
+            let mut is_gap = false;
+            let next = loop {
+                let Some(entry) = merged.next().filter(|entry| is_wanted(entry.key())) else {
+                    break ControlFlow::Break(None);
+                };
+                let read_bytes = merged.read_bytes;
+                if read_bytes > max_bytes
+                    && let Some(last) = last_tombstone.as_ref().or(last_record.as_ref())
+                {
+                    break ControlFlow::Break(Some(Bytes::copy_from_slice(last.key())));
+                }
+                if !entry.is_tombstone() {
+                    break ControlFlow::Continue(entry);
+                }
+
+                let key = last_tombstone.insert(entry).key();
+                is_gap = read_bytes - start_bytes >= SEEK_BYTES;
+                if is_gap && let Some(gap) = known.containing(key) {
+                    let Some(next) = gap.end.as_deref().filter(|next| is_wanted(next)) else {
+                        break ControlFlow::Break(None);
+                    };
+                    merged = self.merged(Bound::Included(next));
+                    merged.read_bytes = read_bytes + SEEK_BYTES;
+                }
+            };
+
+            // The gap ends at its last tombstone, so that puts at a queue's tail don't split it.
+            if is_gap && let Some(last) = last_tombstone {
+                let from = last_record.as_ref().map_or(first, |entry| Bound::Excluded(entry.key()));
+                self.gaps.report(from, last.key());
+            }
+
+            let entry = match next {
+                ControlFlow::Continue(entry) => last_record.insert(entry),
+                ControlFlow::Break(passed) => return passed,
+            };
+            let record = self.record_of(entry, &mut zeros).expect("it is no tombstone");
+            visit(entry.key(), record).continue_value()?;
+        }
+    }
+
+    /// Takes the first keys from the index, and looks up their records. Merging would read ahead in
+    /// each run, and so load large values that are outdated or outside the range.
+    fn slice_by_lookups(
+        &self,
+        first: Bound<&[u8]>,
+        end: Option<&[u8]>,
+        max_bytes: u64,
+        visit: Visitor<'_>,
+    ) -> Option<Bytes> {
+        let mut lookups = 0;
+        let mut bytes = 0;
+        let mut last = None;
+        let mut is_full = false;
+        let index = self.clone().without_values();
+        let passed = index.slice_by_merging(first, end, max_bytes, &mut |key, indexed| {
+            bytes += (key.len() + indexed.value.len()) as u64;
+            is_full = bytes > max_bytes && lookups > 0;
+            if is_full {
+                return ControlFlow::Break(());
+            }
+
+            let Some(record) = self.get(key) else {
+                self.tree.fail_stop(EngineError::Damaged("a key of the index has no record".into()))
+            };
+            let flow = visit(key, RecordRef::of(&record));
+            last = flow.is_continue().then(|| Bytes::copy_from_slice(key));
+            lookups += 1;
+            if lookups == MAX_LOOKUPS { ControlFlow::Break(()) } else { flow }
+        });
+
+        if is_full {
+            last
+        } else if lookups == MAX_LOOKUPS {
+            self.slice_by_merging(Bound::Excluded(&last?), end, max_bytes - bytes, visit)
+        } else {
+            passed
+        }
     }
 
     /// The tree of the storage from which the snapshot was taken.
@@ -98,25 +208,11 @@ impl Snapshot for DiskSnapshot {
     where
         V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
     {
-        let mut merged = self.merged(first);
-        let mut last: Option<Entry<'_>> = None;
-        let mut zeros = Vec::new();
-        loop {
-            let entry = merged.next().filter(|entry| end.is_none_or(|end| entry.key() < end))?;
-            let read_bytes = merged.read_bytes;
-            if read_bytes > max_bytes
-                && let Some(last) = last
-            {
-                return Some(Bytes::copy_from_slice(last.key()));
-            }
-            if let Some(record) = self.record_of(&entry, &mut zeros) {
-                visit(entry.key(), record).continue_value()?;
-            } else if let Some(range) = self.empty_ranges.containing(entry.key()) {
-                merged = self.merged(Bound::Included(range.end.as_deref()?));
-                (merged.read_bytes, last) = (read_bytes, None);
-                continue;
-            }
-            last = Some(entry);
+        let can_look_up = !self.uses_index && self.tables.is_indexed();
+        if can_look_up && self.tables.has_large_blocks_near(&encoding::record_key(&lowest_key(first))) {
+            self.slice_by_lookups(first, end, max_bytes, &mut visit)
+        } else {
+            self.slice_by_merging(first, end, max_bytes, &mut visit)
         }
     }
 

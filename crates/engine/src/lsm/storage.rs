@@ -4,18 +4,18 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fmt;
+use std::ops::{Bound, ControlFlow};
 
-use bytes::Bytes;
 use synod_protocol::ClusterVersion;
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
-use synod_store::{Record, RecordRef, Storage};
+use synod_store::{Record, RecordRef, Snapshot, Storage};
 
-use super::empty_ranges::EmptyRanges;
 use super::encoding;
 use super::error::retry_read;
 use super::flush::Flusher;
+use super::gaps::Gaps;
 use super::options::Options;
 use super::overlay::Overlay;
 use super::owner::StoreFormat;
@@ -30,6 +30,8 @@ const MAX_PREFETCH_KEYS: Cap<usize> = Cap::size(256, 1..=4);
 const MIN_PREFETCH_KEYS: usize = 5;
 /// Prefetched values above this many bytes are not kept; they are read again, from the block cache.
 const MAX_PREFETCH_VALUE_BYTES: Cap<usize> = Cap::size(32 << 10, 1..=40);
+/// A probe for a [gap](super::gaps) reads at most this many bytes.
+const PROBE_BYTES: u64 = 512 << 10;
 
 /// What the tree has for some keys.
 type Prefetched = HashMap<Vec<u8>, Option<Record>>;
@@ -43,11 +45,8 @@ pub struct DiskStorage {
     frozen: Option<Overlay>,
     /// Records that the next slots will need. Cleared whenever an overlay is dropped.
     prefetched: RefCell<Prefetched>,
-    empty_ranges: EmptyRanges,
+    gaps: RefCell<Gaps>,
     counts: SpanCounts,
-    /// Whether records under a range tombstone remain. Tombstone collection must find them, even in
-    /// ranges that are cached as empty.
-    has_abandoned: bool,
     /// Bytes of the values that were deleted since the last checkpoint began.
     deleted_bytes: u64,
     /// Number of keys.
@@ -72,9 +71,8 @@ impl DiskStorage {
             live,
             frozen,
             prefetched: RefCell::default(),
-            empty_ranges: EmptyRanges::default(),
+            gaps: RefCell::default(),
             counts: SpanCounts::default(),
-            has_abandoned: false,
             deleted_bytes: 0,
             len,
             has_checkpoint,
@@ -139,6 +137,7 @@ impl DiskStorage {
     /// overlay stays in memory, and is tried again when it has twice the size.
     fn spill(&mut self) {
         self.prefetched.take();
+        self.gaps.get_mut().on_overlay_end(&self.live);
         match self.flusher().spill(&self.live) {
             Ok(()) => (self.live, self.spill_at_bytes) = (Overlay::default(), self.spill_bytes),
             // The learner stops when the storage is full, so the overlay can't grow much more.
@@ -191,19 +190,17 @@ impl Storage for DiskStorage {
         }
     }
 
-    fn emptied(&mut self, KeyRange { first, end }: KeyRange<&[u8]>) {
-        self.empty_ranges
-            .add(KeyRange { first: Bytes::copy_from_slice(first), end: end.map(Bytes::copy_from_slice) });
+    fn emptied(&mut self, keys: KeyRange<&[u8]>) {
+        self.gaps.get_mut().on_emptied(keys);
     }
 
     fn abandon(&mut self, keys: &KeyRange) {
         self.live.clear_range(keys.clone());
         self.counts = SpanCounts::default();
-        self.has_abandoned = true;
     }
 
     fn swept(&mut self, len: u64) {
-        (self.len, self.has_abandoned) = (len, false);
+        self.len = len;
     }
 
     fn put(
@@ -217,7 +214,7 @@ impl Storage for DiskStorage {
             self.len += 1;
             self.counts.adjust(key, 1, self.len);
         }
-        self.empty_ranges.fill(key);
+        self.gaps.get_mut().on_put(key);
         let stamp = stamp(before.as_ref().map(RecordRef::of));
         self.set(key, Some(RecordRef { stamp, value }.to_record()));
         stamp
@@ -231,6 +228,11 @@ impl Storage for DiskStorage {
             self.counts.adjust(key, -1, self.len);
             self.deleted_bytes += record.value.len() as u64;
             self.set(key, None);
+
+            if let Some(probe) = self.gaps.get_mut().on_delete(key) {
+                let keys = self.snapshot().without_values();
+                keys.slice(Bound::Included(&probe), None, PROBE_BYTES, |_, _| ControlFlow::Break(()));
+            }
         }
         before.is_some()
     }
@@ -278,14 +280,14 @@ impl Storage for DiskStorage {
     }
 
     fn snapshot(&self) -> DiskSnapshot {
-        let empty_ranges =
-            if self.has_abandoned { EmptyRanges::default() } else { self.empty_ranges.clone() };
+        let gaps = self.gaps.borrow_mut().snapshot(&self.live);
         let counts = self.counts.clone();
-        DiskSnapshot::new(&self.tree, empty_ranges, counts, self.live.clone(), self.frozen.clone(), self.len)
+        DiskSnapshot::new(&self.tree, gaps, counts, self.live.clone(), self.frozen.clone(), self.len)
     }
 
     fn freeze(&mut self) {
         self.deleted_bytes = 0;
+        self.gaps.get_mut().on_overlay_end(&self.live);
         let live = std::mem::take(&mut self.live);
         // If the last checkpoint found no space, its writes are still here. This one writes both.
         self.frozen.get_or_insert_default().absorb(live);

@@ -12,12 +12,15 @@ use std::sync::atomic::Ordering;
 use lsm_tree::{AbstractTree, AnyTree, SeqNo, UserKey, UserValue};
 use synod_store::Record;
 
-use super::encoding;
 use super::error::{EngineError, retry_read};
 use super::internals::{self, Filter, InternalValue, KeyRange, Table};
 use super::long_keys::{self, STEM_BYTES, Unpacker};
 use super::parallel_io::drop_in_background;
 use super::run_heap::RunHeap;
+use super::{block_prefix, encoding};
+
+/// If a table's blocks have this size on average, reads of small records avoid loading them.
+const LARGE_BLOCK_BYTES: u64 = 32 << 10;
 
 pub(super) struct Tables {
     /// The newest first. The tables of a run are in order, and share no keys.
@@ -33,18 +36,6 @@ pub(super) struct Tables {
 /// The tables of a run that may have `key` or later ones.
 fn from<'a>(run: &'a [Table], key: &[u8]) -> &'a [Table] {
     &run[run.partition_point(|table| table.metadata.key_range.max()[..] < *key)..]
-}
-
-/// The newest entry for `key` in these runs.
-fn newest(runs: &[Vec<Table>], key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
-    let hash = Filter::get_hash(key);
-    let nearest = runs.iter().filter_map(|run| from(run, key).first());
-    for table in nearest.filter(|table| table.metadata.key_range.contains_key(key)) {
-        if let Some(entry) = table.get(key, SeqNo::MAX, hash)? {
-            return Ok(Some(entry));
-        }
-    }
-    Ok(None)
 }
 
 impl Tables {
@@ -94,9 +85,26 @@ impl Tables {
         self.runs.iter().enumerate().flat_map(|(number, run)| run.iter().map(move |table| (number, table)))
     }
 
+    /// The newest entry for `key` in these runs.
+    fn newest(&self, runs: &[Vec<Table>], key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
+        let hash = Filter::get_hash(key);
+        let nearest = runs.iter().filter_map(|run| from(run, key).first());
+        for table in nearest.filter(|table| table.metadata.key_range.contains_key(key)) {
+            if self.has_large_blocks(table)
+                && let Some(entry) = block_prefix::get(table, key, hash)
+            {
+                return Ok(Some(entry));
+            }
+            if let Some(entry) = table.get(key, SeqNo::MAX, hash)? {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
+
     /// Whether a run that is newer than this one has a record or a tombstone for `key`.
     pub(super) fn has_newer(&self, key: &[u8], run: usize) -> lsm_tree::Result<bool> {
-        Ok(newest(&self.runs[..run], key)?.is_some())
+        Ok(self.newest(&self.runs[..run], key)?.is_some())
     }
 
     /// The size of one of them before compression.
@@ -106,9 +114,24 @@ impl Tables {
 
     /// About how many bytes a scan holds at once: a block of each run.
     pub(super) fn scan_bytes(&self) -> u64 {
-        let block_bytes =
-            |table: &Table| self.uncompressed_bytes(table) / table.metadata.data_block_count.max(1);
-        self.runs.iter().filter_map(|run| run.iter().map(block_bytes).max()).sum()
+        self.runs.iter().filter_map(|run| run.iter().map(|table| self.block_bytes(table)).max()).sum()
+    }
+
+    /// The average size of a table's blocks before compression.
+    fn block_bytes(&self, table: &Table) -> u64 {
+        self.uncompressed_bytes(table) / table.metadata.data_block_count.max(1)
+    }
+
+    fn has_large_blocks(&self, table: &Table) -> bool {
+        self.block_bytes(table) >= LARGE_BLOCK_BYTES
+    }
+
+    /// Whether a short scan from `key` on may load large blocks. It may reach a second table.
+    pub(super) fn has_large_blocks_near(&self, key: &[u8]) -> bool {
+        self.runs
+            .iter()
+            .flat_map(|run| from(run, key).iter().take(2))
+            .any(|table| self.has_large_blocks(table))
     }
 
     /// The median length of the users' keys at which tables begin and end.
@@ -134,7 +157,7 @@ impl Tables {
 
     /// The tree's own entry for `key`, which may be a bucket.
     pub(super) fn stored(&self, key: &[u8]) -> lsm_tree::Result<Option<UserValue>> {
-        Ok(newest(&self.runs, key)?.filter(|entry| !entry.key.is_tombstone()).map(|entry| entry.value))
+        Ok(self.newest(&self.runs, key)?.filter(|entry| !entry.key.is_tombstone()).map(|entry| entry.value))
     }
 
     /// Reads and decodes the record of a user's key. Retries transient I/O errors.

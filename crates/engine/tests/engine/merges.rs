@@ -3,7 +3,7 @@
 mod interrupted;
 mod loads;
 pub(crate) mod read;
-mod store;
+pub(crate) mod store;
 mod written;
 
 use std::fs;

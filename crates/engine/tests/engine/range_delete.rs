@@ -270,3 +270,47 @@ fn s7_no_pace_of_tombstone_collection_shows_in_keys_leases_or_the_history() {
         std::fs::remove_dir_all(folder).unwrap();
     }
 }
+
+#[test]
+fn scans_seek_past_a_range_tombstone_during_and_after_its_collection() {
+    fn check<S: Storage>(machine: StateMachine<S>) {
+        let put = |number| Action::Put { key: key(number), value: Bytes::new(), lease: Some(lease()) };
+        let steps =
+            (0..3_000).map(put).chain([Action::Delete(KeyRange::range(key(1), key(2_999))), put(1_500)]);
+        let txns = steps.map(|step| Operation::Txn { body: Txn::new().then(step).encode() });
+        let grant = Operation::Grant { lease: lease(), ttl_ms: 9_000 };
+
+        let session = SessionId { slot: Slot::FIRST, position: 1 };
+        let mut batch = BatchBuilder::default();
+        batch.push(&Command::Open { nonce: 1 });
+        for (operation, sequence) in [grant].into_iter().chain(txns).zip(1..) {
+            batch.push(&Command::Call(Call {
+                session,
+                sequence,
+                lowest: sequence,
+                operation: operation.borrowed(),
+            }));
+        }
+        let mut replica = Replica::new(machine);
+        replica.apply(&batch.finish().0, BatchVersion::V2);
+
+        // This scan finds the keys that were deleted before the tombstone was added.
+        records(&replica.machine);
+        for is_collected in [false, true] {
+            assert_eq!(replica.machine.storage().is_collected(), is_collected);
+            let mut found = Vec::new();
+            replica.machine.storage().slice(Bound::Unbounded, None, 30_000, |key, _| {
+                found.push(Bytes::copy_from_slice(key));
+                ControlFlow::Continue(())
+            });
+            assert_eq!(found, [0, 1_500, 2_999].map(key), "one slice is enough");
+            assert!(replica.machine.leases().keys_of(lease(), Bytes::new()).eq(&found));
+            replica.collect(99);
+        }
+    }
+
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("seeking-{}", std::process::id()));
+    check(StateMachine::new(Limits::default(), MemoryStorage::default()));
+    check(open(&folder, Limits::default(), Options::default()).unwrap());
+    std::fs::remove_dir_all(folder).unwrap();
+}

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use synod_engine::{DiskSnapshot, DiskStorage, Options, open};
-use synod_protocol::Revision;
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::KeyRange;
+use synod_protocol::{ClusterVersion, Revision};
 use synod_store::{Snapshot, Storage};
 
+use crate::merges::store::{Content, Store, folder};
 use crate::support::{LIMITS, Random, seeds};
 
 /// Tables of about 64 keys. Without a checkpoint, `relieve` writes and merges them.
@@ -161,4 +162,67 @@ fn tiny_batches_rewrite_no_large_table_and_leave_few_files() {
         large.iter().all(|table| now.contains(table)) && now.len() <= large.len() + 4,
         "{large:?}, then {now:?}"
     );
+}
+
+/// Deletes keys without a merge, so that the tables have their records and their tombstones.
+#[test]
+fn only_the_first_scan_after_a_restart_steps_over_tombstones() {
+    let mut store = Store::open(&folder("gaps"), Options::default(), ClusterVersion::V6);
+    (0..2_000).for_each(|key| store.put(key, Content::Random, 10));
+    store.save();
+    (1..1_999).for_each(|key| store.delete(key));
+    store.save();
+    let mut store = store.reopen();
+
+    let is_one_slice = |keys: DiskSnapshot| {
+        keys.slice(Bound::Unbounded, None, 20_000, |_, _| ControlFlow::Continue(())).is_none()
+    };
+    assert!(!is_one_slice(store.keys()), "a merge has removed the tombstones");
+    store.state();
+    store.put(1_000, Content::Random, 10);
+    store.save();
+    assert!(is_one_slice(store.keys()) && is_one_slice(store.keys().without_values()));
+    store.remove();
+}
+
+#[test]
+fn s7_a_gap_in_an_older_snapshot_serves_later_scans_and_hides_no_newer_key() {
+    let mut both = Both::filled("gap-of-older");
+    both.delete(1..2_000, false);
+    let [early, late] = [(); 2].map(|()| both.disk.snapshot());
+    let then = both.model.clone();
+    both.put(700, 1);
+
+    let first = slices(&early, &then);
+    assert!(slices(&early, &then) < first / 2);
+    assert!(slices(&both.disk.snapshot(), &both.model) < first / 2);
+
+    // The new key leaves the overlay before the other snapshot finds the gap.
+    both.disk.relieve();
+    slices(&late, &then);
+    slices(&both.disk.snapshot(), &both.model);
+
+    // The same through a checkpoint.
+    both.delete(2_000..2_200, false);
+    let older = both.disk.snapshot();
+    let then = both.model.clone();
+    both.put(2_100, 1);
+    both.disk.freeze();
+    slices(&older, &then);
+    slices(&both.disk.snapshot(), &both.model);
+}
+
+#[test]
+fn the_first_scan_of_a_queue_costs_the_same_after_ten_times_the_jobs() {
+    let [few, many] = [3_000, 30_000].map(|jobs| {
+        let folder = folder(&format!("queue-{jobs}"));
+        let disk = open(&folder, LIMITS, OPTIONS).unwrap().into_storage();
+        let mut both = Both { folder, disk, model: BTreeMap::new() };
+        for job in 0..jobs {
+            both.put(job + 10, 0);
+            both.delete(job..job + 1, false);
+        }
+        slices(&both.disk.snapshot(), &both.model)
+    });
+    assert!(many <= 2 * few, "{few} slices, then {many}");
 }

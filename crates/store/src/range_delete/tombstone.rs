@@ -9,12 +9,15 @@ use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::KeyRange;
 use synod_protocol::{LeaseId, Revision};
 
+use super::empty_ranges::EmptyRanges;
 use crate::lease::Leases;
 use crate::storage::{Record, RecordRef, Snapshot};
 
 /// The fixed cost of scanning one key, and of looking one up, expressed as bytes read.
 const KEY_BYTES: usize = 256;
 const LOOKUP_BYTES: usize = 2 << 10;
+/// A seek costs about as much as stepping over this many hidden keys.
+const SEEK_KEYS: u64 = 32;
 
 /// Hides the records that one step of a command has removed.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -95,6 +98,7 @@ fn stop_if(is_enough: bool, key: &[u8], last: &mut Option<Bytes>) -> ControlFlow
 pub struct FilteredSnapshot<T> {
     inner: T,
     tombstones: Vec<Arc<RangeTombstone>>,
+    empty_ranges: EmptyRanges,
     len: u64,
 }
 
@@ -110,15 +114,31 @@ impl<T: Snapshot> Snapshot for FilteredSnapshot<T> {
     where
         V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
     {
-        let (mut hidden_bytes, mut last) = (0, None);
-        let stopped_at = self.inner.slice(first, end, max_bytes, |key, record| {
-            if is_visible(&self.tombstones, key, record.stamp) {
-                return visit(key, record);
-            }
-            hidden_bytes += (KEY_BYTES / 8 + key.len()) as u64;
-            stop_if(hidden_bytes > max_bytes, key, &mut last)
-        });
-        stopped_at.or(last)
+        let mut from = first;
+        let mut hidden_bytes = 0;
+        loop {
+            let mut hidden_in_a_row = 0;
+            let mut empty = None;
+            let mut last = None;
+            let stopped_at = self.inner.slice(from, end, max_bytes, |key, record| {
+                if is_visible(&self.tombstones, key, record.stamp) {
+                    hidden_in_a_row = 0;
+                    return visit(key, record);
+                }
+
+                hidden_in_a_row += 1;
+                hidden_bytes += (KEY_BYTES / 8 + key.len()) as u64;
+                stop_if(hidden_bytes > max_bytes, key, &mut last)?;
+                if hidden_in_a_row % SEEK_KEYS == 0 {
+                    empty = self.empty_ranges.containing(key);
+                }
+                if empty.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+
+            let Some(empty) = empty else { return stopped_at.or(last) };
+            from = Bound::Included(empty.end.as_deref().filter(|next| end.is_none_or(|end| *next < end))?);
+            hidden_bytes += LOOKUP_BYTES as u64;
+        }
     }
 
     fn without_values(self) -> Self {
@@ -154,8 +174,13 @@ impl<T: Snapshot> Snapshot for FilteredSnapshot<T> {
 }
 
 impl<T: Clone> FilteredSnapshot<T> {
-    pub(super) fn new(inner: T, tombstones: Vec<Arc<RangeTombstone>>, len: u64) -> Self {
-        FilteredSnapshot { inner, tombstones, len }
+    pub(super) fn new(
+        inner: T,
+        tombstones: Vec<Arc<RangeTombstone>>,
+        empty_ranges: EmptyRanges,
+        len: u64,
+    ) -> Self {
+        FilteredSnapshot { inner, tombstones, empty_ranges, len }
     }
 
     /// The engine's own snapshot. All tombstones must have been collected.

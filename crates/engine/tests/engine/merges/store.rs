@@ -9,7 +9,7 @@ use lsm_tree::coding::Decode;
 use lsm_tree::table::block::Header;
 use synod_engine::checkpoint_files::{self, CheckpointFiles};
 use synod_engine::lsm::{OpenedDataDir, open_stores};
-use synod_engine::{CheckpointStep, CheckpointWriter, Options};
+use synod_engine::{CheckpointStep, CheckpointWriter, DiskSnapshot, DiskStorage, Options};
 use synod_journal::Directory;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchBuilder, BatchHeader, Call, Command, KeyMetadata, Operation, SessionId};
@@ -22,17 +22,17 @@ pub(super) const SMALL: Options =
     Options { cache_bytes: 1 << 20, spill_bytes: 1 << 30, most_overlay_bytes: 1 << 18 };
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Content {
+pub(crate) enum Content {
     Random,
     /// It shrinks to about half, as Kubernetes' objects do.
     Json,
 }
 
-pub(super) fn folder(name: &str) -> PathBuf {
+pub(crate) fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("merges-{name}-{}", std::process::id()))
 }
 
-pub(super) struct Store {
+pub(crate) struct Store {
     folder: PathBuf,
     options: Options,
     version: ClusterVersion,
@@ -40,7 +40,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn open(folder: &Path, options: Options, version: ClusterVersion) -> Store {
+    pub(crate) fn open(folder: &Path, options: Options, version: ClusterVersion) -> Store {
         let opened =
             open_stores(Directory::open(folder).unwrap(), LearnerId(1), Limits::default(), options).unwrap();
         assert_eq!(opened.set_aside, None, "I10: the state is lost");
@@ -75,12 +75,12 @@ impl Store {
         Store::open(folder, self.options, self.version)
     }
 
-    pub(super) fn reopen(self) -> Store {
+    pub(crate) fn reopen(self) -> Store {
         drop(self.opened);
         Store::open(&self.folder, self.options, self.version)
     }
 
-    pub(super) fn remove(self) {
+    pub(crate) fn remove(self) {
         drop(self.opened);
         // Merged tables may vanish meanwhile.
         let _ = fs::remove_dir_all(self.folder);
@@ -134,7 +134,7 @@ impl Store {
         machine.checkpoint_done();
     }
 
-    pub(super) fn put(&mut self, key: u64, content: Content, bytes: usize) {
+    pub(crate) fn put(&mut self, key: u64, content: Content, bytes: usize) {
         let mut value = Vec::with_capacity(bytes + 100);
         while value.len() < bytes {
             let number = xxh3_64_with_seed(&value.len().to_le_bytes(), self.opened.machine.applied().0);
@@ -148,7 +148,7 @@ impl Store {
         self.set(key, Some(&value[..bytes]));
     }
 
-    pub(super) fn delete(&mut self, key: u64) {
+    pub(crate) fn delete(&mut self, key: u64) {
         self.set(key, None);
     }
 
@@ -158,7 +158,7 @@ impl Store {
     }
 
     /// Writes a checkpoint, and merges nothing.
-    pub(super) fn save(&mut self) {
+    pub(crate) fn save(&mut self) {
         self.save_around(|_| {});
     }
 
@@ -192,7 +192,11 @@ impl Store {
         move || snapshot.chunk(&Cursor::start(), u64::MAX).bytes
     }
 
-    pub(super) fn state(&self) -> Bytes {
+    pub(crate) fn keys(&self) -> DiskSnapshot {
+        DiskStorage::snapshot(self.opened.machine.storage())
+    }
+
+    pub(crate) fn state(&self) -> Bytes {
         self.pin()()
     }
 

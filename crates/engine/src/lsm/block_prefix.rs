@@ -1,0 +1,149 @@
+//! Reads a small record without the large value that shares its block.
+//!
+//! The tree ends a block after the record that fills it, and can't be told to end one earlier. So
+//! a large value is always the last record of its block, and all others lie in the first few
+//! kilobytes. This module reads and caches only that prefix.
+//!
+//! A prefix can't be compared with the block's checksum. So only a record whose own checksum
+//! matches its key and value is returned (S3). In every other case, including errors, the caller
+//! reads the whole block. It relies on the tree's [internals](super::internals).
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+use lsm_tree::coding::Decode;
+use lsm_tree::table::block::Header;
+use lsm_tree::table::block::decoder::ParsedItem;
+use lsm_tree::table::filter::block::FilterBlock;
+use lsm_tree::table::{Block, BlockHandle, GlobalTableId, IndexBlock, KeyedBlockHandle};
+use lsm_tree::{CompressionType, SeqNo, ValueType};
+
+use super::encoding;
+use super::internals::{self, InternalValue, Table};
+
+/// Enough for a block of the usual size, with the headers of its entries.
+const PREFIX_BYTES: usize = 6 << 10;
+/// One of this many entries has its whole key. The following ones share a prefix with it.
+const RESTART_INTERVAL: usize = 16;
+
+/// The record of `key`, if it lies in the prefix of its block. `None` proves nothing.
+pub(super) fn get(table: &Table, key: &[u8], hash: u64) -> Option<InternalValue> {
+    let user_key = key.strip_prefix(encoding::RECORDS)?;
+    let filter = seek(table, table.regions.filter_tli?, key)?.into_inner();
+    if !FilterBlock::new(whole_block(table, filter)?).maybe_contains_hash(hash).ok()? {
+        return None;
+    }
+
+    let mut block = seek(table, table.regions.tli, key)?;
+    if table.regions.index.is_some() {
+        block = seek(table, block.into_inner(), key)?;
+    }
+    if block.end_key()[..] == *key {
+        return None;
+    }
+
+    let handle = block.into_inner();
+    let prefix = cached(table, handle, |file| read_prefix(file, handle, internals::is_compressed(table)))?;
+    let value = find(&prefix.data, key)?;
+    encoding::borrow(user_key, value).ok()?;
+    Some(InternalValue::from_components(key, value, 0, ValueType::Value))
+}
+
+/// The entry of an index block that leads to `key`.
+fn seek(table: &Table, index: BlockHandle, key: &[u8]) -> Option<KeyedBlockHandle> {
+    let index = IndexBlock::new(whole_block(table, index)?);
+    let mut entries = index.iter();
+    entries.seek(key, SeqNo::MAX);
+    Some(entries.next()?.materialize(index.as_slice()))
+}
+
+fn whole_block(table: &Table, handle: BlockHandle) -> Option<Block> {
+    cached(table, handle, |file| Block::from_file(file, handle, CompressionType::None).ok())
+}
+
+/// Uses the tree's cache under another tree id, so that the tree never takes a prefix for a block.
+fn cached(table: &Table, handle: BlockHandle, read: impl FnOnce(&File) -> Option<Block>) -> Option<Block> {
+    let id = GlobalTableId::from((u64::MAX, table.id()));
+    table.cache.get_block(id, handle.offset()).or_else(|| {
+        let block = read(&File::open(&*table.path).ok()?)?;
+        table.cache.insert_block(id, handle.offset(), block.clone());
+        Some(block)
+    })
+}
+
+fn read_prefix(file: &File, handle: BlockHandle, is_compressed: bool) -> Option<Block> {
+    // LZ4 puts the length of literals before them, and needs a byte for every 255.
+    let size = handle.size() as usize;
+    let mut stored = vec![0; size.min(PREFIX_BYTES + size / 255)];
+    file.read_exact_at(&mut stored, handle.offset().0).ok()?;
+
+    let mut rest = &stored[..];
+    let header = Header::decode_from(&mut rest).ok()?;
+    let mut data = Vec::new();
+    if is_compressed {
+        while data.len() < PREFIX_BYTES && decompress_sequence(&mut rest, &mut data).is_some() {}
+    } else {
+        data.extend_from_slice(rest);
+    }
+    data.truncate(PREFIX_BYTES);
+
+    // The cache weighs a block by this length.
+    Some(Block { header: Header { uncompressed_length: data.len() as u32, ..header }, data: data.into() })
+}
+
+/// Decodes one sequence of LZ4's block format, as far as the input and the prefix reach. `lz4_flex`
+/// has no equivalent of `LZ4_decompress_safe_partial`.
+fn decompress_sequence(input: &mut &[u8], output: &mut Vec<u8>) -> Option<()> {
+    let token = *input.split_off_first()?;
+    let literals = lz4_length(token >> 4, input).min(input.len());
+    output.extend_from_slice(input.split_off(..literals)?);
+
+    let distance = u16::from_le_bytes(input.split_off(..2)?.try_into().ok()?);
+    let from = output.len().checked_sub(distance.into())?;
+    let length = (4 + lz4_length(token & 15, input)).min(PREFIX_BYTES);
+    for at in from..from + length {
+        output.push(*output.get(at)?);
+    }
+    Some(())
+}
+
+fn lz4_length(nibble: u8, input: &mut &[u8]) -> usize {
+    let mut length = usize::from(nibble);
+    let mut continues = nibble == 15;
+    while continues && let Some(&byte) = input.split_off_first() {
+        length += usize::from(byte);
+        continues = byte == u8::MAX;
+    }
+    length
+}
+
+/// The value of the first entry for `key` in the beginning of a data block.
+fn find<'a>(mut data: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
+    let mut base: &[u8] = &[];
+    for is_restart in (0..RESTART_INTERVAL).map(|number| number == 0).cycle() {
+        let kind = ValueType::try_from(*data.split_off_first()?).ok()?;
+        let _seqno = varint(&mut data)?;
+        let shared = if is_restart { &[][..] } else { base.get(..varint(&mut data)?)? };
+        let rest = length_prefixed(&mut data)?;
+        let value = if kind == ValueType::Value { Some(length_prefixed(&mut data)?) } else { None };
+
+        if key.strip_prefix(shared) == Some(rest) {
+            return value;
+        }
+        if is_restart {
+            base = rest;
+        }
+    }
+    None
+}
+
+fn length_prefixed<'a>(data: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = varint(data)?;
+    data.split_off(..length)
+}
+
+fn varint(data: &mut &[u8]) -> Option<usize> {
+    let last = data.iter().position(|byte| *byte < 0x80)?;
+    let bytes = data.split_off(..=last)?;
+    Some(bytes.iter().rev().fold(0, |number, byte| (number << 7) | usize::from(byte & 0x7f)))
+}

@@ -1,0 +1,115 @@
+//! Remembers gaps: ranges that contain only tombstones, which stay until a merge reaches the last
+//! level. One scan steps over them, and later scans seek past them.
+//!
+//! Gaps describe keys and not tables, so they outlast checkpoints and merges. After a restart, the
+//! first scan finds them again.
+//!
+//! A scan reads a snapshot, so keys may have been put into a gap before the scan reports it. Those
+//! keys are all in the live overlay, because the storage only takes reports from snapshots that
+//! were taken since that overlay began.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex};
+
+use synod_protocol::message::KeyRange;
+use synod_store::EmptyRanges;
+
+use super::overlay::Overlay;
+use crate::integrity::lock;
+
+/// One of this many deleted keys is probed for a gap.
+const DELETES_PER_PROBE: u64 = 256;
+/// This many probes wait, so that a key's neighbors are deleted too when its turn comes.
+const WAITING_PROBES: usize = 8;
+
+/// The gaps of a storage.
+#[derive(Default)]
+pub(super) struct Gaps {
+    known: EmptyRanges,
+    /// What scans have found, before it is compared with the live overlay.
+    reported: Arc<Mutex<EmptyRanges>>,
+    deletes: u64,
+    probes: VecDeque<Vec<u8>>,
+}
+
+/// The gaps of a snapshot and its clones.
+#[derive(Clone)]
+pub(super) struct SnapshotGaps {
+    known: Arc<Mutex<EmptyRanges>>,
+    reported: Arc<Mutex<EmptyRanges>>,
+}
+
+impl Gaps {
+    pub(super) fn on_emptied(&mut self, keys: KeyRange<&[u8]>) {
+        self.known.add(keys);
+    }
+
+    pub(super) fn on_put(&mut self, key: &[u8]) {
+        self.known.fill(key);
+    }
+
+    /// Sometimes returns a key from which the caller should scan a little. Then even the first list
+    /// is fast after many adjacent keys were deleted one by one.
+    pub(super) fn on_delete(&mut self, key: &[u8]) -> Option<Vec<u8>> {
+        self.deletes += 1;
+        if self.deletes.is_multiple_of(DELETES_PER_PROBE) {
+            self.probes.push_back(key.to_vec());
+        }
+        if self.probes.len() > WAITING_PROBES { self.probes.pop_front() } else { None }
+    }
+
+    /// Must be called before the `live` overlay is replaced.
+    pub(super) fn on_overlay_end(&mut self, live: &Overlay) {
+        self.accept_reports(live);
+        self.reported = Arc::default();
+    }
+
+    pub(super) fn snapshot(&mut self, live: &Overlay) -> SnapshotGaps {
+        self.accept_reports(live);
+        SnapshotGaps { known: Arc::new(self.known.clone().into()), reported: Arc::clone(&self.reported) }
+    }
+
+    fn accept_reports(&mut self, live: &Overlay) {
+        let reported = std::mem::take(&mut *lock(&self.reported));
+        for gap in reported.ranges() {
+            let before = self.known.clone();
+            self.known.add(gap.borrowed());
+
+            // A gap usually extends a known one, whose tombstones must not be read again.
+            let mut entries = live.from(Bound::Included(&gap.first));
+            while let Some((key, record)) = entries.next().filter(|(key, _)| gap.contains(key)) {
+                if record.is_some() {
+                    self.known.fill(key);
+                } else if let Some(known) = before.containing(key) {
+                    let Some(end) = &known.end else { break };
+                    entries = live.from(Bound::Included(end));
+                }
+            }
+        }
+    }
+}
+
+impl SnapshotGaps {
+    pub(super) fn known(&self) -> EmptyRanges {
+        lock(&self.known).clone()
+    }
+
+    /// Records that the snapshot has no key from `first` up to and including `last`.
+    pub(super) fn report(&self, first: Bound<&[u8]>, last: &[u8]) {
+        let first = lowest_key(first);
+        let end = lowest_key(Bound::Excluded(last));
+        for ranges in [&self.known, &self.reported] {
+            lock(ranges).add(KeyRange { first: &first[..], end: Some(&end[..]) });
+        }
+    }
+}
+
+/// The lowest key that a lower bound admits.
+pub(super) fn lowest_key(first: Bound<&[u8]>) -> Vec<u8> {
+    match first {
+        Bound::Included(key) => key.to_vec(),
+        Bound::Excluded(key) => [key, &[0]].concat(),
+        Bound::Unbounded => Vec::new(),
+    }
+}
