@@ -15,8 +15,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(folder.join("api.bin"), files.encode_to_vec())?;
     // The generated structs are public, and programs list all their fields, so a struct can't gain
     // one. The gateway decodes these requests into the structs of `src/authentication/password.rs`.
+    // It appends the quota to the encoded status.
     for message in files.file.iter_mut().flat_map(|file| &mut file.message_type) {
-        message.field.retain(|field| field.name() != "hashedPassword");
+        message.field.retain(|field| !matches!(field.name(), "hashedPassword" | "dbSizeQuota"));
     }
     // Downgrade is refused unread, so its messages need no public types.
     for file in &mut files.file {

@@ -42,6 +42,12 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The disk of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} has less room left than its data takes"
+      - alert: SynodClusterFull
+        expr: max by (job) (synod_learner_quota_used_bytes / (synod_learner_quota_bytes > 0)) > 0.9
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.job }} has used over 90% of its storage quota: `synod du` shows what fills it"
       - alert: SynodCorruption
         expr: synod_corrupt == 1
         for: 2m

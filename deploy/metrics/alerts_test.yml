@@ -191,3 +191,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: synod, instance: s3, node: p3, peer: a1 }
             exp_annotations: { summary: "a1 answers p3 at s3 late or not at all: their link is slow, or a1 hangs" }
+
+  - name: one cluster fills its quota, and another has none
+    interval: 15s
+    input_series:
+      - { series: 'synod_learner_quota_bytes{job="synod", instance="l1"}', values: "100x20" }
+      - { series: 'synod_learner_quota_used_bytes{job="synod", instance="l1"}', values: "80x10 95x9" }
+      - { series: 'synod_learner_quota_bytes{job="other", instance="l1"}', values: "0x20" }
+      - { series: 'synod_learner_quota_used_bytes{job="other", instance="l1"}', values: "0x20" }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: SynodClusterFull, exp_alerts: [] }
+      - eval_time: 4m
+        alertname: SynodClusterFull
+        exp_alerts:
+          - exp_labels: { severity: page, job: synod }
+            exp_annotations: { summary: "synod has used over 90% of its storage quota: `synod du` shows what fills it" }

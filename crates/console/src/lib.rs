@@ -5,6 +5,7 @@
 //! does. The program ends at once, or first cleans up if it listens to [`Shutdown`]. A message that
 //! nobody reads is dropped. Log lines have colours only on a terminal.
 
+mod audit_format;
 pub mod cluster;
 mod cluster_source;
 mod compat;
@@ -20,6 +21,8 @@ pub mod memory;
 mod metrics;
 #[cfg(unix)]
 mod notify;
+#[doc(hidden)]
+pub mod request_log;
 mod shutdown;
 
 use std::error::Error;

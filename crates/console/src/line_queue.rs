@@ -1,5 +1,8 @@
 //! A bounded queue between a program and the thread that writes its messages. A reader that is slow
 //! or gone costs lines, but never stops the program.
+//!
+//! Lines about requests come at the rate of the clients. They have their own space and a lower
+//! priority, so they neither displace nor delay a warning.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -7,6 +10,8 @@ use std::time::Duration;
 
 /// Maximum size of a queue, in bytes.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
+/// The space for lines about requests, which holds the audit lines of a large transaction.
+const MAX_REQUEST_BYTES: usize = 8 << 20;
 /// How long a write may take before its reader counts as blocked.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -21,12 +26,24 @@ struct State {
     bytes: usize,
     /// Lines dropped since the last report of dropped lines.
     lost: u64,
+    /// Lines dropped and reported.
+    reported: u64,
+    request_lines: VecDeque<Vec<u8>>,
+    /// Like `bytes`, for the lines about requests.
+    request_bytes: usize,
 }
 
 impl LineQueue {
     pub(crate) const fn new() -> LineQueue {
         LineQueue {
-            state: Mutex::new(State { lines: VecDeque::new(), bytes: 0, lost: 0 }),
+            state: Mutex::new(State {
+                lines: VecDeque::new(),
+                bytes: 0,
+                lost: 0,
+                reported: 0,
+                request_lines: VecDeque::new(),
+                request_bytes: 0,
+            }),
             changed: Condvar::new(),
         }
     }
@@ -43,6 +60,28 @@ impl LineQueue {
         }
     }
 
+    /// The same for a line about a request.
+    pub(crate) fn push_request(&self, line: &[u8]) {
+        let mut state = self.state();
+        if state.request_bytes >= MAX_REQUEST_BYTES {
+            state.lost += 1;
+            return;
+        }
+
+        // Waking the writer takes a system call, which a busy writer doesn't need.
+        if state.request_bytes == 0 {
+            self.changed.notify_all();
+        }
+        state.request_bytes += line.len();
+        state.request_lines.push_back(line.into());
+    }
+
+    /// The number of lines dropped so far.
+    pub(crate) fn dropped(&self) -> u64 {
+        let state = self.state();
+        state.reported + state.lost
+    }
+
     /// Also waits for the write unless the reader is behind. This keeps the line in order with
     /// other output to the same terminal.
     pub(crate) fn push_in_order(&self, line: &[u8]) {
@@ -55,24 +94,42 @@ impl LineQueue {
 
     /// Waits until all lines are written, at most for `timeout`.
     pub(crate) fn flush(&self, timeout: Duration) {
-        drop(self.changed.wait_timeout_while(self.state(), timeout, |state| state.bytes > 0));
+        drop(
+            self.changed
+                .wait_timeout_while(self.state(), timeout, |state| state.bytes + state.request_bytes > 0),
+        );
     }
 
     /// Passes each line to `write`, which returns whether it succeeded. Once writes work again,
     /// `report_loss` gets the number of dropped lines. It never returns.
     pub(crate) fn drain(&self, mut write: impl FnMut(&[u8]) -> bool, report_loss: impl Fn(u64)) {
         loop {
-            let waiting = self.changed.wait_while(self.state(), |state| state.lines.is_empty());
-            let line = waiting.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
+            let waiting = self
+                .changed
+                .wait_while(self.state(), |state| state.lines.is_empty() && state.request_lines.is_empty());
+            let mut state = waiting.unwrap_or_else(PoisonError::into_inner);
+            let is_request = state.lines.is_empty();
+            let line =
+                state.lines.pop_front().or_else(|| state.request_lines.pop_front()).unwrap_or_default();
+            drop(state);
             let is_written = write(&line);
 
             let mut state = self.state();
-            state.bytes -= line.len();
+            if is_request {
+                state.request_bytes -= line.len();
+            } else {
+                state.bytes -= line.len();
+            }
             state.lost += u64::from(!is_written);
-            self.changed.notify_all();
+            if state.bytes + state.request_bytes == 0 {
+                self.changed.notify_all();
+            }
 
-            if is_written && state.lost > 0 && state.bytes < MAX_QUEUED_BYTES / 2 {
+            let has_recovered =
+                state.bytes < MAX_QUEUED_BYTES / 2 && state.request_bytes < MAX_REQUEST_BYTES / 2;
+            if is_written && state.lost > 0 && has_recovered {
                 let lines = std::mem::take(&mut state.lost);
+                state.reported += lines;
                 drop(state);
                 report_loss(lines);
             }
@@ -82,4 +139,21 @@ impl LineQueue {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+#[test]
+fn request_lines_in_a_blocked_log_are_dropped_and_counted_but_displace_no_warning() {
+    static QUEUE: LineQueue = LineQueue::new();
+    let line = vec![0; MAX_REQUEST_BYTES / 4];
+    (0..10).for_each(|_| QUEUE.push_request(&line));
+    QUEUE.push(b"warning");
+    assert_eq!(QUEUE.dropped(), 6);
+
+    let (write, written) = std::sync::mpsc::channel();
+    let (report, reported) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        QUEUE.drain(|line| write.send(line.len()).is_ok(), |lost| report.send(lost).unwrap())
+    });
+    assert_eq!(Vec::from_iter(written.iter().take(2)), [b"warning".len(), line.len()]);
+    assert_eq!((reported.recv().unwrap(), QUEUE.dropped()), (6, 6));
 }

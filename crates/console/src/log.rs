@@ -9,9 +9,12 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use synod_protocol::printable;
-use tracing::Level;
+use synod_protocol::request_log::{AUDIT_TARGET, SLOW_TARGET};
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 
+use crate::audit_format::WithAudit;
 use crate::line_queue::LineQueue;
 
 /// How long the end of a process waits for its last lines.
@@ -61,6 +64,20 @@ impl Write for Log {
     }
 }
 
+/// The writer for the slow request log and the audit log.
+struct RequestLines;
+
+impl Write for RequestLines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        STDERR.push_request(line);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Lets a thread write the log. Call it outside a tokio runtime, and [`flush`] before the end.
 pub fn detach() {
     HAS_THREAD.get_or_init(|| {
@@ -93,23 +110,33 @@ pub fn detach_stdout() {
 #[doc(hidden)]
 pub fn begin(style: Style, filter: EnvFilter) {
     detach();
-    let exits = format!("{EXIT_TARGET}=error").parse().expect("a target and a level are a directive");
+
+    // Only its setting enables the audit log, so no filter hides it either.
+    let always = |target| format!("{target}=info").parse().expect("a target and a level are a directive");
+    let is_request = |event: &Metadata<'_>| [AUDIT_TARGET, SLOW_TARGET].contains(&event.target());
     let builder = tracing_subscriber::fmt()
-        .with_writer(Log::default)
+        .with_writer((|| RequestLines).with_filter(is_request).or_else(Log::default))
         .with_ansi(has_colours())
-        .with_env_filter(filter.add_directive(exits));
+        .with_env_filter(filter.add_directive(always(EXIT_TARGET)).add_directive(always(AUDIT_TARGET)));
     let begun = match style {
-        Style::Text => builder.try_init(),
-        Style::Json => builder.json().flatten_event(true).with_span_list(false).try_init(),
+        Style::Text => builder.map_event_format(WithAudit).try_init(),
+        Style::Json => {
+            builder.json().flatten_event(true).with_span_list(false).map_event_format(WithAudit).try_init()
+        }
     };
     if begun.is_ok() {
         STYLE.get_or_init(|| style);
     }
 }
 
+/// Whether this process has a server's log.
+pub(crate) fn has_begun() -> bool {
+    STYLE.get().is_some()
+}
+
 /// Logs why a server ends. Returns false if no log has begun.
 pub(crate) fn report_exit(text: &str) -> bool {
-    let has_begun = STYLE.get().is_some();
+    let has_begun = has_begun();
     if has_begun {
         tracing::error!(target: EXIT_TARGET, "{}", printable(text));
     }

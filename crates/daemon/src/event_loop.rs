@@ -14,13 +14,13 @@
 //! Upholds S3: a disk error ends the process, with nothing sent. All decisions are left to
 //! [`Process`].
 
+mod alarm;
 mod scrubbing;
 mod slow_disk;
+mod waiting;
 
 use std::fmt::Display;
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 
 use bytes::Bytes;
 use synod_link::host::{self, Host};
@@ -36,7 +36,7 @@ use synod_protocol::{
     NodeId, Placement, PlacementEdits, Profile, Starts, VersionReport,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver};
-use tokio::time::{Duration, Instant, sleep_until};
+use tokio::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use crate::condition::{Examiner, RoleReport};
@@ -49,8 +49,10 @@ use crate::inbox::{Chore, InboxSender, Input};
 use crate::metrics::{MetricsSnapshot, PeerStatus};
 use crate::readiness::{ReadinessRead, read_timeout};
 use crate::scrubber::Scrubber;
+use crate::slow_requests::SlowRequests;
 use crate::transport::Transport;
 use crate::transport::listener::Listener;
+use waiting::Waiter;
 
 /// Maximum number of inputs in one batch, which bounds the delay of timers and writes.
 const BATCH_EVENTS: usize = 4_096;
@@ -66,6 +68,7 @@ pub(crate) struct EventLoop<R: Role, D> {
     transport: Transport<R::Message>,
     inbox: UnboundedReceiver<Input<R::Message>>,
     recorder: FlightRecorder,
+    slow_requests: SlowRequests,
     /// Bytes of received messages.
     received_bytes: u64,
     chores: Vec<Chore>,
@@ -123,6 +126,7 @@ where
             transport: Transport::new(node, Arc::new(cluster), InboxSender::new(inputs)),
             inbox,
             recorder: FlightRecorder::new(),
+            slow_requests: SlowRequests::default(),
             received_bytes: 0,
             chores: Vec::new(),
             readiness: ReadinessRead::new(),
@@ -259,29 +263,18 @@ where
         self.step(Some(Input::Event(HostEvent::Start.into())))?;
         listener.attach(self.transport.inputs().clone());
 
-        let mut timer = std::pin::pin!(sleep_until(self.recorder.start()));
-        let mut timer_at = Duration::MAX;
+        let mut waiter = Waiter::new(self.recorder.start());
         while (self.stop.is_none() || self.process.role.delays_stop()) && !self.disk.wants_reopening() {
-            // Keep a timer that fires early enough, so that deadlines which keep moving out cost
-            // nothing.
             let wake_at = self.process.wake_at();
-            let is_outdated = wake_at < timer_at || timer.is_elapsed();
-            let first = if is_outdated && self.process.has_due_timer(self.recorder.start().elapsed()) {
-                // The role has work left, and the runtime's timer would round up to the next
-                // millisecond. Yielding lets the readers run first.
+            let has_work =
+                waiter.is_outdated(wake_at) && self.process.has_due_timer(self.recorder.start().elapsed());
+            let first = if has_work {
+                // The runtime's timer would round up to the next millisecond. Yielding lets the
+                // readers run first.
                 tokio::task::yield_now().await;
                 self.inbox.try_recv().ok()
             } else {
-                if is_outdated {
-                    timer_at = wake_at;
-                    timer.as_mut().reset(self.recorder.start() + wake_at);
-                }
-                // Each call passes here, and `select!` would build a future for each branch.
-                poll_fn(|context| match self.inbox.poll_recv(context) {
-                    Poll::Pending => timer.as_mut().poll(context).map(|()| None),
-                    input @ Poll::Ready(_) => input,
-                })
-                .await
+                waiter.wait(&mut self.inbox, wake_at).await
             };
 
             if self.virtual_sync_time().is_zero() {
@@ -386,10 +379,15 @@ where
                     drop(credit);
                     self.received_bytes += u64::from(bytes);
                     self.recorder.received(node, &message);
+                    self.slow_requests.on_received(now, node, &message);
                     HostEvent::Message { connection, message }
                 }
-                Input::Event(event) => *event,
+                Input::Event(event) => {
+                    self.slow_requests.on_event(&*event);
+                    *event
+                }
                 Input::Greeted(connection, from, greeting, other) => {
+                    self.slow_requests.on_greeted(now, connection, from, &greeting);
                     if let Some(introduction) = other.introduction() {
                         self.process.network.on_introduction(connection, introduction);
                         self.examiner.on_introduction(now, introduction);
@@ -399,6 +397,7 @@ where
                 Input::Pong(connection) => HostEvent::Answered { connection },
                 Input::Control(peer, control, credit) => {
                     self.recorder.received_control(peer.0, &control);
+                    self.slow_requests.on_control(peer.0, &control);
                     match *control {
                         Control::AskControlTrace => self.chores.push(Chore::ReportControls(peer, credit)),
                         Control::AskVersions => self.chores.push(Chore::ReportVersions(peer, credit)),
@@ -468,6 +467,7 @@ where
 
         self.execute_commands();
         self.recorder.release(done.at, done.synced_from);
+        self.slow_requests.on_sent(done.at, &done.messages, |slot| self.process.role.applied_value(slot));
         for (to, message) in &done.messages {
             if self.transport.send(done.at, *to, message) {
                 self.recorder.sent(*to, message);
@@ -499,7 +499,9 @@ where
             let Some(order) = self.process.commands().next() else { break };
             if let HostCommand::Open { node, .. } | HostCommand::HangUp(node) = order {
                 self.recorder.link_changed(node, matches!(order, HostCommand::Open { .. }));
+                self.slow_requests.on_link_changed(self.stepped_at, node);
             }
+            let opened = if let HostCommand::Open { node, .. } = order { Some(node) } else { None };
             self.transport.execute(order, |dialed| {
                 let network = &self.process.network;
                 let mut own = Introduction { starts: self.starts.clone(), ..network.introduction(dialed) };
@@ -509,6 +511,9 @@ where
                 }
                 own
             });
+            if let Some(peer) = opened.filter(|peer| !matches!(peer, NodeId::Client(_))) {
+                self.process.role.allow_quiescence(peer, self.transport.allows_quiescence(peer));
+            }
         }
 
         if let Some(controls) = self.process.controls() {
@@ -569,6 +574,7 @@ where
                 report.claimed_by = self.examiner.claimed_by(now, &self.process.network);
                 report.disk_delay_ms = self.process.network.disk_delay().as_millis() as u64;
                 report.memory = self.disk.memory();
+                report.expired_leases = self.process.role.expired_leases();
                 let own = self.process.network.node;
                 report.warnings.extend(synod_link::trust_warning(self.transport.cluster(), own));
                 report.warnings.extend(self.examiner.files().warning());
@@ -604,6 +610,7 @@ where
                 self.keep_placement();
                 self.poll_scrubber(now)?;
                 self.disk.on_tick();
+                self.slow_requests.on_tick(now, |node| self.process.network.is_connected(node));
                 if self.monitor.is_suspicious() {
                     tick.repeat_soon();
                 }

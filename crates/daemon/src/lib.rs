@@ -52,6 +52,7 @@ mod server_cluster;
 mod service;
 mod setup;
 mod shutdown;
+mod slow_requests;
 mod transport;
 mod verdict;
 

@@ -162,6 +162,9 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> MetricsPage {
                 "Times that a small, full or slow disk has cut its history short",
                 snapshot.history_truncations,
             );
+            let (quota, used) = status.total.map_or((0, 0), |quota| (quota.most_bytes, quota.bytes));
+            page.gauge("learner_quota_bytes", "The storage quota; 0 if there is none", quota);
+            page.gauge("learner_quota_used_bytes", "Bytes that count towards the storage quota", used);
             page.counter("learner_writes_total", "Writes that it answered", snapshot.counts.writes);
             page.counter("learner_reads_total", "Reads that it answered", snapshot.counts.reads);
             page.0

@@ -173,6 +173,7 @@ impl Probes {
 
         let mut page = MetricsPage::default();
         page.process(self.started.elapsed());
+        synod_console::request_log::add_metrics(&mut page);
         for (role, snapshot) in self.roles.iter().zip(snapshots) {
             if !self.is_server {
                 let snapshot = snapshot.map_err(|silence| silence.describe(role.node()))?;

@@ -117,6 +117,7 @@ fn start(
     fit_connections_to_fd_limit(&mut cluster, 1);
     fit_to_memory(&mut cluster, &settings);
     warn_of_settings(&cluster, &settings, &unknown);
+    synod_console::request_log::SlowLog::configure(&settings);
     let setup =
         Setup { lifeline: arguments.lifeline, extra, ..Setup::embedded(node, cluster, settings, listen) };
     let result = match LoadingPhase::begin(setup.endpoint()) {

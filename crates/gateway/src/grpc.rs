@@ -30,6 +30,7 @@ use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 use crate::limits::request_size::{LARGE_MESSAGE_BYTES, check_length, max_message_bytes, txn_memory_bytes};
 use crate::limits::response_budget::Share;
+use crate::slow_requests::note_keys;
 
 /// Size of the prefix before each message.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -94,11 +95,11 @@ impl RequestReader {
     }
 
     /// Reads the only message of a call, and waits for the caller's turn.
-    pub(crate) async fn unary<Q: Message + Default>(mut self) -> Result<Q, Status> {
+    pub(crate) async fn unary<Q: Message + Default + 'static>(mut self) -> Result<Q, Status> {
         match (self.next_frame().await?, self.next_frame().await?) {
             (Some(frame), None) => {
                 self.limiter.take_turn(frame.len()).await;
-                self.decode(frame).await
+                self.decode(frame).await.inspect(|message: &Q| note_keys(&self.request, message))
             }
             _ => Err(Status::internal("this call takes exactly one message")),
         }
@@ -284,6 +285,13 @@ impl<M: Message + 'static> Framed for WithTail<M> {
 /// Responds with one message.
 pub(crate) fn unary(message: &impl Message) -> Result<Response<Body>, Status> {
     Ok(respond(stream::iter([Frame::data(encode_frame(message, 0)?), ok_trailers()])))
+}
+
+/// Responds with one message, whose last fields are encoded already.
+pub(crate) fn unary_with_tail(message: &impl Framed) -> Result<Response<Body>, Status> {
+    let mut bytes = Vec::new();
+    message.append_to(&mut bytes)?;
+    Ok(respond(stream::iter([Frame::data(bytes.into()), ok_trailers()])))
 }
 
 /// Responds to a call that has taken effect and can't be repeated. If the response exceeds the

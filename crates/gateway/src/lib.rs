@@ -45,6 +45,7 @@ mod read_progress;
 mod server;
 pub mod settings;
 mod shared_watch;
+mod slow_requests;
 mod util;
 mod version;
 mod watch;

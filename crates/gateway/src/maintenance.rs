@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{join, try_join};
+use prost::Message;
 use synod_client::{At, CallError, Consistency, Failure, KeyRange, Refusal, Slot};
 use tokio::time::timeout;
 use tonic::Status;
@@ -23,11 +24,19 @@ use crate::api::etcdserverpb::{
 use crate::context::{Audience, CallContext};
 use crate::convert::{etcd_revision, parse_enum, parse_revision, to_i64};
 use crate::error::EtcdError;
+use crate::grpc::WithTail;
 use crate::membership::condition::Condition;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
 /// How long a read may take while learners have diverged.
 const DIVERGED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The field that the released [`StatusResponse`] can't gain.
+#[derive(Message)]
+struct StatusQuota {
+    #[prost(int64, tag = "12")]
+    db_size_quota: i64,
+}
 
 impl CallContext {
     pub(crate) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, EtcdError> {
@@ -70,7 +79,10 @@ impl CallContext {
         reads.await.map(Some)
     }
 
-    pub(crate) async fn status(&self, StatusRequest {}: StatusRequest) -> Result<StatusResponse, EtcdError> {
+    pub(crate) async fn status(
+        &self,
+        StatusRequest {}: StatusRequest,
+    ) -> Result<WithTail<StatusResponse>, EtcdError> {
         let (status, condition) =
             join(self.unless_all_diverged(self.status_of_cluster()), Condition::of(&self.membership)).await;
         let mut status = status?.unwrap_or_else(|| StatusResponse {
@@ -84,7 +96,9 @@ impl CallContext {
             condition.alarms.iter().map(|alarm| format!("memberID:{id} alarm:{} ", alarm.as_str_name())),
         );
         status.errors.extend(condition.defects);
-        Ok(status)
+
+        let quota = StatusQuota { db_size_quota: to_i64(self.membership.poller().quota_bytes()) };
+        Ok(WithTail { head: status, tail: quota.encode_to_vec().into() })
     }
 
     async fn status_of_cluster(&self) -> Result<StatusResponse, EtcdError> {

@@ -53,6 +53,7 @@ impl Exporter {
         }
         let mut page = MetricsPage::default();
         page.process(self.started.elapsed());
+        synod_console::request_log::add_metrics(&mut page);
         if let Some(end) = synod_link::report_expiry(self.membership.cluster(), ClientId(0).into()) {
             let help = "When the first certificate that it relies on ends, in seconds since 1970";
             page.gauge("synod_certificate_end_seconds", help).value(end as f64);

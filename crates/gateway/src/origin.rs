@@ -40,6 +40,10 @@ impl Peer {
         Arc::new(Peer { address: address.to_canonical(), denials, eviction: Notify::new() })
     }
 
+    pub(crate) fn address(&self) -> IpAddr {
+        self.address
+    }
+
     /// Logs why its TLS handshake has failed, unless it has only left, as a port check does.
     pub(crate) fn log_refusal(&self, error: &LinkError) {
         if matches!(error, LinkError::Io(error) if error.kind() != ErrorKind::InvalidData) {

@@ -148,7 +148,14 @@ impl<S: Storage> ApplyLoop<'_, S> {
     fn apply(&mut self, slot: Slot, value: &Value, effects: &mut Out) {
         let previous_revision = self.state.machine.revision();
         let history = self.history.begin_slot(value);
-        let mut observer = SlotObserver::new(history, self.tombstones, self.admission, self.sessions);
+        let mut observer = SlotObserver::new(
+            history,
+            self.tombstones,
+            self.admission,
+            self.sessions,
+            self.state.audits,
+            &mut self.state.expired_leases,
+        );
         let applied = self.state.machine.apply_observed(slot, value, &mut observer);
         let (txn_results, receipts) = observer.into_results();
 

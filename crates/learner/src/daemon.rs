@@ -183,6 +183,7 @@ fn start_threads<S: Storage>(
     writer: impl CheckpointWriter<Snapshot = S::Snapshot> + Send + 'static,
     new_storage: impl FnMut(&S) -> Result<Option<S>, String> + Send + 'static,
 ) -> Result<CheckpointThread<S>, Failure> {
+    learner.state.audits = setup.settings.audit_log;
     if !setup.settings.has_join_rate {
         learner.join_by_load();
     }

@@ -30,6 +30,7 @@ mod learner;
 mod lease_expiry;
 mod outbox;
 mod query;
+mod quiescence;
 mod range_delete;
 mod read;
 mod replication;
@@ -59,7 +60,7 @@ use synod_protocol::{
 use synod_store::Storage;
 use tracing::{debug, info};
 
-use admission::Job;
+use admission::{Job, QUEUED_TIMER};
 use apply::ApplyLoop;
 pub use apply::Stall;
 pub use checkpoint::Checkpoint;
@@ -162,14 +163,14 @@ impl<S: Storage> Learner<S> {
     }
 
     /// Asks a proposer for its stream, and reports what log truncation depends on (S11).
-    fn subscribe(&self, proposer: ProposerId, effects: &mut Out) {
+    fn subscription(&self) -> Subscribe {
         let (state, log) = (&self.state, self.replication.log());
         // An older leader raises the version to whatever all learners allow, so they allow no more
         // than 2.
         let version = state.version.map(|version| BatchVersion::from(version).min(BatchVersion::V2));
         // A synced state counts (S11) only if it is right (S7), and its files are intact.
         let is_unfit = state.suspects_divergence || state.corruption.is_some();
-        let subscribe = Subscribe {
+        Subscribe {
             next: log.next(),
             synced: if is_unfit { Slot::ZERO } else { self.checkpoints.released() },
             pinned: self.pinned(),
@@ -178,12 +179,21 @@ impl<S: Storage> Learner<S> {
             rules: state.machine.max_applicable_version().min(version.unwrap_or(BatchVersion::V2)),
             is_full: self.checkpoints.blocks_writes(state.machine.storage()),
             used: version.unwrap_or_default(),
-        };
-        effects.send(proposer, ToProposer::Subscribe(subscribe));
+        }
     }
 
-    fn subscribe_to_all(&self, effects: &mut Out) {
-        self.state.connected_proposers().for_each(|proposer| self.subscribe(proposer, effects));
+    /// Subscribes wherever that is due. A learner that may lack slots always does.
+    fn subscribe_to_all(&mut self, effects: &mut Out) {
+        let subscribe = self.subscription();
+        if self.relay.is_cut_off() || self.replication.log().known() >= subscribe.next {
+            self.subscriptions.reset();
+        }
+
+        for proposer in self.state.connected_proposers() {
+            if self.subscriptions.on_tick(proposer, &subscribe, self.state.config.tuning.times.subscribe_ms) {
+                effects.send(proposer, ToProposer::Subscribe(subscribe));
+            }
+        }
     }
 
     fn on_subscribe_timer(&mut self, effects: &mut Out) {
@@ -305,7 +315,7 @@ impl<S: Storage> Learner<S> {
 
     /// Serves a job if its caller has a turn in this step, and defers it otherwise (A8).
     fn serve(&mut self, client: ClientId, job: Job, effects: &mut Out) {
-        if !matches!(job, Job::Watch(_)) {
+        if !matches!(job, Job::Watch(..)) {
             self.handle_arrived_watches(effects);
         }
         let Learner { admission, history, lease_expiry, outbox, state, .. } = self;
@@ -327,7 +337,7 @@ impl<S: Storage> Learner<S> {
                     self.history.keep_for_lists(self.range_queries.oldest_listed());
                 }
             }
-            Job::Watch(watch) => self.watches.on_watch(client, watch),
+            Job::Watch(watch, old_values) => self.watches.on_watch(client, watch, old_values),
             Job::Unwatch(id) => self.watches.cancel(client, id),
             Job::HistoryFetch(request) => {
                 history::on_history_fetch(client, request, history, admission, state, effects);
@@ -492,7 +502,10 @@ impl<S: Storage> Role for Learner<S> {
                     self.serve(from, Job::Query(query), effects);
                 }
             }
-            (ToLearner::Watch(watch), NodeId::Client(from)) => self.serve(from, Job::Watch(watch), effects),
+            (ToLearner::Watch(watch), NodeId::Client(from)) => {
+                let old_values = self.admission.hints().old_values(from);
+                self.serve(from, Job::Watch(watch, old_values), effects);
+            }
             (ToLearner::Unwatch { id }, NodeId::Client(from)) => self.serve(from, Job::Unwatch(id), effects),
             (ToLearner::Recall(request), NodeId::Client(from)) => {
                 self.serve(from, Job::HistoryFetch(request), effects);
@@ -558,24 +571,23 @@ impl<S: Storage> Role for Learner<S> {
                 let mut freshness = restart::freshness(&self.state, &self.history);
                 freshness.history = self.history.extent(&self.state);
                 effects.send_control(from, Control::Freshness(freshness));
-                return Ok(());
             }
             Control::AskKeylessState => {
                 snapshot::send_keyless_state(from, &self.admission, &self.state, effects);
-                return Ok(());
             }
             Control::SerializableReads => {
                 self.quorum_reads.on_gateway(from);
                 self.sessions.on_gateway(from);
-                return Ok(());
             }
-            Control::AskDivergence => {}
+            Control::AskDivergence => {
+                effects.send_control(from, Control::Divergence(self.suspected_divergence()))
+            }
             Control::Trust(learner) => {
-                self.state.suspects_divergence = self.divergence.on_trust(learner, &self.state, effects)
+                self.state.suspects_divergence = self.divergence.on_trust(learner, &self.state, effects);
+                effects.send_control(from, Control::Divergence(self.suspected_divergence()));
             }
             Control::AskDigests(after) => {
                 effects.send_control(from, divergence::digest_page(self.state.machine.storage(), after));
-                return Ok(());
             }
             Control::AskSlotTime(slot) => {
                 let time_us = self.snapshot_sender.time_of(
@@ -584,11 +596,13 @@ impl<S: Storage> Role for Learner<S> {
                     &self.state,
                 );
                 effects.send_control(from, Control::SlotTime(time_us));
-                return Ok(());
             }
-            _ => return Ok(()),
+            Control::OldValues(old_values) => self.admission.hints().set_old_values(from, old_values),
+            Control::Select(query, selection) => {
+                self.admission.hints().add_selection(from, query, *selection)
+            }
+            _ => {}
         }
-        effects.send_control(from, Control::Divergence(self.suspected_divergence()));
         Ok(())
     }
 
@@ -612,6 +626,14 @@ impl<S: Storage> Role for Learner<S> {
 
     fn is_out_of_quota(&self) -> bool {
         self.state.machine.authorizer().is_out_of_quota()
+    }
+
+    fn expired_leases(&self) -> Option<u64> {
+        Some(self.state.expired_leases)
+    }
+
+    fn applied_value(&self, slot: Slot) -> Option<&synod_protocol::Value> {
+        self.replication.log().applied_value(slot)
     }
 
     fn history_truncations(&self) -> u64 {
@@ -667,6 +689,8 @@ impl<S: Storage> Role for Learner<S> {
             self.on_relay_timer(effects);
         } else if timer == TIMED_CHECKPOINT {
             self.checkpoints.on_interval(&self.state.machine, effects);
+        } else if timer == QUEUED_TIMER {
+            self.admission.on_queued_timer(effects);
         } else if timer == BACKFILL_TIMER {
             self.history.drive_backfill(&mut self.state, effects, |backfill, _| backfill.on_pause_over());
         }
@@ -693,7 +717,10 @@ impl<S: Storage> Role for Learner<S> {
         }
         match (peer, up) {
             (NodeId::Client(client), false) => self.on_client_disconnect(client),
-            (NodeId::Learner(learner), false) => self.snapshot_sender.on_disconnect(learner),
+            (NodeId::Learner(learner), false) => {
+                self.snapshot_sender.on_disconnect(learner);
+                self.divergence.allow_quiescence(learner, false);
+            }
             (NodeId::Acceptor(acceptor), true) => {
                 self.quorum_reads.resend_to(acceptor, &self.state.rosters, effects)
             }
@@ -701,7 +728,7 @@ impl<S: Storage> Role for Learner<S> {
                 if self.state.handicap != Handicap::None {
                     effects.send_control(proposer, Control::Handicap(self.state.handicap));
                 }
-                self.subscribe(proposer, effects);
+                effects.send(proposer, ToProposer::Subscribe(self.subscription()));
             }
             (NodeId::Learner(peer), true) => self.lease_expiry.request_ages(peer, &self.state, effects),
             (NodeId::Client(_), true) | (NodeId::Acceptor(_) | NodeId::Proposer(_), false) => {}
@@ -747,6 +774,14 @@ impl<S: Storage> Role for Learner<S> {
 
     fn positions(&self) -> Option<&DiskPositions> {
         Some(self.quorum_reads.positions())
+    }
+
+    fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
+        match peer {
+            NodeId::Proposer(_) => self.subscriptions.allow(peer, is_allowed),
+            NodeId::Learner(peer) => self.divergence.allow_quiescence(peer, is_allowed),
+            NodeId::Acceptor(_) | NodeId::Client(_) => {}
+        }
     }
 
     fn is_routine(&self, timer: Timer) -> bool {

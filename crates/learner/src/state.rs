@@ -58,6 +58,10 @@ pub(crate) struct State<S: Storage> {
     pub(crate) connected: BTreeSet<NodeId>,
     /// The nodes to or from which a transfer is under way. Their messages are late, but not lost.
     pub(crate) transfers: BTreeSet<NodeId>,
+    /// Whether writes go to the audit log.
+    pub(crate) audits: bool,
+    /// The lease expiries that this learner has applied since its start.
+    pub(crate) expired_leases: u64,
 }
 
 impl<S: Storage> State<S> {
@@ -77,6 +81,8 @@ impl<S: Storage> State<S> {
             leader: Ballot::NONE,
             connected: BTreeSet::new(),
             transfers: BTreeSet::new(),
+            audits: false,
+            expired_leases: 0,
         }
     }
 

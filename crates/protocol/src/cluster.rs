@@ -295,6 +295,11 @@ fn apply_override(
         return Ok(());
     }
 
+    if Settings::LOG_KEYS.contains(&setting.key.as_str()) {
+        let set = settings.set_log_key(&setting.key, setting.value.trim());
+        return set.map_err(|needed| refuse(format!("{} = {:?} isn't {needed}", setting.key, setting.value)));
+    }
+
     if setting.key == Settings::HEAL_KEY {
         settings.heal_after =
             parse_delay(&setting.value).map_err(|why| refuse(format!("{}: {why}", setting.key)))?;

@@ -50,6 +50,10 @@ pub struct HealthReport {
     /// The integrity of its data files. Releases before 0.1.5 don't check it.
     #[doc(hidden)]
     pub scrub: Option<ScrubReport>,
+    /// From a learner: the lease expiries that it has applied since its start. Releases before
+    /// 0.1.5 don't count them.
+    #[doc(hidden)]
+    pub expired_leases: Option<u64>,
 }
 
 /// The file system that holds a role's data.

@@ -48,10 +48,14 @@ pub mod metamorphic;
 mod printable;
 pub mod quorum;
 pub mod random;
+#[doc(hidden)]
+pub mod request_log;
 pub mod rights;
 pub mod role;
 #[doc(hidden)]
 pub mod scrub;
+#[doc(hidden)]
+pub mod selection;
 pub mod trace;
 pub mod transport;
 pub mod tuning;

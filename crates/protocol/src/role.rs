@@ -118,6 +118,18 @@ pub trait Role {
         0
     }
 
+    /// For a learner, the lease expiries that it has applied. It is only for display.
+    #[doc(hidden)]
+    fn expired_leases(&self) -> Option<u64> {
+        None
+    }
+
+    /// For a learner, the value of a recently applied slot. It is only for the slow request log.
+    #[doc(hidden)]
+    fn applied_value(&self, _slot: Slot) -> Option<&Value> {
+        None
+    }
+
     /// For an acceptor, the leader that gets its votes at this moment, or why none does. It is only
     /// for display.
     #[doc(hidden)]
@@ -220,6 +232,11 @@ pub trait Role {
     fn is_named_routine(&self, _timer: NamedTimer) -> bool {
         false
     }
+
+    /// Says whether the connection that has just opened to a daemon allows
+    /// [quiescence](crate::transport#quiescence). Without this call, none does.
+    #[doc(hidden)]
+    fn allow_quiescence(&mut self, _peer: NodeId, _is_allowed: bool) {}
 }
 
 /// One event-loop step of a bare role: `handle_events`, the end of the batch, and the release. For

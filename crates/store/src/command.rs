@@ -26,6 +26,7 @@ use crate::state_hash::{SlotHasher, kind};
 use crate::storage::{RecordRef, Storage};
 
 mod admin;
+mod audit;
 mod compact;
 mod delete;
 mod delete_range;
@@ -38,6 +39,7 @@ mod restore;
 mod rights;
 pub(crate) mod txn;
 mod txn_meter;
+mod txn_selection;
 mod value_limit;
 
 /// A borrow of the state that an operation may change: everything but the sessions.
@@ -52,6 +54,8 @@ pub(crate) struct ApplyContext<'a, S: Storage> {
     pub(crate) storage: &'a mut RangeDeleteStorage<S>,
     pub(crate) hash: &'a mut SlotHasher,
     pub(crate) observer: &'a mut dyn ApplyObserver,
+    /// Present if the audit log is enabled, and empty if the command has no user.
+    pub(crate) audited_user: Option<&'a str>,
 }
 
 impl<S: Storage> ApplyContext<'_, S> {
@@ -164,6 +168,9 @@ impl<S: Storage> ApplyContext<'_, S> {
         self.leases.attach(key, lease);
         if let Some(lease) = lease {
             self.hash.attach(lease);
+        }
+        if self.audited_user.is_some() {
+            self.audit_put(key, value.len(), lease, revision);
         }
     }
 

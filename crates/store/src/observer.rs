@@ -96,6 +96,16 @@ pub trait ApplyObserver {
     /// Delivers the receipt of a grant, renewal, revocation, compaction or change of rights.
     #[doc(hidden)]
     fn receipt(&mut self, _receipt: Receipt) {}
+
+    /// Whether writes go to the audit log.
+    #[doc(hidden)]
+    fn audits(&self) -> bool {
+        false
+    }
+
+    /// A lease has expired.
+    #[doc(hidden)]
+    fn lease_expired(&mut self) {}
 }
 
 /// The observer that ignores everything.

@@ -220,6 +220,7 @@ impl<S: Storage> StateMachine<S> {
                         authorizer,
                         storage,
                         hash: &mut hash,
+                        audited_user: observer.audits().then_some(""),
                         observer,
                     };
                     context.expire_lease(lease, renewed);
@@ -292,9 +293,23 @@ impl<S: Storage> StateMachine<S> {
             Dedup::New => {}
         }
         let StateMachine { limits, apply_state, leases, authorizer, storage, .. } = self;
-        let mut context =
-            ApplyContext { limits, batch_version, apply_state, leases, authorizer, storage, hash, observer };
+        let audited_user =
+            observer.audits().then(|| session.actor.as_ref().map_or("", |it| it.borrowed().name()));
+        let mut context = ApplyContext {
+            limits,
+            batch_version,
+            apply_state,
+            leases,
+            authorizer,
+            storage,
+            hash,
+            observer,
+            audited_user,
+        };
         let outcome = context.apply((id, sequence), session.actor.as_deref(), operation);
+        if let (Some(_), Ok(outcome)) = (audited_user, outcome) {
+            context.audit_call(operation, outcome);
+        }
         let outcome = outcome.unwrap_or_else(Outcome::Refused);
         if outcome == Outcome::Closed {
             drop(session);

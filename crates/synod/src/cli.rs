@@ -26,7 +26,7 @@ use crate::cluster::{admin, explain, status, top, workload};
 use crate::coordination::{elect, lease, lock};
 use crate::exit::{Exit, report_exit};
 use crate::invocation::{Invocation, Source};
-use crate::kv::{compact, import, incr, list, log, put_get_delete, txn, watch};
+use crate::kv::{compact, du, import, incr, list, log, put_get_delete, txn, watch};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -111,6 +111,7 @@ enum Command {
     Delete(put_get_delete::Delete),
     /// Print keys with their values, in order, from one consistent snapshot
     List(list::List),
+    Du(du::Du),
     Import(import::Import),
     Log(log::Log),
     Incr(incr::Incr),
@@ -230,6 +231,7 @@ impl Command {
             Command::Get(get) => get.run(invocation).await,
             Command::Delete(delete) => delete.run(invocation).await,
             Command::List(list) => list.run(invocation).await,
+            Command::Du(du) => du.run(invocation).await,
             Command::Import(import) => import.run(invocation).await,
             Command::Log(log) => log.run(invocation).await,
             Command::Archive(archive) => archive.run(invocation).await,
@@ -259,6 +261,7 @@ impl Command {
         match self {
             Command::Get(get) => get.run_offline(is_script),
             Command::List(list) => list.run_offline(),
+            Command::Du(du) => du.run_offline(),
             _ => Ok(None),
         }
     }
@@ -322,6 +325,7 @@ impl Command {
             | Command::Admin(_) => true,
             Command::Get(_)
             | Command::List(_)
+            | Command::Du(_)
             | Command::Log(_)
             | Command::Archive(_)
             | Command::Watch(_)

@@ -2,6 +2,7 @@
 
 pub(crate) mod compact;
 mod condition;
+pub(crate) mod du;
 pub(crate) mod import;
 pub(crate) mod incr;
 pub(crate) mod list;

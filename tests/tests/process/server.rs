@@ -8,6 +8,7 @@ mod chains;
 mod check_config;
 mod flags;
 mod http;
+mod incidents;
 mod lost_host;
 mod names;
 mod restart_files;

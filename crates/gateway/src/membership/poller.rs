@@ -101,6 +101,8 @@ struct LearnerReports {
     edits: PlacementEdits,
     /// Bytes of keys and values.
     bytes: u64,
+    /// The storage quota, or 0 if there is none.
+    quota_bytes: u64,
     /// The cluster of each connected learner.
     clusters: BTreeMap<NodeId, ClusterId>,
     /// The troubles of each connected learner.
@@ -406,6 +408,11 @@ impl ClusterPoller {
         !self.has_leader() && self.leader_seen_at.borrow().elapsed() >= time
     }
 
+    /// The storage quota, or 0 if there is none.
+    pub(crate) fn quota_bytes(&self) -> u64 {
+        self.reports.borrow().quota_bytes
+    }
+
     /// The size of the store.
     pub(crate) fn bytes(&self) -> u64 {
         self.reports.borrow().bytes.max(1).next_multiple_of(PAGE_BYTES)
@@ -577,7 +584,7 @@ impl ClusterPoller {
             self.has_leader
                 .send_if_modified(|has| std::mem::replace(has, failures < FAILURE_THRESHOLD) != *has);
 
-            let pause = if is_unanswered { POLL_INTERVAL / 10 } else { POLL_INTERVAL };
+            let pause = if is_unanswered { POLL_INTERVAL / 10 } else { host::coalesced(POLL_INTERVAL) };
             // A new round ends the pause early.
             let _ = timeout(pause, rounds.changed()).await;
         }
@@ -636,6 +643,7 @@ impl Polls<'_> {
         match status {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
                 reports.bytes = database_bytes(&learner);
+                reports.quota_bytes = learner.total.map_or(0, |quota| quota.most_bytes);
                 if version >= Some(ClusterVersion::V6) {
                     reports.upgraded = cluster;
                 }
@@ -718,7 +726,7 @@ impl PollHandler for Polls<'_> {
             let connected = lock(&self.connected);
             connected.contains_key(&node) && !connected.values().any(|leads| *leads)
         };
-        let interval = if is_candidate { POLL_INTERVAL / 10 } else { POLL_INTERVAL };
+        let interval = if is_candidate { POLL_INTERVAL / 10 } else { host::coalesced(POLL_INTERVAL) };
         // A request ends the pause early.
         let _ = timeout(interval, requested.changed()).await;
     }

@@ -144,6 +144,10 @@ impl RpcRecorder {
         self.method.map_or("an unknown method", |method| &method.labels[0])
     }
 
+    pub(crate) fn began(&self) -> Instant {
+        self.began
+    }
+
     pub(crate) fn finish(mut self, code: Code) {
         self.code = Some(code);
     }

@@ -44,6 +44,25 @@ struct Reply {
     commits: DurationHistogram,
     slow_steps: u64,
     free_bytes: Option<u64>,
+    expired_leases: Option<u64>,
+}
+
+/// The cluster's expired leases. Each learner counts all of them, but only since its own start.
+#[derive(Default)]
+struct ExpiredLeases {
+    total: u64,
+    /// The counts of the last poll that any learner has answered.
+    counts: BTreeMap<NodeId, u64>,
+}
+
+impl ExpiredLeases {
+    /// Follows the first learner that has kept counting since the last poll.
+    fn update(&mut self, counts: BTreeMap<NodeId, u64>) {
+        let Some(highest) = counts.values().max() else { return };
+        let increase = counts.iter().find_map(|(node, count)| count.checked_sub(*self.counts.get(node)?));
+        self.total += increase.unwrap_or(*highest);
+        self.counts = counts;
+    }
 }
 
 /// The results of all polls so far.
@@ -69,6 +88,7 @@ pub(super) struct Processes {
     late_heartbeats: u64,
     /// The learners that are fetching a snapshot.
     transfers: usize,
+    expired_leases: ExpiredLeases,
 }
 
 impl Processes {
@@ -103,6 +123,10 @@ impl Processes {
         // leader.
         let is_acceptor = |node: &NodeId| matches!(node, NodeId::Acceptor(_));
         self.reaches_acceptors |= replies.iter().any(|(node, reply)| is_acceptor(node) && reply.is_ok());
+
+        let expired =
+            replies.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?.expired_leases?)));
+        self.expired_leases.update(expired.collect());
 
         let mut learners = Vec::new();
         let mut free_bytes = None;
@@ -155,6 +179,8 @@ impl Processes {
         page.counter("etcd_server_proposals_applied_total", "The highest applied slot.")
             .value(self.applied as f64);
         page.gauge("etcd_debugging_mvcc_keys_total", "Keys that exist.").value(self.keys as f64);
+        page.counter("etcd_debugging_server_lease_expired_total", "Leases that have expired.")
+            .value(self.expired_leases.total as f64);
         if let Some(bytes) = self.quota_bytes {
             let help = "The size quota, or if that is less, the size plus the least free space of a process.";
             page.gauge("etcd_server_quota_backend_bytes", help).value(bytes as f64);
@@ -210,13 +236,26 @@ async fn ask(mut connection: Connection) -> Result<Reply, RpcError> {
     let quick_steps = steps.cumulative_buckets().find(|(us, _)| *us >= SLOW_STEP_US);
     let slow_steps = quick_steps.map_or(0, |(_, quick)| steps.count() - quick);
 
+    let health = if matches!(status, Status::Learner(_)) { connection.health().await? } else { None };
+    let expired_leases = health.and_then(|health| health.expired_leases);
+
     // A learner's checkpoints run in the background, so only its steps delay writes.
     let commits = if matches!(status, Status::Learner(_)) { trace.counts.turns } else { trace.counts.synced };
-    Ok(Reply { status, round_trip, commits, slow_steps, free_bytes: trace.health.free_bytes })
+    Ok(Reply { status, round_trip, commits, slow_steps, free_bytes: trace.health.free_bytes, expired_leases })
 }
 
 fn add_durations(page: &mut MetricsPage, label: (&'static str, &NodeId), durations: &DurationHistogram) {
     let seconds = |us: u64| us as f64 / 1e6;
     let buckets = durations.cumulative_buckets().map(|(us, count)| (seconds(us), count));
     page.distribution([label], buckets, seconds(durations.sum_us()), durations.count());
+}
+
+#[test]
+fn each_expired_lease_counts_once_while_learners_restart() {
+    let mut expired = ExpiredLeases::default();
+    for (counts, total) in [(&[3, 3][..], 3), (&[5, 4], 5), (&[], 5), (&[5, 5], 5), (&[0, 6], 6), (&[1], 7)] {
+        let learners = (1..).map(|id| synod_protocol::LearnerId(id).into());
+        expired.update(learners.zip(counts.iter().copied()).collect());
+        assert_eq!(expired.total, total, "{counts:?}");
+    }
 }

@@ -39,6 +39,7 @@ use crate::server::router::{self, RefusedToken};
 use crate::server::rules::{PortPlan, SubjectCounts};
 use crate::server::stalled_reader;
 use crate::server::write_buffer::{WriteBuffer, write_batched};
+use crate::slow_requests::CallTimer;
 
 /// How long the TLS handshake may take.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -285,6 +286,8 @@ impl Connection {
             !is_grpc && ["/Observe", "/RangeStream", "/Snapshot"].iter().any(|end| method.ends_with(end));
         let recorder = RpcRecorder::start(method, request.headers());
         let origin = Origin::new(&self.peer, recorder.method());
+        let mut timer =
+            CallTimer::start(recorder.method(), recorder.began(), self.peer.address(), &mut request);
 
         // Few callers would wait for the reason until this gateway's own deadline.
         let is_hopeless = !self.anonymous.membership.poller().has_leader()
@@ -314,6 +317,7 @@ impl Connection {
             }
         };
 
+        timer.set_caller(&ctx);
         if let Some(inbox) = inbox.filter(|_| !Arc::ptr_eq(&ctx, &self.anonymous)) {
             inbox.charge_to(&ctx.limiter);
         }
@@ -330,6 +334,7 @@ impl Connection {
                 call.await.unwrap_or_else(|status| json::error_response(&status))
             }
         };
+        timer.observe(&mut response, |response| response.extensions().get::<Paced>().is_some());
 
         match origin.progress() {
             Some(progress) if version != Version::HTTP_2 => {

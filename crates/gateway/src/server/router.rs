@@ -201,6 +201,9 @@ fn route<'a>(
             grpc::unary_charged(&ctx.limiter, &ctx.campaign(reader.unary().await?, guards.login).await?, None)
         }
         .boxed(),
+        "/etcdserverpb.Maintenance/Status" => {
+            async move { grpc::unary_with_tail(&ctx.status(reader.unary().await?).await?) }.boxed()
+        }
         "/etcdserverpb.Maintenance/Snapshot" => async move {
             let batches = snapshot::snapshot(Arc::clone(&ctx), reader.unary().await?).await?;
             Ok(streaming_response(ctx, origin.clone(), Guards::default(), batches))
@@ -250,7 +253,6 @@ fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'
         "/etcdserverpb.Cluster/MemberUpdate" => member_update,
         "/etcdserverpb.Cluster/MemberPromote" => member_promote,
         "/etcdserverpb.Maintenance/Alarm" => alarm,
-        "/etcdserverpb.Maintenance/Status" => status,
         "/etcdserverpb.Maintenance/Defragment" => defragment,
         "/etcdserverpb.Maintenance/Hash" => hash,
         "/etcdserverpb.Maintenance/HashKV" => hash_kv,

@@ -23,6 +23,8 @@ pub(super) struct SlotObserver<'a> {
     /// The complete results of the slot's transactions, for attached clients.
     txn_results: Vec<TxnResults>,
     receipts: Vec<Receipt>,
+    audits: bool,
+    expired_leases: &'a mut u64,
 }
 
 impl<'a> SlotObserver<'a> {
@@ -32,6 +34,8 @@ impl<'a> SlotObserver<'a> {
         tombstones: &'a mut TombstoneCollector,
         admission: &'a mut Admission,
         sessions: &'a Sessions,
+        audits: bool,
+        expired_leases: &'a mut u64,
     ) -> SlotObserver<'a> {
         let delete_results = tombstones.results_mut();
         SlotObserver {
@@ -41,6 +45,8 @@ impl<'a> SlotObserver<'a> {
             sessions,
             txn_results: Vec::new(),
             receipts: Vec::new(),
+            audits,
+            expired_leases,
         }
     }
 
@@ -88,6 +94,14 @@ impl ApplyObserver for SlotObserver<'_> {
 
     fn receipt(&mut self, receipt: Receipt) {
         self.receipts.push(receipt);
+    }
+
+    fn audits(&self) -> bool {
+        self.audits
+    }
+
+    fn lease_expired(&mut self) {
+        *self.expired_leases += 1;
     }
 
     fn done(&mut self, results: TxnResults) {

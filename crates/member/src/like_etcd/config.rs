@@ -71,6 +71,15 @@ impl MemberConfig {
             );
         }
 
+        // etcd logs a request that exceeds either threshold, and takes 0 for the default.
+        let thresholds = [&flags.warning_apply_duration, &flags.warning_unary_request_duration];
+        let thresholds = thresholds.into_iter().filter_map(|flag| flag.or_warn(&mut warnings));
+        if let Some(threshold) = thresholds.filter(|threshold| !threshold.is_zero()).min() {
+            let source_name = "--warning-apply-duration or --warning-unary-request-duration".into();
+            let value = threshold.as_millis().clamp(1, u64::MAX.into()).to_string();
+            overrides.insert(0, Override { source_name, key: "slow_request_ms".into(), value });
+        }
+
         let peer_urls = flags.listen_peer_urls.or("");
         let is_also_plain =
             |url: &str| peer_urls.iter().any(|other| !is_https(other) && plan::share_port(url, other));

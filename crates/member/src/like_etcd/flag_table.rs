@@ -278,6 +278,10 @@ table! {
         "enable-log-rotation" => enable_log_rotation: Switch,
         "log-rotation-config-json" => log_rotation_config_json: Tolerated<Rotation>,
     } "Rotates log files by `maxsize`, `maxbackups` and `maxage`, without compression.";
+    Obeyed {
+        "warning-apply-duration" => warning_apply_duration: Tolerated<Duration>,
+        "warning-unary-request-duration" => warning_unary_request_duration: Tolerated<Duration>,
+    } "Slower requests are logged. If both are given, the lower one applies. The default is 300ms.";
     Refused ["discovery discovery-srv discovery-token discovery-endpoints proxy"]
         "Without it this member would be a cluster of its own: name all members with `--initial-cluster` \
          instead.";
@@ -307,8 +311,6 @@ table! {
         "There are no Go profiles and no OpenTelemetry traces.";
     Warned ["debug log-package-levels"]
         "`SYNOD_LOG` sets the levels of Synod's modules.";
-    Warned ["warning-apply-duration warning-unary-request-duration"]
-        "Slow calls show in the metrics, and not in the log.";
     Warned ["feature-gates"]
         "etcd's gates switch parts that Synod doesn't have, or always has.";
     AlwaysOn ["strict-reconfig-check pre-vote"]

@@ -99,6 +99,7 @@ impl MemberRoles {
             .context("the peer certificates can't be used")?;
         home.save(&security)?;
         synod_daemon::warn_of_settings(&cluster, &settings, &[]);
+        synod_console::request_log::SlowLog::configure(&settings);
 
         let affiliation = Affiliation::of_server(&cluster, Some(home.record.known.list.cluster_id));
         home.record.known.cluster.inspect(|id| affiliation.bind(&Profile::new(*id)));
@@ -195,7 +196,7 @@ impl MemberRoles {
     /// Does so from time to time.
     pub(super) async fn scrub_record(&self) -> Infallible {
         loop {
-            sleep(SCRUB_INTERVAL).await;
+            sleep(host::coalesced(SCRUB_INTERVAL)).await;
             self.repair_record().await;
         }
     }
@@ -204,7 +205,8 @@ impl MemberRoles {
     pub(crate) async fn next_list(&self, seen: Option<u64>) -> Known {
         let mut changes = self.registry.subscribe();
         // An unchanged list is an answer too.
-        let _ = timeout(POLL_INTERVAL, changes.wait_for(|known| Some(known.roster) != seen)).await;
+        let _ = timeout(host::coalesced(POLL_INTERVAL), changes.wait_for(|known| Some(known.roster) != seen))
+            .await;
         self.registry.known()
     }
 
@@ -245,7 +247,7 @@ impl MemberRoles {
             is_saved = saved.is_ok();
 
             // An announced member may be promoted at any moment.
-            let pause = if is_admitted { POLL_INTERVAL } else { POLL_INTERVAL / 4 };
+            let pause = if is_admitted { host::coalesced(POLL_INTERVAL) } else { POLL_INTERVAL / 4 };
             if timeout(pause, changes.changed()).await.is_err() {
                 self.registry.refresh().await;
             }

@@ -37,6 +37,12 @@ pub struct Settings {
     pub scrub_interval_s: u64,
     /// Bytes per second at which a scrub reads a data directory.
     pub scrub_bytes_per_s: u64,
+    /// Milliseconds after which a request is logged as slow. With 0, none is logged.
+    pub slow_request_ms: u64,
+    /// Whether the slow request log includes keys.
+    pub slow_request_keys: bool,
+    /// Whether learners log every write.
+    pub audit_log: bool,
     /// Seconds for which a learner retains its history even beyond `history_bytes`: ten minutes, or
     /// 0 if `history_bytes` is given. It has no key of its own.
     #[serde(skip)]
@@ -65,6 +71,9 @@ impl Default for Settings {
             heal_after: None,
             scrub_interval_s: 24 * 60 * 60,
             scrub_bytes_per_s: 16 << 20,
+            slow_request_ms: 300,
+            slow_request_keys: false,
+            audit_log: false,
             history_s: 600,
             has_join_rate: false,
             placement: Placement::default(),
@@ -78,9 +87,27 @@ impl Settings {
     /// A key of `[settings]` that an [`Override`] may have.
     #[doc(hidden)]
     pub const MEMORY_KEY: &'static str = "memory_bytes";
-    /// The other one.
+    /// Another one.
     #[doc(hidden)]
     pub const HEAL_KEY: &'static str = "heal_after";
+    /// The others, which configure the slow request log and the audit log.
+    #[doc(hidden)]
+    pub const LOG_KEYS: [&'static str; 3] = ["slow_request_ms", "slow_request_keys", "audit_log"];
+
+    /// Sets one of [`Settings::LOG_KEYS`]. The error says what kind of value it needs.
+    pub(super) fn set_log_key(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        let switch = match value {
+            "true" | "1" => Ok(true),
+            "false" | "0" => Ok(false),
+            _ => Err("true or false"),
+        };
+        match key {
+            "audit_log" => self.audit_log = switch?,
+            "slow_request_keys" => self.slow_request_keys = switch?,
+            _ => self.slow_request_ms = value.parse().or(Err("a whole number of milliseconds"))?,
+        }
+        Ok(())
+    }
 
     /// Reads the settings from a cluster file's text.
     pub fn parse(text: &str) -> Result<Settings, ClusterError> {

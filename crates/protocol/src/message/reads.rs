@@ -223,12 +223,18 @@ impl ReadReplies {
         })
     }
 
+    /// The id of each reply, and the length of its value.
+    #[doc(hidden)]
+    #[inline]
+    pub fn sizes(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.headers.iter().map(|header| match header.found {
+            OutcomeHeader::Value { bytes, .. } => (header.id, bytes),
+            OutcomeHeader::Nothing | OutcomeHeader::Busy { .. } | OutcomeHeader::Refused(_) => (header.id, 0),
+        })
+    }
+
     pub(crate) fn adds_up(&self) -> bool {
-        let bytes = self.headers.iter().map(|headers| match headers.found {
-            OutcomeHeader::Value { bytes, .. } => bytes,
-            OutcomeHeader::Nothing | OutcomeHeader::Busy { .. } | OutcomeHeader::Refused(_) => 0,
-        });
-        sum(bytes) == self.values.len() as u64
+        sum(self.sizes().map(|(_, bytes)| bytes)) == self.values.len() as u64
     }
 }
 

@@ -48,7 +48,9 @@ impl<S: Storage> ApplyContext<'_, S> {
         if self.is_restoring(lease) {
             return Err(Refusal::Restoring);
         }
-        Ok(Outcome::Deleted { revision: self.end(lease) })
+        let revision = self.end(lease);
+        self.audit_lease("lease_revoke", lease, revision);
+        Ok(Outcome::Deleted { revision })
     }
 
     /// Ends a lease if `renewed` is still its last renewal.
@@ -57,7 +59,9 @@ impl<S: Storage> ApplyContext<'_, S> {
         let has_expired = has_expired && !self.is_restoring(lease);
         self.hash.expire_lease(lease, has_expired);
         if has_expired {
-            self.end(lease);
+            let revision = self.end(lease);
+            self.audit_lease("lease_expire", lease, revision);
+            self.observer.lease_expired();
         }
     }
 

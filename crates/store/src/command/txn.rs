@@ -13,6 +13,8 @@ use synod_protocol::command::{
 };
 use synod_protocol::message::{KeyRange, KeyValue};
 use synod_protocol::metamorphic::Cap;
+use synod_protocol::request_log::LoggedKeys;
+use synod_protocol::selection::Selection;
 use synod_protocol::txn::{Action, BlockView, Condition, FlatTxn, StepResult};
 use synod_protocol::{LeaseId, Revision, wire};
 
@@ -30,6 +32,13 @@ enum PlannedOp<'a> {
     Delete(KeyRange<&'a [u8]>),
     Read(KeyRange<&'a [u8]>),
     Txn(bool),
+}
+
+impl PlannedOp<'_> {
+    /// The selection that this step carries for the read before it.
+    fn selection(&self) -> Option<Selection> {
+        if let PlannedOp::Read(keys) = self { Selection::from_step(*keys) } else { None }
+    }
 }
 
 impl<'a, S: Storage> ApplyContext<'a, S> {
@@ -99,7 +108,8 @@ impl<'a, S: Storage> ApplyContext<'a, S> {
         let revision = self.apply_state.revision.next();
         let mut results = Vec::new();
         let mut has_changed = false;
-        for step in steps {
+        let mut steps = steps.into_iter().peekable();
+        while let Some(step) = steps.next() {
             let result = match step {
                 PlannedOp::Put(key, value, lease) => {
                     self.set(key, value, lease, revision);
@@ -109,9 +119,20 @@ impl<'a, S: Storage> ApplyContext<'a, S> {
                 PlannedOp::Delete(keys) => {
                     let count = self.remove_range(keys, revision, meter.fits().then_some(results.len()));
                     has_changed |= count > 0;
+                    if count > 0 && self.audited_user.is_some() {
+                        self.audit_delete(LoggedKeys::range(keys), revision);
+                    }
                     StepResult::Deleted(count)
                 }
-                PlannedOp::Read(keys) if meter.fits() => StepResult::Read(self.read(&keys, meter)),
+                PlannedOp::Read(keys) if meter.fits() => match steps.peek().and_then(PlannedOp::selection) {
+                    None => StepResult::Read(self.read(&keys, meter)),
+                    Some(selection) => {
+                        let (found, count) = self.read_selected(keys, &selection, meter);
+                        results.push(StepResult::Read(found));
+                        steps.next();
+                        Selection::step_result(count)
+                    }
+                },
                 PlannedOp::Read(_) => StepResult::Read(Vec::new()),
                 PlannedOp::Txn(succeeded) => StepResult::Txn(succeeded),
             };

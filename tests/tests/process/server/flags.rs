@@ -49,6 +49,7 @@ effects! {
     compaction: "auto-compaction-mode auto-compaction-retention",
     progress: "watch-progress-notify-interval",
     logs: "log-level log-format log-outputs log-output",
+    slow_requests: "warning-apply-duration warning-unary-request-duration",
     rotation: "enable-log-rotation log-rotation-config-json",
 }
 
@@ -416,6 +417,22 @@ fn logs(scene: &Scene) {
         assert!(all.lines().map(parse).filter(says).count() > 0, "no {words:?} in {all}");
     }
     assert!(few.lines().map(parse).all(|line| line.is_object()));
+}
+
+fn slow_requests(scene: &Scene) {
+    // Hashing a password takes more than a millisecond.
+    let log = |flags: &str| {
+        let member = scene.start(flags);
+        scene.switch_logins_on("http://@0");
+        member.terminate();
+        scene.read("m.log")
+    };
+    let line = r#"slow request operation="UserAdd" client=127.0.0.1"#;
+    assert!(!log("--warning-apply-duration 1h").contains(line));
+    assert!(log("--warning-unary-request-duration 1us --log-level warn").contains(line));
+    assert!(
+        log("--experimental-warning-apply-duration 1ms --warning-unary-request-duration 1h").contains(line)
+    );
 }
 
 fn rotation(scene: &Scene) {

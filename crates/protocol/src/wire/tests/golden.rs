@@ -179,6 +179,7 @@ fn controls() -> Vec<Control> {
                 found_total: 6,
                 unrepaired: vec!["r".into()],
             }),
+            expired_leases: Some(7),
         })),
         Control::Relay(
             p2,
@@ -236,6 +237,9 @@ fn controls() -> Vec<Control> {
         Control::WritesStalled(Ballot::NONE, Slot(5)),
         Control::Scrub,
         Control::AskTruncation(Slot(5)),
+        Control::OldValues(crate::selection::OldValues::Omitted),
+        Control::Select(7, crate::selection::Selection::ALL.into()),
+        Control::Queued(vec![7]),
     ]
 }
 

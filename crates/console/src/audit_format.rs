@@ -1,0 +1,73 @@
+//! Formats the events of the audit log as JSON, whatever the style of the other lines is.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use serde_json::Value;
+use synod_protocol::request_log::AUDIT_TARGET;
+use tracing::field::{Field, Visit};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
+
+/// Leaves all other events to the inner format.
+pub(crate) struct WithAudit<F>(pub(crate) F);
+
+impl<S, N, F> FormatEvent<S, N> for WithAudit<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut line: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if event.metadata().target() != AUDIT_TARGET {
+            return self.0.format_event(context, line, event);
+        }
+
+        write!(line, r#"{{"target":"{AUDIT_TARGET}","level":"INFO""#)?;
+        event.record(&mut JsonFields(line.by_ref()));
+        writeln!(line, "}}")
+    }
+}
+
+struct JsonFields<'a>(Writer<'a>);
+
+impl JsonFields<'_> {
+    fn add(&mut self, name: &str, json: impl fmt::Display) {
+        // The line is a string, so this can't fail.
+        let _ = write!(self.0, ",\"{name}\":{json}");
+    }
+}
+
+impl Visit for JsonFields<'_> {
+    fn record_u64(&mut self, field: &Field, number: u64) {
+        if field.name() != "time_us" {
+            return self.add(field.name(), number);
+        }
+
+        // Slots have no time below cluster version 3.
+        let time = match Timestamp::from_microsecond(number as i64) {
+            Ok(time) if number > 0 => time,
+            _ => Timestamp::now(),
+        };
+        self.add("timestamp", format_args!("\"{time:.6}\""));
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.add(field.name(), value);
+    }
+
+    fn record_str(&mut self, field: &Field, text: &str) {
+        self.add(field.name(), Value::from(text));
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.record_str(field, &format!("{value:?}"));
+    }
+}

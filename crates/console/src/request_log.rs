@@ -1,0 +1,164 @@
+//! The slow request log, which the learner and the gateway of a process share.
+//!
+//! During an outage every request is slow, so the lines are rate-limited in fixed windows. Each
+//! client gets only a part of a window's lines, so that a busy one doesn't hide the others.
+
+use std::net::IpAddr;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use synod_protocol::cluster::Settings;
+use synod_protocol::request_log::{LoggedKeys, SLOW_TARGET, loggable};
+
+use crate::line_queue::LineQueue;
+use crate::log;
+use crate::metrics::MetricsPage;
+
+const WINDOW: Duration = Duration::from_secs(10);
+/// Maximum number of lines in a window: in total, and for one operation of one user and address.
+const MAX_LINES: usize = 100;
+const MAX_SIMILAR_LINES: usize = 5;
+
+static SLOW_LOG: OnceLock<SlowLog> = OnceLock::new();
+
+/// The slow request log of this process.
+#[derive(Debug)]
+pub struct SlowLog {
+    threshold: Duration,
+    has_keys: bool,
+    limit: Mutex<RateLimit>,
+}
+
+/// A request that has ended.
+#[derive(Debug)]
+pub struct Finished<'a> {
+    /// What was requested.
+    pub operation: &'static str,
+    /// Empty if there is no user.
+    pub user: &'a str,
+    /// The client's address.
+    pub client: IpAddr,
+    /// Present only if the log [has keys](SlowLog::has_keys).
+    pub keys: Option<&'a LoggedKeys>,
+    /// The size of the response.
+    pub response_bytes: u64,
+    /// How long it took.
+    pub duration: Duration,
+}
+
+impl SlowLog {
+    /// Enables the log if the settings ask for it, and this process has a server's log.
+    pub fn configure(settings: &Settings) {
+        if settings.slow_request_ms > 0 && log::has_begun() {
+            SLOW_LOG.get_or_init(|| SlowLog::new(settings));
+        }
+    }
+
+    fn new(settings: &Settings) -> SlowLog {
+        SlowLog {
+            threshold: Duration::from_millis(settings.slow_request_ms),
+            has_keys: settings.slow_request_keys,
+            limit: Mutex::default(),
+        }
+    }
+
+    /// The log, if it is enabled.
+    #[inline]
+    pub fn get() -> Option<&'static SlowLog> {
+        SLOW_LOG.get()
+    }
+
+    /// Whether a request of this duration belongs in the log.
+    #[inline]
+    pub fn is_slow(&self, duration: Duration) -> bool {
+        duration > self.threshold
+    }
+
+    /// Whether lines include keys.
+    #[inline]
+    pub fn has_keys(&self) -> bool {
+        self.has_keys
+    }
+
+    /// Logs a slow request, or counts it as suppressed.
+    #[cold]
+    pub fn write(&self, request: &Finished<'_>) {
+        let admitted =
+            self.limit.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now(), request);
+        let Some(suppressed) = admitted else { return };
+
+        tracing::warn!(
+            target: SLOW_TARGET,
+            operation = request.operation,
+            user = (!request.user.is_empty()).then(|| loggable(request.user.as_bytes())),
+            client = %request.client.to_canonical(),
+            key = request.keys.map(|keys| keys.key.as_str()),
+            range_end = request.keys.and_then(|keys| keys.range_end.as_deref()),
+            response_bytes = request.response_bytes,
+            duration_ms = request.duration.as_millis() as u64,
+            suppressed = (suppressed > 0).then_some(suppressed),
+            "slow request"
+        );
+    }
+}
+
+/// Adds the counters of the lines that this process hasn't written.
+pub fn add_metrics(page: &mut MetricsPage) {
+    let suppressed =
+        SlowLog::get().map_or(0, |log| log.limit.lock().unwrap_or_else(PoisonError::into_inner).suppressed);
+    page.counter(
+        "synod_slow_requests_suppressed_total",
+        "Slow requests that the rate limit kept out of the log",
+    )
+    .value(suppressed as f64);
+    page.counter("synod_log_lines_dropped_total", "Lines dropped because the log was blocked or too slow")
+        .value(log::stderr_queue().map_or(0, LineQueue::dropped) as f64);
+}
+
+#[derive(Debug, Default)]
+struct RateLimit {
+    window_began: Option<Instant>,
+    /// The operation, address and user of each line in this window.
+    lines: Vec<(&'static str, IpAddr, String)>,
+    /// All requests that got no line, and how many of them a later line has reported.
+    suppressed: u64,
+    reported: u64,
+}
+
+impl RateLimit {
+    /// If the request gets a line, returns how many were suppressed since the previous line.
+    fn admit(&mut self, now: Instant, request: &Finished<'_>) -> Option<u64> {
+        if self.window_began.is_none_or(|began| now >= began + WINDOW) {
+            self.window_began = Some(now);
+            self.lines.clear();
+        }
+
+        let line = (request.operation, request.client, request.user.to_string());
+        let similar = self.lines.iter().filter(|other| **other == line);
+        if self.lines.len() >= MAX_LINES || similar.count() >= MAX_SIMILAR_LINES {
+            self.suppressed += 1;
+            return None;
+        }
+
+        self.lines.push(line);
+        Some(self.suppressed - std::mem::replace(&mut self.reported, self.suppressed))
+    }
+}
+
+#[test]
+fn a_flood_of_slow_requests_is_counted_and_hides_no_other_user() {
+    let mut limit = RateLimit::default();
+    let mut admit = |now, user: &str| {
+        let client = [127, 0, 0, 1].into();
+        limit.admit(
+            now,
+            &Finished { operation: "get", user, client, keys: None, response_bytes: 0, duration: WINDOW },
+        )
+    };
+
+    let now = Instant::now();
+    assert_eq!((0..1_000).filter_map(|_| admit(now, "noisy")).count(), 5);
+    assert_eq!(admit(now, "quiet"), Some(995));
+    assert_eq!((0..100).filter_map(|user| admit(now, &user.to_string())).count(), 94);
+    assert_eq!(admit(now + WINDOW, "noisy"), Some(6));
+}
