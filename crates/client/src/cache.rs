@@ -302,7 +302,8 @@ impl Reflector {
 
     /// Applies the changes after the copy's revision, until the watch fails.
     async fn follow(&self) -> Result<Infallible, CallError> {
-        let mut watch = self.client.watch(self.keys.clone()).after(self.copy.borrow().revision);
+        let mut watch =
+            self.client.watch(self.keys.clone()).without_old_values().after(self.copy.borrow().revision);
         // The changes of a revision that hasn't arrived whole.
         let mut partial: Vec<WatchEvent> = Vec::new();
         // Either a read of the cluster's revision is due, or the watch must reach its result.

@@ -12,6 +12,7 @@ mod backpressure;
 mod connection;
 mod crowd;
 mod handle;
+mod hints;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use synod_link::host;
 use synod_link::{Affiliation, Outbox, Scope};
 use synod_protocol::Receipt;
-use synod_protocol::message::KeyRange;
+use synod_protocol::message::{KeyRange, Message};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Actor;
 use synod_protocol::wire::CAP_CLIENT;
@@ -39,6 +40,7 @@ pub use crowd::Crowd;
 use crowd::DISCOVERY_INTERVAL;
 pub(crate) use handle::{DEFAULT_DEADLINE, DriverHandle, ReplyReceiver, WeakDriverHandle, lease_key};
 use handle::{ReplySender, Request, Shared};
+use hints::Hints;
 
 /// The most events that may wait for the driver.
 const MAX_QUEUED_EVENTS: Cap<usize> = Cap::size(1_024, 1..=4);
@@ -56,6 +58,7 @@ struct Connection {
     cluster: Option<ClusterId>,
     /// `None` until the connection is up.
     outbox: Option<Outbox>,
+    hints: Hints,
 }
 
 impl Drop for Connection {
@@ -215,14 +218,12 @@ impl Driver {
                 self.writes_received += 1;
                 self.session.call(reply_to, operation, now + deadline);
             }
-            Request::NextPage(reply_to, query, deadline) => {
-                self.session.next_page(reply_to, *query, now + deadline);
-            }
             Request::Read(reply_to, key, consistency, deadline) => {
                 self.session.read(reply_to, key, consistency, now + deadline);
             }
-            Request::Query(reply_to, request, deadline) => {
-                self.session.query(reply_to, request, now + deadline)
+            Request::Query(reply_to, query, deadline) => {
+                let (request, options) = *query;
+                self.session.begin_query(reply_to, request, options, now + deadline);
             }
             // `Watch::after` has made the query needless.
             Request::StartWatch(reply_to, _) if reply_to.is_closed() => {}
@@ -258,10 +259,11 @@ impl Driver {
                 connection.cluster = Some(cluster);
                 self.follow_affiliation(now);
             }
-            Event::Up(_) if connection.cluster != self.cluster_id => {
+            Event::Up(..) if connection.cluster != self.cluster_id => {
                 self.on_down(node, DownReason::NoCluster, now)
             }
-            Event::Up(mut outbox) => {
+            Event::Up(mut outbox, protocol) => {
+                connection.hints = Hints::new(protocol);
                 if self.is_gateway && matches!(node, NodeId::Learner(_)) {
                     outbox.push_control(&Control::SerializableReads);
                 }
@@ -272,6 +274,7 @@ impl Driver {
             }
             Event::Message(message) => self.session.on_message(node, message, now),
             Event::Receipt(receipt) => self.on_receipt(*receipt),
+            Event::Queued(ids) => self.session.on_queued(node, &ids, now),
             Event::TryPeer => self.session.on_try_peer(node),
             Event::Compacted(revision) => self.session.on_compacted(node, revision),
             Event::KeepaliveReply => self.session.on_keepalive_reply(node, now),
@@ -402,9 +405,7 @@ impl Driver {
                 match effect {
                     Effect::Dial(node) => self.dial(node),
                     Effect::HangUp(node) => drop(self.connections.remove(&node)),
-                    Effect::Send(node, message) => {
-                        self.outbox(node).into_iter().for_each(|outbox| outbox.push(&message));
-                    }
+                    Effect::Send(node, message) => self.send(node, &message),
                     Effect::Ask(node) => self.outbox(node).into_iter().for_each(Outbox::push_ping),
                     // The user may have dropped the call's future.
                     Effect::Ended(reply_to, result) => drop(reply_to.send(result)),
@@ -433,18 +434,25 @@ impl Driver {
             self.event_sender.clone(),
             crowd,
         );
-        let task = if self.crowd.is_some() {
-            host::spawn(synod_link::without_descriptors(connect))
-        } else {
-            host::spawn(connect)
-        };
+        let task = host::spawn(connect);
         let connection = Connection {
             id: self.last_connection_id,
             task: task.abort_handle(),
             cluster: None,
             outbox: None,
+            hints: Hints::default(),
         };
         self.connections.insert(node, connection);
+    }
+
+    fn send(&mut self, node: NodeId, message: &Message) {
+        let Some(Connection { outbox: Some(outbox), hints, .. }) = self.connections.get_mut(&node) else {
+            return;
+        };
+        if let Some(hint) = hints.announce(message, &self.session) {
+            outbox.push_control(&hint);
+        }
+        outbox.push(message);
     }
 
     fn outbox(&mut self, node: NodeId) -> Option<&mut Outbox> {

@@ -7,10 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use synod_protocol::message::{Consistency, KeyRange, KeyValue, QueryKind, RangePage, RangeQuery};
+use synod_protocol::selection::Selection;
 use synod_protocol::{LeaseId, Revision, Slot};
 
 use crate::client::Client;
 use crate::outcome::{CallError, Failure, Response};
+use crate::session::QueryOptions;
 use crate::stream;
 
 /// An iterator over the keys in a range, created by [`Client::list`]. It shows all keys as they
@@ -40,6 +42,10 @@ pub struct List {
     needs_only_sizes: bool,
     /// The slot at which the first page was read.
     slot: Slot,
+    /// The records of each page that are needed.
+    selection: Option<Selection>,
+    /// The number of keys that learners have left out because of it.
+    skipped: u64,
 }
 
 impl Client {
@@ -75,6 +81,8 @@ impl List {
             has_begun: false,
             is_complete: false,
             slot: Slot::ZERO,
+            selection: None,
+            skipped: 0,
             shares_frames: false,
             needs_only_sizes: false,
         }
@@ -240,7 +248,7 @@ impl List {
     pub async fn keep_alive(&self) -> Result<(), CallError> {
         if self.has_begun && !self.is_complete {
             let query = RangeQuery { consistency: Consistency::Stale, limit: 0, ..self.query.clone() };
-            self.client.driver().next_page(query).await?;
+            self.client.driver().query_page(query, self.options()).await?;
         }
         Ok(())
     }
@@ -250,6 +258,33 @@ impl List {
     #[must_use]
     pub fn sharing_frames(self) -> List {
         List { shares_frames: true, ..self }
+    }
+
+    /// Lets learners leave out the records of each page that this selection doesn't choose.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn selecting(self, selection: Selection) -> List {
+        List { selection: Some(selection), ..self }
+    }
+
+    /// The number of keys that were left out of the pages so far.
+    #[doc(hidden)]
+    pub fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
+    /// Whether the last page has arrived.
+    #[doc(hidden)]
+    pub fn has_last_page(&self) -> bool {
+        self.is_complete
+    }
+
+    fn options(&self) -> QueryOptions {
+        QueryOptions {
+            continues_list: self.has_begun,
+            selection: self.selection.map(Box::new),
+            ..QueryOptions::default()
+        }
     }
 
     /// Lets a list without a limit show further values as zeros of their length, which saves
@@ -342,20 +377,24 @@ impl List {
         // rights.
         let driver = self.client.driver();
         let response = if self.has_begun {
-            match driver.next_page(RangeQuery { consistency: Consistency::Stale, ..query.clone() }).await {
+            let stale = RangeQuery { consistency: Consistency::Stale, ..query.clone() };
+            match driver.query_page(stale, self.options()).await {
                 Err(CallError::Failed(Failure::Future | Failure::Refused(_)))
                     if query.consistency != Consistency::Stale =>
                 {
-                    driver.next_page(query).await
+                    driver.query_page(query, self.options()).await
                 }
                 response => response,
             }
         } else {
-            let first = driver.query_with_slot(query).await?;
+            let first = driver.query_page(query, self.options()).await?;
             self.slot = first.slot;
-            Ok(first.value)
+            Ok(first)
         };
-        let Response::Part(mut page) = response? else { return Err(Failure::Closed.into()) };
+        let Response::Part(mut page) = response?.value else { return Err(Failure::Closed.into()) };
+        if self.selection.is_some() {
+            self.skipped += page.count.saturating_sub(page.found.len() as u64);
+        }
         if self.needs_only_sizes && fill_with_zeros(&mut page.found).is_none() {
             self.needs_only_sizes = false;
             return Ok(0);

@@ -200,7 +200,7 @@ impl<C: Codec> Namespace<C> {
     /// cache. The changes of one transaction share a revision.
     pub fn watch_after(&self, revision: Revision) -> Changes<C::Value> {
         let (namespace, events) =
-            (self.clone(), self.client.watch(self.keys()).after(revision).into_stream());
+            (self.clone(), self.client.watch(self.keys()).without_old_values().after(revision).into_stream());
         events
             .map(move |event| {
                 let WatchEvent { revision, key, after, .. } = event?;

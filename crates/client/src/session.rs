@@ -52,6 +52,7 @@ pub use effect::Effect;
 use effect::Effects;
 use lifecycle::Lifecycle;
 use queries::Queries;
+pub(crate) use queries::QueryOptions;
 pub use queries::QueryRequest;
 use reads::Reads;
 use routing::{Failover, Router};
@@ -172,18 +173,27 @@ impl<T> Session<T> {
     /// Begins a range query that must end before `deadline`, or a watch, which has no deadline.
     /// The session overwrites the request's `id`.
     pub fn query(&mut self, reply_to: T, request: QueryRequest, deadline: Duration) {
-        match self.early_failure(Ok(())) {
-            Some(failure) => self.effects.fail(reply_to, failure),
-            None => _ = self.queries.begin(Some(reply_to), request, deadline),
-        }
+        self.begin_query(reply_to, request, QueryOptions::default(), deadline);
     }
 
-    /// Begins the query for a later page of a list.
-    pub(crate) fn next_page(&mut self, reply_to: T, query: RangeQuery, deadline: Duration) {
-        match self.early_failure(Ok(())) {
-            Some(failure) => self.effects.fail(reply_to, failure),
-            None => self.queries.begin_next_page(reply_to, query, deadline),
+    /// Like [`Session::query`], with options.
+    pub(crate) fn begin_query(
+        &mut self,
+        reply_to: T,
+        request: QueryRequest,
+        options: QueryOptions,
+        deadline: Duration,
+    ) {
+        if let Some(failure) = self.early_failure(Ok(())) {
+            return self.effects.fail(reply_to, failure);
         }
+        let id = self.queries.begin(Some(reply_to), request, deadline);
+        self.queries.set_options(id, options);
+    }
+
+    /// The options of the range query or watch that is sent under this id.
+    pub(crate) fn query_options(&self, id: u64) -> Option<&QueryOptions> {
+        self.queries.options(id)
     }
 
     /// The number by which this client knows its next write.

@@ -5,14 +5,16 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use synod_protocol::message::{KeyRange, RangePage, WatchCursor, WatchEvent};
+use synod_protocol::selection::OldValues;
 use synod_protocol::{Revision, message};
 
 use crate::client::Client;
 use crate::driver::ReplyReceiver;
 use crate::outcome::{CallError, Failure, Response};
-use crate::session::QueryRequest;
+use crate::session::{QueryOptions, QueryRequest};
 use crate::stream;
 
 /// A stream of the changes of some keys, created by [`Client::watch`]. Each change comes once and
@@ -42,6 +44,7 @@ pub struct Watch {
     at_once: bool,
     /// Identifies the cluster whose revisions `cursor` counts.
     cluster_generation: u64,
+    old_values: OldValues,
 }
 
 impl Client {
@@ -95,7 +98,25 @@ impl Watch {
             returned: WatchCursor::default(),
             reply: None,
             at_once: false,
+            old_values: OldValues::Included,
         }
+    }
+
+    /// Leaves out the values that changes have replaced, which saves bandwidth and memory.
+    /// [`WatchEvent::before`] keeps its revisions and its lease, and has an empty value.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// use synod_client::KeyRange;
+    ///
+    /// let mut watch = client.watch(KeyRange::prefix("images/")).without_old_values();
+    /// println!("{:?} has changed", watch.next().await?.key);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn without_old_values(mut self) -> Watch {
+        self.old_values = OldValues::Omitted;
+        self
     }
 
     /// Starts the watch after this revision. With the revision of a [`List`](crate::List), no
@@ -254,7 +275,8 @@ impl Watch {
             None => {
                 let after = self.cursor.unwrap_or_default();
                 let watch = message::WatchRequest { id: 0, keys: self.keys.clone(), after, at_once };
-                self.reply.insert(self.client.driver().submit_query(QueryRequest::Watch(watch))?)
+                let options = QueryOptions { old_values: self.old_values, ..QueryOptions::default() };
+                self.reply.insert(self.client.driver().submit_query(QueryRequest::Watch(watch), options)?)
             }
         };
         let result = reply.await.unwrap_or(Err(Failure::Closed.into()));
@@ -262,7 +284,13 @@ impl Watch {
         if self.cluster_generation != self.client.driver().cluster_generation() {
             return Err(Failure::OTHER_HISTORY.into());
         }
-        let Response::Changes(events, upto) = result?.value else { return Ok(Vec::new()) };
+        let Response::Changes(mut events, upto) = result?.value else { return Ok(Vec::new()) };
+        if self.old_values == OldValues::Omitted {
+            // Learners up to release 0.1.4 send them anyway.
+            for before in events.iter_mut().filter_map(|event| event.before.as_mut()) {
+                before.value = Bytes::new();
+            }
+        }
         self.returned = self.cursor.replace(upto).unwrap_or_default();
         Ok(events)
     }

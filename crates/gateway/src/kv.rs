@@ -9,6 +9,7 @@ mod moved_ticket;
 mod pagination;
 mod range;
 mod range_options;
+mod read_ahead;
 mod sorted_range;
 mod txn;
 mod txn_gets;

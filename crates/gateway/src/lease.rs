@@ -14,6 +14,7 @@ use synod_client::{CallError, Consistency, Failure, KeyRange, LeaseId, LeaseInfo
 use synod_link::host;
 use synod_protocol::command::{Operation, encode_lease_ids};
 use synod_protocol::metamorphic::Cap;
+use synod_protocol::selection::{Detail, Selection};
 use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -106,7 +107,8 @@ impl CallContext {
         let mut keys = Vec::new();
         let mut reservation = self.limiter.txn_reservation();
         let mut share = Share::new(&self.limiter);
-        let mut attached = self.client.list(KeyRange::all()).attached_to(lease);
+        let only_keys = Selection { detail: Detail::Key, ..Selection::ALL };
+        let mut attached = self.client.list(KeyRange::all()).attached_to(lease).selecting(only_keys);
         while let Some(found) = attached.next().await? {
             share.add_result(size_of::<Bytes>() + found.key.len())?;
             reservation.grow(size_of::<Bytes>() + found.key.len()).await?;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use synod_client::{CallError, Client, Failure, KeyRange, Revision, WatchEvent};
 use synod_link::host;
 use synod_protocol::message::WatchCursor;
+use synod_protocol::selection::OldValues;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
@@ -24,8 +25,8 @@ use crate::util::lock;
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) events: Vec<WatchEvent>,
-    /// What the first watcher has encoded for all: without and with previous records.
-    pub(crate) encoded: [OnceLock<Option<Bytes>>; 2],
+    /// What the first watcher has encoded for all.
+    pub(crate) encoded: OnceLock<Option<Bytes>>,
 }
 
 pub(crate) type Events = Arc<Changes>;
@@ -38,6 +39,7 @@ fn shared(events: Vec<WatchEvent>) -> Events {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     keys: KeyRange,
+    old_values: OldValues,
     /// Identifies the cluster whose revisions `cursor` counts.
     cluster_generation: u64,
     cursor: WatchCursor,
@@ -135,7 +137,10 @@ async fn await_changes(
 impl Position {
     /// A watch at the learner that continues here.
     fn watch(&self, client: &Client) -> Result<synod_client::Watch, CallError> {
-        let watch = client.watch(self.keys.clone()).resume(self.cursor);
+        let mut watch = client.watch(self.keys.clone()).resume(self.cursor);
+        if self.old_values == OldValues::Omitted {
+            watch = watch.without_old_values();
+        }
         if client.cluster_generation() == self.cluster_generation {
             Ok(watch)
         } else {
@@ -155,9 +160,15 @@ pub(crate) struct SharedWatch {
 
 impl SharedWatch {
     /// Watches the changes after a revision.
-    pub(crate) fn new(client: Client, registry: Arc<PollRegistry>, keys: KeyRange, after: Revision) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        registry: Arc<PollRegistry>,
+        keys: KeyRange,
+        old_values: OldValues,
+        after: Revision,
+    ) -> Self {
         let cursor = WatchCursor { revision: after, more: 0 };
-        let position = Position { keys, cluster_generation: client.cluster_generation(), cursor };
+        let position = Position { keys, old_values, cluster_generation: client.cluster_generation(), cursor };
         SharedWatch { client, registry, position, poll: None }
     }
 

@@ -14,6 +14,7 @@
 //! [`Admission::take_turn`]. The work that an admitted request causes is charged here too.
 
 mod fair_scheduling;
+mod hints;
 #[cfg_attr(not(feature = "daemon"), allow(dead_code))]
 mod reply_budget;
 mod rights;
@@ -30,8 +31,9 @@ use synod_store::{Permission, StateMachine, Storage, permission_for_query};
 use crate::query::busy;
 use crate::state::State;
 use crate::timer::Out;
-pub(crate) use fair_scheduling::{Job, MemoryOwner};
+pub(crate) use fair_scheduling::{Job, MemoryOwner, QUEUED_TIMER};
 use fair_scheduling::{SMALL_READ_BYTES, Scheduler};
+use hints::Hints;
 use reply_budget::ReplyBudget;
 use rights::Identities;
 
@@ -92,6 +94,7 @@ pub(crate) struct Admission {
     identities: Identities,
     scheduler: Scheduler,
     budget: ReplyBudget,
+    hints: Hints,
 }
 
 impl Admission {
@@ -100,12 +103,17 @@ impl Admission {
             identities: Identities::default(),
             scheduler: Scheduler::new(tuning),
             budget: ReplyBudget::default(),
+            hints: Hints::default(),
         }
     }
 
     #[cfg_attr(not(feature = "daemon"), allow(dead_code))]
     pub(crate) fn reply_budget(&mut self) -> &mut ReplyBudget {
         &mut self.budget
+    }
+
+    pub(crate) fn hints(&mut self) -> &mut Hints {
+        &mut self.hints
     }
 
     fn fits_budget(&self, client: ClientId) -> bool {
@@ -238,6 +246,11 @@ impl Admission {
         self.scheduler.next_job()
     }
 
+    /// Tells clients which of their range queries are deferred.
+    pub(crate) fn on_queued_timer(&mut self, effects: &mut Out) {
+        self.scheduler.on_queued_timer(effects);
+    }
+
     /// The account against which this client's memory counts.
     pub(crate) fn memory_owner(&self, client: ClientId) -> MemoryOwner {
         self.scheduler.memory_owner(client)
@@ -321,6 +334,7 @@ impl Admission {
         self.identities.remove(client);
         self.scheduler.on_disconnect(client);
         self.budget.on_disconnect(client);
+        self.hints.on_disconnect(client);
     }
 
     #[inline]

@@ -21,6 +21,7 @@ use std::ops::ControlFlow;
 
 use synod_protocol::command::Refusal;
 use synod_protocol::message::{KeyRange, QueryResult, RangeQuery, WatchCursor, WatchRequest};
+use synod_protocol::selection::OldValues;
 use synod_protocol::{ClientId, Revision};
 use synod_store::Storage;
 use synod_store::history::History;
@@ -40,11 +41,18 @@ use unsynced::{MIN_BATCHED_WATCHES, SharedScan};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Watches {
     /// Watches that arrived in a row, and will be handled together. Empty between batches.
-    arrived: Vec<(ClientId, WatchRequest)>,
+    arrived: Vec<(Watcher, WatchRequest)>,
     synced: SyncedWatches,
     /// Watches whose cursor is ahead of this learner, and that would end as denied or as of another
     /// history, until a quorum read has shown whether the learner only lags.
     ahead: BTreeSet<WatchId>,
+}
+
+/// Who has sent a watch, and what its events carry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Watcher {
+    client: ClientId,
+    old_values: OldValues,
 }
 
 /// What new watches borrow from other subsystems.
@@ -64,8 +72,8 @@ impl Watches {
     /// Queues a watch. [`Watches::handle_arrived`] must be called before any other kind of message
     /// is handled: from the reply to a later range query, a client concludes that its unanswered
     /// watches have missed nothing (D18).
-    pub(crate) fn on_watch(&mut self, from: ClientId, watch: WatchRequest) {
-        self.arrived.push((from, watch));
+    pub(crate) fn on_watch(&mut self, client: ClientId, watch: WatchRequest, old_values: OldValues) {
+        self.arrived.push((Watcher { client, old_values }, watch));
     }
 
     #[inline]
@@ -96,7 +104,7 @@ impl Watches {
     /// Handles one watch. In a batched catch-up, it shares its scan of the history with others.
     fn handle<S: Storage>(
         &mut self,
-        from: ClientId,
+        Watcher { client: from, old_values }: Watcher,
         WatchRequest { id, mut keys, after, at_once }: WatchRequest,
         shared: Option<&mut SharedScan>,
         context: &mut WatchContext<'_, S>,
@@ -126,8 +134,10 @@ impl Watches {
         } else if after.revision >= newest {
             no_events()
         } else {
-            admission.charge_history_scan(from, after.revision, state);
-            match unsynced::scan(&keys, after, shared, history, state) {
+            if !history.index().covers(after.revision) {
+                admission.charge_history_scan(from, after.revision, state);
+            }
+            match unsynced::scan(&keys, after, old_values, shared, history, state) {
                 Ok(found) => found.or_else(no_events),
                 Err(error) => {
                     let result = read_error_result(error, history, state);
@@ -137,7 +147,7 @@ impl Watches {
         };
         match result.inspect(|result| admission.charge_result(from, result)) {
             Some(result) => send_result(from, id, result, state, effects),
-            None => self.synced.insert((from, id), keys, upto, reservation),
+            None => self.synced.insert((from, id), keys, upto, old_values, reservation),
         }
     }
 
@@ -224,16 +234,18 @@ impl Watches {
         }
         let mut batches: BTreeMap<WatchId, EventBatch> = BTreeMap::new();
         let scanned = history.changes(before.max(watchable_after), u64::MAX, &mut |_, change| {
-            let mut shared = None;
+            let mut shared = [None, None];
             for watch @ (client, _) in self.synced.for_key(change.key) {
-                let batch =
-                    batches.entry(watch).or_insert_with(|| EventBatch::new(self.synced.cursor(watch), state));
+                let old_values = self.synced.old_values(watch);
+                let batch = batches
+                    .entry(watch)
+                    .or_insert_with(|| EventBatch::new(self.synced.cursor(watch), old_values, state));
                 if !batch.is_full() {
                     if let Err(rejection) = admission.admit(client, Request::ReplySpace, state) {
                         batch.throttle(rejection.retry_ms(state));
                     }
                     let bytes_before = batch.bytes();
-                    batch.push(change, &mut shared);
+                    batch.push(change, &mut shared[old_values as usize]);
                     admission.charge_reply(client, batch.bytes() - bytes_before);
                 }
             }
@@ -288,7 +300,7 @@ impl Watches {
     }
 
     pub(crate) fn on_disconnect(&mut self, client: ClientId) {
-        self.arrived.retain(|(other, _)| *other != client);
+        self.arrived.retain(|(other, _)| other.client != client);
         self.ahead.retain(|(other, _)| *other != client);
         self.synced.remove_client(client);
     }

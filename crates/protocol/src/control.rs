@@ -21,6 +21,7 @@ use crate::keys::KeyMetadata;
 use crate::limits::Limits;
 use crate::lineage::{Lineage, Stage};
 use crate::membership::placement::PlacementEdits;
+use crate::selection::{OldValues, Selection};
 use crate::transport::handshake::Members;
 use crate::version::ClusterVersion;
 
@@ -186,6 +187,17 @@ pub enum Control {
     /// that it can drop a corrupt segment.
     #[doc(hidden)]
     AskTruncation(Slot),
+    /// Whether the watch requests that follow on this connection want old values.
+    #[doc(hidden)]
+    OldValues(OldValues),
+    /// The range query with this id follows, and needs only these records of its page. The page's
+    /// count still includes the others.
+    #[doc(hidden)]
+    Select(u64, Box<Selection>),
+    /// A busy learner tells a client that its range queries with these ids wait only for their
+    /// turn, so the client should neither resend them nor fail over.
+    #[doc(hidden)]
+    Queued(Vec<u64>),
 }
 
 /// How far a learner is with giving back disk space.
@@ -268,7 +280,10 @@ impl Control {
             Control::AskTruncation(_) => "repair: asks for log truncation",
             Control::AskVotes(_) => "recovery: asks for the votes",
             Control::SerializableReads => "asks for serializable reads",
+            Control::Queued(_) => "queries wait for their turn",
             Control::AskVersions
+            | Control::OldValues(_)
+            | Control::Select(..)
             | Control::Versions(_)
             | Control::AskDivergence
             | Control::Divergence(_)
@@ -304,6 +319,8 @@ impl Control {
                 | Control::AskSlotTime(_)
                 | Control::Receiving
                 | Control::SerializableReads
+                | Control::OldValues(_)
+                | Control::Select(..)
         )
     }
 }

@@ -4,6 +4,7 @@ mod alerts;
 mod answers;
 mod bursts;
 mod compaction;
+mod costs;
 mod credentials;
 mod edges;
 mod fair_scheduling;

@@ -26,7 +26,8 @@ const TURN_BYTES: usize = 512 << 10;
 pub(super) enum Event {
     /// The peer belongs to this cluster. Only of an older release may this come after `Up`.
     Cluster(ClusterId),
-    Up(Outbox),
+    /// The connection is up, to a peer whose newest protocol version is this.
+    Up(Outbox, u32),
     Message(ToClient),
     KeepaliveReply,
     /// A frame is arriving slowly.
@@ -43,6 +44,8 @@ pub(super) enum Event {
     Compacted(Revision),
     /// A request waits for older history, which another learner may have.
     TryPeer,
+    /// These range queries wait for their turn at the learner.
+    Queued(Vec<u64>),
     /// The socket takes bytes again after it was full.
     Writable,
     /// The cluster file or the certificate doesn't match the peer's. `Down` follows.
@@ -102,7 +105,8 @@ pub(super) async fn connect(
             if let Some(id) = theirs {
                 let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
             }
-            let _gone = events.send((node, connection_id, Event::Up(link.outbox))).await;
+            let _gone =
+                events.send((node, connection_id, Event::Up(link.outbox, link.reader.protocol()))).await;
             // Dropping the set aborts its task when this one ends.
             let mut identity_task = JoinSet::new();
             if theirs.is_none() {
@@ -166,6 +170,7 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
             Ok(Received::Control(control, _)) => match *control {
                 Control::Receiving => Event::PeerProgress,
                 Control::Delayed => Event::Delayed,
+                Control::Queued(ids) => Event::Queued(ids),
                 Control::DiskDelay(ms) => Event::DiskDelay(ms),
                 Control::Receipt(receipt) => Event::Receipt(Box::new(receipt)),
                 Control::Backfill(BackfillNote::TryPeer) => Event::TryPeer,

@@ -18,7 +18,7 @@ use super::backpressure::WriteCredit;
 use super::crowd::Crowd;
 use crate::clock::{FOREVER, timeout_at};
 use crate::outcome::{At, CallError, CallResult, Failure, Response};
-use crate::session::QueryRequest;
+use crate::session::{QueryOptions, QueryRequest};
 
 /// The deadline of a call unless the user sets another, and of the client's background calls.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(5);
@@ -38,9 +38,7 @@ pub(super) enum Request {
     /// A write, and where its receipt goes if one comes.
     WriteWithReceipt(ReplySender, Box<(Operation<Bytes>, oneshot::Sender<Receipt>)>, Duration),
     Read(ReplySender, Bytes, Consistency, Duration),
-    Query(ReplySender, QueryRequest, Duration),
-    /// The query for a later page of a list.
-    NextPage(ReplySender, Box<RangeQuery>, Duration),
+    Query(ReplySender, Box<(QueryRequest, QueryOptions)>, Duration),
     /// Find the revision after which a watch of these keys starts, before any later write.
     StartWatch(ReplySender, KeyRange),
     Settle(ReplySender, Duration),
@@ -146,8 +144,12 @@ impl DriverHandle {
     }
 
     /// Queues a range query or a watch.
-    pub(crate) fn submit_query(&self, request: QueryRequest) -> Result<ReplyReceiver, CallError> {
-        self.submit(|reply_to| Request::Query(reply_to, request, self.deadline))
+    pub(crate) fn submit_query(
+        &self,
+        request: QueryRequest,
+        options: QueryOptions,
+    ) -> Result<ReplyReceiver, CallError> {
+        self.submit(|reply_to| Request::Query(reply_to, Box::new((request, options)), self.deadline))
     }
 
     /// Queues the query for the start of a watch.
@@ -194,25 +196,23 @@ impl DriverHandle {
         }
     }
 
-    /// Queries a later page of a list.
-    pub(crate) async fn next_page(&self, query: RangeQuery) -> Result<Response, CallError> {
-        let receiver = self.submit(|reply_to| Request::NextPage(reply_to, query.into(), self.deadline))?;
-        Ok(receiver.await.unwrap_or(Err(Failure::Closed.into()))?.value)
-    }
-
     /// Makes a range query. It is queued at once, before the future is polled, so that many queries
     /// can share a round trip.
     pub(crate) fn query(
         &self,
         query: RangeQuery,
     ) -> impl Future<Output = Result<Response, CallError>> + use<> {
-        let receiver = self.submit_query(QueryRequest::Look(query));
+        let receiver = self.submit_query(QueryRequest::Look(query), QueryOptions::default());
         async move { Ok(receiver?.await.unwrap_or(Err(Failure::Closed.into()))?.value) }
     }
 
-    /// The same, with the slot of the reply.
-    pub(crate) async fn query_with_slot(&self, query: RangeQuery) -> Result<At<Response>, CallError> {
-        self.submit_query(QueryRequest::Look(query))?.await.unwrap_or(Err(Failure::Closed.into()))
+    /// Queries a page of a list.
+    pub(crate) async fn query_page(
+        &self,
+        query: RangeQuery,
+        options: QueryOptions,
+    ) -> Result<At<Response>, CallError> {
+        self.submit_query(QueryRequest::Look(query), options)?.await.unwrap_or(Err(Failure::Closed.into()))
     }
 
     /// Queries the first page of the leases whose ids are in `ids`; see [`lease_key`]. It is queued

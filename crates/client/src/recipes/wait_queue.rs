@@ -150,7 +150,7 @@ impl WaitQueue {
 
     /// Watches the keys of this queue after a revision.
     pub(super) fn watch_after(&self, revision: Revision) -> Watch {
-        self.client.watch(self.keys()).after(revision)
+        self.client.watch(self.keys()).without_old_values().after(revision)
     }
 
     /// Takes a ticket with a new lease, and waits until it is the first.
@@ -353,7 +353,7 @@ impl WaitQueue {
         lease: Option<LeaseId>,
         after: Revision,
     ) -> Result<(), CallError> {
-        let mut watch = self.client.watch(KeyRange::one(key.clone())).after(after);
+        let mut watch = self.client.watch(KeyRange::one(key.clone())).without_old_values().after(after);
         while watch.next().await?.after.is_some_and(|record| record.lease == lease) {}
         Ok(())
     }

@@ -76,6 +76,22 @@ impl<T> Session<T> {
         }
     }
 
+    /// Reports that these range queries wait for their turn at `learner`. It is busy but alive, and
+    /// sending them again, there or elsewhere, would only spread the overload.
+    pub(crate) fn on_queued(&mut self, learner: NodeId, ids: &[u64], now: Duration) {
+        if !self.router.is_attached_learner(learner) {
+            return;
+        }
+
+        let mut is_awaited = false;
+        for id in ids {
+            is_awaited |= self.queries.on_queued(*id, now);
+        }
+        if is_awaited {
+            self.router.on_queued(now);
+        }
+    }
+
     fn postpone_reads(&mut self, until: Duration) {
         self.reads.postpone_retries(until);
         self.queries.postpone_retries(until);

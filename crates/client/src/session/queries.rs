@@ -25,6 +25,7 @@ use synod_protocol::message::{
 };
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::random::Random;
+use synod_protocol::selection::{OldValues, Selection};
 use synod_protocol::{LearnerId, Revision};
 
 use super::effect::Effects;
@@ -57,6 +58,18 @@ pub enum QueryRequest {
     Look(RangeQuery),
     /// A watch: for the next changes of the keys.
     Watch(WatchRequest),
+}
+
+/// What the frozen [`QueryRequest`] has no field for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct QueryOptions {
+    /// Whether it asks for a later page of a list, which one learner may serve despite a
+    /// compaction.
+    pub(crate) continues_list: bool,
+    /// The records that a range query needs.
+    pub(crate) selection: Option<Box<Selection>>,
+    /// Whether a watch needs old values.
+    pub(crate) old_values: OldValues,
 }
 
 /// No watch that was sent with an id below `below_id` has missed a change up to `revision`.
@@ -96,9 +109,7 @@ struct Pending<T> {
     /// Whether it is a range query whose latest copy has had no reply.
     is_unanswered: bool,
     misses: HistoryMisses,
-    /// Whether it asks for a later page of a list, which one learner may serve despite a
-    /// compaction.
-    continues_list: bool,
+    options: QueryOptions,
 }
 
 impl<T> Pending<T> {
@@ -112,7 +123,7 @@ impl<T> Pending<T> {
             QueryRequest::Look(query) => {
                 // The keys of a lease are listed as they are, whatever revision the query names.
                 let reads_past = query.want.reads_keys() && !matches!(query.want, QueryKind::Attached(_));
-                let needed = query.revision.filter(|_| reads_past && !self.continues_list);
+                let needed = query.revision.filter(|_| reads_past && !self.options.continues_list);
                 needed.is_some_and(|revision| revision < compacted)
             }
             // The changes at the revision of a compaction can still be watched.
@@ -224,16 +235,19 @@ impl<T> Queries<T> {
                 was_busy: false,
                 is_unanswered: false,
                 misses,
-                continues_list: false,
+                options: QueryOptions::default(),
             },
         );
         id
     }
 
-    /// Queues the query for a later page of a list.
-    pub(super) fn begin_next_page(&mut self, reply_to: T, query: RangeQuery, deadline: Duration) {
-        let id = self.begin(Some(reply_to), QueryRequest::Look(query), deadline);
-        self.pending.entry(id).and_modify(|pending| pending.continues_list = true);
+    /// Sets the options of a request that was just queued.
+    pub(super) fn set_options(&mut self, id: u64, options: QueryOptions) {
+        self.pending.entry(id).and_modify(|pending| pending.options = options);
+    }
+
+    pub(super) fn options(&self, id: u64) -> Option<&QueryOptions> {
+        self.pending.get(&id).map(|pending| &pending.options)
     }
 
     /// Queues a start query, which has no deadline. It lists no keys, but needs the right to read
@@ -384,6 +398,16 @@ impl<T> Queries<T> {
             |(at, id): &&(Duration, u64)| self.pending[id].is_unanswered && self.pending[id].due == *at;
         let early: Vec<u64> = self.timers.range(..(until, 0)).filter(is_retry).map(|(_, id)| *id).collect();
         early.into_iter().for_each(|id| self.reschedule(id, until));
+    }
+
+    /// The attached learner holds the range query `id` until its turn, so its timeout starts over.
+    /// Returns whether the client waits for it.
+    pub(super) fn on_queued(&mut self, id: u64, now: Duration) -> bool {
+        let Some(pending) = self.pending.get(&id).filter(|pending| pending.is_unanswered) else {
+            return false;
+        };
+        self.reschedule(id, pending.due.max(now + MIN_TIMEOUT));
+        true
     }
 
     /// Begins a progress probe if there are watches, and the interval has passed.

@@ -433,6 +433,13 @@ impl Router {
         self.learner.on_progress(now);
     }
 
+    /// The attached learner has a backlog with this client's queries. They would delay any
+    /// other learner too, so their latency is no reason to move.
+    pub(super) fn on_queued(&mut self, now: Duration) {
+        self.learner.on_progress(now);
+        self.latency_probe.on_transfer(Duration::ZERO);
+    }
+
     /// `from` has replied to the request for a session: with the session, or with a refusal.
     pub(super) fn on_opened(&mut self, from: NodeId, session: Option<SessionId>, now: Duration) {
         self.on_write_reply(from, now);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use synod_link::host;
 use synod_link::{Frame, FrameReader, LinkError, Received};
 use synod_process::HostEvent;
+use synod_protocol::Control;
 use synod_protocol::rights::Actor;
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::handshake::Greeting;
@@ -108,7 +109,10 @@ pub(crate) async fn read<M: Payload>(
                     inputs.chore(Chore::Forbidden(user.clone()));
                     return inputs.ended(connection, "asked for what no user may");
                 }
-                inputs.send(Input::Control(from, control, acquire(bytes.max(REPLY_CREDIT_BYTES)).await));
+                // Hints have no reply, and may precede each of a client's requests.
+                let is_hint = matches!(*control, Control::OldValues(_) | Control::Select(..));
+                let credit = acquire(if is_hint { bytes } else { bytes.max(REPLY_CREDIT_BYTES) }).await;
+                inputs.send(Input::Control(from, control, credit));
                 continue;
             }
             Ok(Received::Progress) => {

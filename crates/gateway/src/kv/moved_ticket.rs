@@ -4,7 +4,7 @@
 //! id, it then looks like data. The write is allowed, since elections that run only in etcd's
 //! clients count every key, and stay right.
 
-use synod_client::{Consistency, Record};
+use synod_client::{KeyRange, Record};
 use synod_operator::text::{escape, excerpt};
 use tracing::warn;
 
@@ -30,8 +30,8 @@ pub(super) fn suspect(txn: &TxnRequest) -> Option<&PutRequest> {
 }
 
 pub(super) async fn warn_of(ctx: &CallContext, PutRequest { key, lease, .. }: &PutRequest) {
-    let found = ctx.client.record(key.clone(), Consistency::Linearizable).await;
-    let Some(before) = found.ok().and_then(|found| found.value.record) else { return };
+    let found = ctx.client.list(KeyRange::one(key.clone())).keys_only().next().await;
+    let Some(before) = found.ok().flatten().map(|found| found.record) else { return };
     let mut after = Record { lease: parse_lease_id(*lease), ..before.clone() };
     after.stamp.version += 1;
     let queue = ctx.client.wait_queue(&key[..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]);

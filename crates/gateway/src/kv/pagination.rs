@@ -18,7 +18,7 @@ use crate::convert::{etcd_revision, key_range, key_value, parse_revision, to_i64
 use crate::count_cache::CountCache;
 use crate::error::EtcdError;
 use crate::kv::range_options::{
-    is_filtered, is_key_order, limits_before_sorting, matches_filters, read_consistency,
+    is_filtered, is_key_order, limits_before_sorting, matches_filters, read_consistency, selection,
 };
 use crate::limits::response_budget::Share;
 use crate::list_keeper::ListKeeper;
@@ -134,11 +134,11 @@ impl RangeCursor {
         KeyRange { first, end }
     }
 
-    /// Counts the keys that weren't scanned yet. The first page has fixed the revision.
-    async fn count_unread(&self) -> Result<u64, EtcdError> {
+    /// Counts these keys. The first page has fixed the revision.
+    async fn count_keys(&self, keys: KeyRange) -> Result<u64, EtcdError> {
         let (revision, consistency) =
             (parse_revision(self.request.revision).unwrap_or_default(), read_consistency(&self.request));
-        Ok(self.counts.count_rest(&self.client, self.unread_keys(), revision, consistency).await?)
+        Ok(self.counts.count_rest(&self.client, keys, revision, consistency).await?)
     }
 
     /// Fetches a key that was seen in the range, at the same revision.
@@ -162,7 +162,13 @@ impl RangeCursor {
             u64::MAX
         });
         // Filters and sorting keep only a part of each page.
-        let list = if is_limited && is_key_order(&self.request) { list.sharing_frames() } else { list };
+        let list = if is_limited && is_key_order(&self.request) {
+            list.sharing_frames()
+        } else if self.request.count_only || limits_before_sorting(&self.request) {
+            list
+        } else {
+            list.selecting(selection(&self.request))
+        };
         KeyOrderPager {
             list: if self.request.keys_only { list.keys_only() } else { list },
             cursor: self,
@@ -264,6 +270,7 @@ impl KeyOrderPager {
     async fn read_page(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         let mut page = RangeResponse::default();
         let mut bytes = 0;
+        let begins_sort = self.cursor.last.is_none() && !is_key_order(&self.cursor.request);
         if self.cursor.request.count_only {
             self.cursor.count = self.list.count().await?;
         }
@@ -273,8 +280,13 @@ impl KeyOrderPager {
                 share.add_buffer(memory_bytes(&kv))?;
             }
 
+            // A sorted read scans on without values after its first page. It must end although
+            // the learner sends few keys, or the learner would read every value.
+            let is_long_sort =
+                begins_sort && bytes > 0 && self.list.skipped() > 0 && !self.list.has_last_page();
             let cursor = &mut self.cursor;
-            let is_full = bytes >= PAGE_BYTES.get() || Some(page.kvs.len()) == cursor.chunk_keys;
+            let is_full =
+                is_long_sort || bytes >= PAGE_BYTES.get() || Some(page.kvs.len()) == cursor.chunk_keys;
             if is_full && cursor.remaining > 0 {
                 self.ahead = Some(kv);
                 break;
@@ -306,10 +318,16 @@ impl KeyOrderPager {
         // first page of a read that may end at its limit.
         let has_limit = cursor.request.limit > 0 && cursor.remaining <= i64::MAX.cast_unsigned();
         if cursor.total.is_none() && (page.more || (ahead.is_some() && has_limit)) {
-            cursor.total = Some(cursor.count + cursor.count_unread().await?);
+            // Keys that a learner has skipped may lie on either side of the cursor.
+            cursor.total = Some(if list.skipped() > 0 {
+                cursor.count_keys(cursor.keys.clone()).await?
+            } else {
+                cursor.count + cursor.count_keys(cursor.unread_keys()).await?
+            });
         }
         if ahead.is_none() {
-            (page.header, page.count) = (Some(cursor.header), to_i64(cursor.total.unwrap_or(cursor.count)));
+            page.header = Some(cursor.header);
+            page.count = to_i64(cursor.total.unwrap_or(cursor.count + list.skipped()));
         }
         Ok(page)
     }

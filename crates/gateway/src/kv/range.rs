@@ -18,7 +18,7 @@ use crate::error::EtcdError;
 use crate::grpc;
 use crate::kv::pagination::{KEY_OVERHEAD_BYTES, KeyOrderPager, PAGE_BYTES, RangeCursor, memory_bytes};
 use crate::kv::range_options::{
-    build_range_response, is_filtered, is_key_order, read_consistency, validate_range,
+    build_range_response, is_filtered, is_key_order, is_partial, read_consistency, validate_range,
 };
 use crate::kv::sorted_range::{PASS_BYTES, SortedPager};
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
@@ -109,7 +109,9 @@ impl CallContext {
         share: &mut Share,
     ) -> Result<RangeResponse, EtcdError> {
         validate_range(&request)?;
-        if request.range_end.is_empty() && parse_revision(request.revision).is_none() {
+        // A get always brings its value.
+        if request.range_end.is_empty() && parse_revision(request.revision).is_none() && !is_partial(&request)
+        {
             let key = request.key.clone();
             let mark = request.serializable.then(|| self.membership.poller().high_water().get());
             let ReadResult { record, revision } =
@@ -278,7 +280,7 @@ impl CallContext {
     }
 
     /// A page may exceed its size by one value.
-    fn max_page_bytes(&self) -> usize {
+    pub(super) fn max_page_bytes(&self) -> usize {
         PAGE_BYTES.get() + self.value_limit() as usize
     }
 

@@ -4,11 +4,13 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use synod_protocol::Revision;
 use synod_protocol::message::Consistency;
+use synod_protocol::selection::{Detail, Selection, SortField};
 
 use crate::api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse};
-use crate::convert::to_i64;
+use crate::convert::{parse_revision, to_i64};
 use crate::error::EtcdError;
 
 pub(crate) fn read_consistency(request: &RangeRequest) -> Consistency {
@@ -90,6 +92,38 @@ pub(crate) fn candidates_request(request: &RangeRequest, overwritten: usize) -> 
         },
         keys_only: request.keys_only && request.sort_target() != SortTarget::Value,
         ..request.clone()
+    }
+}
+
+/// Whether the response may lack some of the range's keys or values.
+pub(crate) fn is_partial(request: &RangeRequest) -> bool {
+    let is_limited = request.limit > 0 && !request.range_end.is_empty();
+    is_limited || request.count_only || request.keys_only || is_filtered(request)
+}
+
+/// The records that a learner must send for this request: those of [`candidates_request`].
+pub(crate) fn selection(request: &RangeRequest) -> Selection {
+    if request.count_only {
+        return Selection { limit: 0, ..Selection::ALL };
+    }
+
+    let candidates = candidates_request(request, 0);
+    let bounds = |min, max| {
+        [parse_revision(min).unwrap_or_default(), parse_revision(max).unwrap_or(Revision(u64::MAX))]
+    };
+    Selection {
+        created: bounds(request.min_create_revision, request.max_create_revision),
+        modified: bounds(request.min_mod_revision, request.max_mod_revision),
+        sort_field: match candidates.sort_target() {
+            SortTarget::Key => SortField::Key,
+            SortTarget::Version => SortField::Version,
+            SortTarget::Create => SortField::Created,
+            SortTarget::Mod => SortField::Modified,
+            SortTarget::Value => SortField::Value,
+        },
+        is_descending: request.sort_order() == SortOrder::Descend,
+        limit: max_keys(&candidates) as u64,
+        detail: if candidates.keys_only { Detail::Metadata } else { Detail::Value },
     }
 }
 

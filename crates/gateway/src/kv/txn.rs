@@ -1,7 +1,7 @@
 //! Txn: plans a transaction, runs it, and explains its refusal.
 //!
 //! Historical reads and the records for `ignore_value` and `ignore_lease` are prefetched. The
-//! transaction is then guarded by those records' revisions, and retried if one has changed:
+//! transaction is then guarded by what it keeps of those records, and retried if that has changed:
 //! optimistic concurrency control.
 
 use std::vec::IntoIter;
@@ -17,13 +17,17 @@ use synod_protocol::txn::StepResult;
 use crate::api::etcdserverpb::request_op::Request;
 use crate::api::etcdserverpb::response_op::Response;
 use crate::api::etcdserverpb::{
-    DeleteRangeRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
+    TxnResponse,
 };
 use crate::context::CallContext;
 use crate::convert::{key_range, parse_lease_id, parse_revision};
 use crate::error::EtcdError;
 use crate::kv::compare::condition;
 use crate::kv::moved_ticket;
+use crate::kv::pagination::memory_bytes;
+use crate::kv::range_options::{is_partial, selection};
+use crate::kv::read_ahead::{MAX_CONCURRENT_READS, ReadAhead};
 use crate::kv::txn_gets::only_gets;
 use crate::kv::txn_plan::{Operation, Plan, ResponseBuilder};
 use crate::kv::txn_replay::TxnOutcome;
@@ -51,6 +55,41 @@ struct Guards {
     /// These spare the right to a lease that a put keeps. They count against the limits of a
     /// transaction, so they are added only after a denial.
     leases: Vec<Condition<Bytes>>,
+}
+
+impl Guards {
+    /// Guards what `put` keeps of its key's record.
+    fn add(&mut self, put: &PutRequest, record: Option<&Record>, form: Form) {
+        let on_key = |test| Condition { keys: KeyRange::one(put.key.clone()), test };
+        let lease = record.and_then(|record| record.lease);
+
+        // Concurrent puts that keep the lease don't conflict with each other.
+        if record.is_some() && !put.ignore_value && form == Form::Cheapest {
+            self.unchanged.push(on_key(Predicate::Lease(Comparison::Equal, lease)));
+            if lease.is_none() {
+                // A deleted key has no lease either.
+                self.unchanged.push(on_key(Predicate::Version(Comparison::Greater, 0)));
+            }
+            return;
+        }
+
+        let modified = record.map(|record| record.stamp.modified).unwrap_or_default();
+        self.unchanged.push(on_key(Predicate::Modified(Comparison::Equal, modified)));
+        if put.ignore_lease
+            && let Some(lease) = lease
+        {
+            self.leases.push(Condition::has_lease(put.key.clone(), lease));
+        }
+    }
+}
+
+/// How a request is translated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    /// With extra steps and conditions that save work.
+    Cheapest,
+    /// Without them, because they may have made the transaction exceed a limit of the cluster.
+    Shortest,
 }
 
 impl CallContext {
@@ -90,15 +129,16 @@ impl CallContext {
     ) -> Result<TxnResponse, EtcdError> {
         let is_serializable = as_reads == Some(Consistency::Stale);
         let mut was_denied = false;
+        let mut form = Form::Cheapest;
 
         for attempt in 0..MAX_ATTEMPTS {
             share.rewind(0);
             let (prefetched, Guards { unchanged: mut guards, mut leases }) =
-                self.prefetch(request, is_serializable, share).await?;
+                self.prefetch(request, is_serializable, form, share).await?;
             if was_denied {
                 guards.append(&mut leases);
             }
-            let mut plan = plan(request, &mut prefetched.into_iter())?;
+            let mut plan = plan(request, form, &mut prefetched.into_iter())?;
             let is_guarded = !guards.is_empty();
             if is_guarded {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
@@ -107,7 +147,7 @@ impl CallContext {
             // In the log, a transaction needs no history, which a compaction may have removed.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
                 Some(consistency) => Box::pin(self.evaluate(&plan, consistency, share)).await?,
-                None => match self.commit(&plan, attempt >= UNEXPLAINED_REFUSALS, share).await {
+                None => match self.commit(&plan, &mut form, attempt >= UNEXPLAINED_REFUSALS, share).await {
                     Err(EtcdError::Denied) if !leases.is_empty() => {
                         was_denied = true;
                         None
@@ -136,10 +176,17 @@ impl CallContext {
     async fn commit(
         &self,
         plan: &Plan,
+        form: &mut Form,
         is_last: bool,
         share: &mut Share,
     ) -> Result<Option<TxnOutcome>, EtcdError> {
         match self.under_current_quota(|| self.client.txn(plan.to_txn())).await {
+            Err(CallError::Failed(Failure::Refused(Refusal::Unsound | Refusal::ValueTooLong { .. })))
+                if *form == Form::Cheapest =>
+            {
+                *form = Form::Shortest;
+                Ok(None)
+            }
             Err(CallError::Failed(Failure::Refused(Refusal::NoLease))) if !plan.has_refused_put() => {
                 Err(EtcdError::no_lease())
             }
@@ -206,6 +253,7 @@ impl CallContext {
         &self,
         request: &TxnRequest,
         serializable: bool,
+        form: Form,
         share: &mut Share,
     ) -> Result<(Vec<Prefetched>, Guards), EtcdError> {
         let mut prefetched = Vec::new();
@@ -213,33 +261,46 @@ impl CallContext {
         let mut reservation = self.limiter.txn_reservation();
         let mut changed = None;
 
-        for operation in operations(request) {
+        let operations = operations(request);
+        let historical = Vec::from_iter(operations.iter().filter_map(|operation| match operation {
+            Request::RequestRange(range) if parse_revision(range.revision).is_some() => {
+                Some(RangeRequest { serializable, ..range.clone() })
+            }
+            _ => None,
+        }));
+        let mut unread = &historical[..];
+        let mut ahead = ReadAhead::default();
+        let mut metadata = self.read_kept_leases(&operations).await?.into_iter();
+
+        for operation in operations {
             match operation {
                 Request::RequestRange(range) if parse_revision(range.revision).is_some() => {
-                    prefetched.push(
-                        match self.range(RangeRequest { serializable, ..range.clone() }, share).await {
-                            Ok(response) => Prefetched::Historical(response),
-                            Err(error @ (EtcdError::Compacted | EtcdError::Future)) => Prefetched::Refused(
-                                error,
-                                changed.get_or_insert_with(|| changed_key(request)).clone(),
-                            ),
-                            Err(error) => return Err(error),
-                        },
-                    );
+                    let read = match Box::pin(ahead.next(self, &self.client, unread)).await? {
+                        Some(response) => {
+                            share.add_result(response.kvs.iter().map(memory_bytes).sum()).map(|()| response)
+                        }
+                        None => self.range(unread[0].clone(), share).await,
+                    };
+                    unread = &unread[1..];
+                    prefetched.push(match read {
+                        Ok(response) => Prefetched::Historical(response),
+                        Err(error @ (EtcdError::Compacted | EtcdError::Future)) => Prefetched::Refused(
+                            error,
+                            changed.get_or_insert_with(|| changed_key(request)).clone(),
+                        ),
+                        Err(error) => return Err(error),
+                    });
                 }
                 Request::RequestPut(put) if put.ignore_value || put.ignore_lease => {
-                    let found = self.client.record(put.key.clone(), Consistency::Linearizable).await?;
-                    share.add_result(found.value.record.as_ref().map_or(0, |record| record.value.len()))?;
-                    let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
-                    let test = Predicate::Modified(Comparison::Equal, modified.unwrap_or_default());
-                    guards.unchanged.push(Condition { keys: KeyRange::one(put.key.clone()), test });
-                    if put.ignore_lease
-                        && let Some(lease) = found.value.record.as_ref().and_then(|record| record.lease)
-                    {
-                        guards.leases.push(Condition::has_lease(put.key.clone(), lease));
-                    }
+                    let record = if put.ignore_value {
+                        self.client.record(put.key.clone(), Consistency::Linearizable).await?.value.record
+                    } else {
+                        metadata.next().flatten()
+                    };
+                    share.add_result(record.as_ref().map_or(0, |record| record.value.len()))?;
+                    guards.add(put, record.as_ref(), form);
                     let missing = || Prefetched::Refused(EtcdError::KeyNotFound, Some(put.key.clone()));
-                    prefetched.push(found.value.record.map_or_else(missing, Prefetched::Current));
+                    prefetched.push(record.map_or_else(missing, Prefetched::Current));
                 }
                 _ => continue,
             }
@@ -255,6 +316,24 @@ impl CallContext {
 
         Ok((prefetched, guards))
     }
+
+    /// For each put that keeps only its lease, the key's record without its value.
+    async fn read_kept_leases(&self, operations: &[&Request]) -> Result<Vec<Option<Record>>, EtcdError> {
+        let keys = Vec::from_iter(operations.iter().filter_map(|operation| match operation {
+            Request::RequestPut(put) if put.ignore_lease && !put.ignore_value => {
+                Some(KeyRange::one(put.key.clone()))
+            }
+            _ => None,
+        }));
+
+        let read = |key| async move { self.client.list(key).keys_only().next().await };
+        let mut records = Vec::new();
+        for keys in keys.chunks(MAX_CONCURRENT_READS) {
+            let found = try_join_all(keys.iter().cloned().map(read)).await?;
+            records.extend(found.into_iter().map(|found| Some(found?.record)));
+        }
+        Ok(records)
+    }
 }
 
 /// For each operation of both branches, its request if it is a range.
@@ -266,8 +345,8 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
 }
 
 /// The consistency with which a transaction is served by reads, if it has only ranges. As in etcd,
-/// it is serializable if all of them are. Otherwise the log is quicker, unless a range wants only a
-/// part of its keys or values.
+/// it is serializable if all of them are. Otherwise the log is quicker, unless there are few ranges
+/// and one of them wants only a part of its keys or values.
 fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
     let (mut is_serializable, mut is_partial) = (None, false);
     for range in ranges(request) {
@@ -275,7 +354,12 @@ fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
         is_serializable = Some(range.serializable && is_serializable != Some(false));
         is_partial |= !range.range_end.is_empty() && (range.count_only || range.keys_only || range.limit > 0);
     }
-    if is_serializable? { Some(Consistency::Stale) } else { is_partial.then_some(Consistency::Linearizable) }
+    let are_few = request.success.len().max(request.failure.len()) <= MAX_CONCURRENT_READS;
+    if is_serializable? {
+        Some(Consistency::Stale)
+    } else {
+        (is_partial && are_few).then_some(Consistency::Linearizable)
+    }
 }
 
 /// All operations, including those of nested transactions, in the order in which they are planned.
@@ -301,9 +385,9 @@ fn changed_key(request: &TxnRequest) -> Option<Bytes> {
     })
 }
 
-fn plan(request: &TxnRequest, prefetched: &mut IntoIter<Prefetched>) -> Result<Plan, EtcdError> {
+fn plan(request: &TxnRequest, form: Form, prefetched: &mut IntoIter<Prefetched>) -> Result<Plan, EtcdError> {
     let mut list = |operations: &[RequestOp]| -> Result<Vec<Operation>, EtcdError> {
-        operations.iter().map(|operation| plan_operation(operation, prefetched)).collect()
+        operations.iter().map(|operation| plan_operation(operation, form, prefetched)).collect()
     };
     let (then, otherwise) = (list(&request.success)?, list(&request.failure)?);
     Ok(Plan { when: request.compare.iter().map(condition).collect(), then, otherwise })
@@ -311,6 +395,7 @@ fn plan(request: &TxnRequest, prefetched: &mut IntoIter<Prefetched>) -> Result<P
 
 fn plan_operation(
     operation: &RequestOp,
+    form: Form,
     prefetched: &mut IntoIter<Prefetched>,
 ) -> Result<Operation, EtcdError> {
     Ok(match &operation.request {
@@ -323,7 +408,10 @@ fn plan_operation(
                 }
             }
         }
-        Some(Request::RequestRange(range)) => Operation::Range(range.clone()),
+        Some(Request::RequestRange(range)) => {
+            let selects = form == Form::Cheapest && is_partial(range);
+            Operation::Range(range.clone(), selects.then(|| selection(range)))
+        }
         Some(Request::RequestPut(put)) => {
             let (mut value, mut lease) = (put.value.clone(), parse_lease_id(put.lease));
             if put.ignore_value || put.ignore_lease {
@@ -344,7 +432,7 @@ fn plan_operation(
         Some(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv })) => {
             Operation::Delete { keys: key_range(key, range_end), with_previous: *prev_kv }
         }
-        Some(Request::RequestTxn(inner)) => Operation::Txn(plan(inner, prefetched)?),
+        Some(Request::RequestTxn(inner)) => Operation::Txn(plan(inner, form, prefetched)?),
         None => return Err(EtcdError::KeyNotFound),
     })
 }

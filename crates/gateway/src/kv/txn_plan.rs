@@ -10,6 +10,7 @@ use bytes::Bytes;
 use synod_client::txn::{Action, Condition, Step, Txn};
 use synod_client::{KeyRange, LeaseId};
 use synod_protocol::Revision;
+use synod_protocol::selection::Selection;
 use synod_protocol::txn::StepResult;
 
 use crate::api::etcdserverpb::response_op::Response;
@@ -29,7 +30,8 @@ pub(crate) struct Plan {
 }
 
 pub(crate) enum Operation {
-    Range(RangeRequest),
+    /// A read, and the selection that follows it as a step of its own.
+    Range(RangeRequest, Option<Selection>),
     /// A read at an older revision. It was prefetched, since history doesn't change.
     Historical(RangeResponse),
     Put {
@@ -101,7 +103,10 @@ impl Operation {
     fn push_steps(&self, steps: &mut Vec<Step>) {
         let read = |keys| Step::Do(Action::Read(keys));
         match self {
-            Operation::Range(range) => steps.push(read(key_range(&range.key, &range.range_end))),
+            Operation::Range(range, selection) => {
+                steps.push(read(key_range(&range.key, &range.range_end)));
+                steps.extend(selection.map(|selection| read(selection.to_step())));
+            }
             Operation::Historical(_) => {}
             Operation::Put { key, value, lease, with_previous } => {
                 steps.extend(with_previous.then(|| read(KeyRange::one(key.clone()))));
@@ -147,10 +152,19 @@ impl ResponseBuilder {
             Operation::Historical(response) => {
                 Response::ResponseRange(RangeResponse { header: self.header(), ..response })
             }
-            Operation::Range(request) => {
+            Operation::Range(request, selection) => {
                 let response = match self.steps.next() {
                     Some(Executed::Range(response)) => response,
-                    step => build_range_response(&request, records(step)?),
+                    step => {
+                        let mut response = build_range_response(&request, records(step)?);
+                        if selection.is_some() {
+                            let Some(Executed::Step(result)) = self.steps.next() else {
+                                return Err(mismatch());
+                            };
+                            response.count = Selection::count_in(&result).map_or(response.count, to_i64);
+                        }
+                        response
+                    }
                 };
                 Response::ResponseRange(RangeResponse { header: self.header(), ..response })
             }

@@ -21,6 +21,7 @@ use crate::error::EtcdError;
 use crate::kv::pagination::{KEY_OVERHEAD_BYTES, RangeCursor, memory_bytes};
 use crate::kv::range::RangePager;
 use crate::kv::range_options::{build_range_response, candidates_request};
+use crate::kv::read_ahead::ReadAhead;
 use crate::kv::txn_plan::{Executed, Operation, Plan};
 use crate::limits::memory_quota::TxnReservation;
 use crate::limits::response_budget::Share;
@@ -191,12 +192,13 @@ impl<'a> Replay<'a> {
             None => self.holds(&plan.when).await?,
         };
 
-        let mut pending = Vec::from_iter(plan.branch(succeeded).iter().rev());
-        let mut steps = Vec::new();
+        let operations = plan.branch(succeeded);
+        let mut steps = self.read_leading_ranges(operations).await?;
+        let mut pending = Vec::from_iter(operations[steps.len()..].iter().rev());
         let whole = RangeRequest::default();
         while let Some(operation) = pending.pop() {
             match operation {
-                Operation::Range(range) => {
+                Operation::Range(range, _) => {
                     let keys = key_range(&range.key, &range.range_end);
                     steps.push(Executed::Range(self.read(&keys, range).await?));
                 }
@@ -234,6 +236,40 @@ impl<'a> Replay<'a> {
         Ok(TxnOutcome { succeeded, before: self.before, after, steps })
     }
 
+    /// Reads the ranges that precede all other operations. No write affects them, so they can be
+    /// read concurrently.
+    async fn read_leading_ranges(&mut self, operations: &[Operation]) -> Result<Vec<Executed>, EtcdError> {
+        let ranges = Vec::from_iter(operations.iter().map_while(|operation| match operation {
+            Operation::Range(range, _) => Some(self.pinned(range.clone())),
+            _ => None,
+        }));
+
+        let mut ahead = ReadAhead::default();
+        let mut steps = Vec::new();
+        for (index, range) in ranges.iter().enumerate() {
+            let response = match ahead.next(self.ctx, self.client, &ranges[index..]).await? {
+                Some(response) => {
+                    let bytes = response.kvs.iter().map(memory_bytes).sum();
+                    self.share.add_result(bytes)?;
+                    self.reservation.grow(bytes).await?;
+                    response
+                }
+                None => self.read(&key_range(&range.key, &range.range_end), range).await?,
+            };
+            steps.push(Executed::Range(response));
+        }
+        Ok(steps)
+    }
+
+    /// This request, at the revision and with the consistency of the replay.
+    fn pinned(&self, request: RangeRequest) -> RangeRequest {
+        RangeRequest {
+            revision: etcd_revision(self.before),
+            serializable: self.consistency == Consistency::Stale,
+            ..request
+        }
+    }
+
     fn list(&self, keys: KeyRange) -> List {
         self.client.list(keys).at(self.before).with(self.consistency)
     }
@@ -265,11 +301,10 @@ impl<'a> Replay<'a> {
         let mut kvs = puts.await?;
         // Only the keys that the puts have created: the pages below count the others.
         let mut count = to_i64(kvs.iter().filter(|kv| kv.version == 1).count() as u64);
-        let candidates = RangeRequest {
-            revision: etcd_revision(self.before),
-            serializable: self.consistency == Consistency::Stale,
-            ..candidates_request(request, kvs.len())
-        };
+        // Without writes there is nothing to merge, so the pages are the response.
+        let is_unchanged = kvs.is_empty() && self.deleted.is_empty();
+        let candidates =
+            self.pinned(if is_unchanged { request.clone() } else { candidates_request(request, kvs.len()) });
         if !request.count_only && !request.keys_only {
             let bytes = kvs.iter().map(memory_bytes).sum();
             self.share.add_result(bytes)?;
@@ -284,6 +319,9 @@ impl<'a> Replay<'a> {
                 self.reservation.grow(page.kvs.iter().map(memory_bytes).sum()).await?;
                 kvs.extend(page.kvs.into_iter().filter(|kv| !self.put.contains_key(&kv.key)));
                 if page.header.is_some() {
+                    if is_unchanged {
+                        return Ok(RangeResponse { kvs, ..page });
+                    }
                     count += page.count;
                     break;
                 }

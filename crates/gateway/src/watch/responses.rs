@@ -62,9 +62,7 @@ pub(super) fn encoded_events(Changes { events, encoded }: &Changes, with_previou
         let events = events.iter().map(|event| etcd_event(event.clone(), with_previous)).collect();
         WatchResponse { events, ..WatchResponse::default() }.encode_to_vec().into()
     };
-    encoded[usize::from(with_previous)]
-        .get_or_init(|| (memory_bytes(events) <= MAX_SHARED_BYTES).then(encode))
-        .clone()
+    encoded.get_or_init(|| (memory_bytes(events) <= MAX_SHARED_BYTES).then(encode)).clone()
 }
 
 /// Appends the fragments of one response. Clients that know fragments reassemble them, even if they

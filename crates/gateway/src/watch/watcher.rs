@@ -2,10 +2,13 @@
 //! clients accept.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision, WatchEvent};
+use synod_link::host;
 use synod_protocol::metamorphic::Cap;
+use synod_protocol::selection::OldValues;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -31,6 +34,18 @@ const START_ATTEMPTS: usize = 3;
 
 /// What each response costs its caller in fair scheduling, for the next fetch from the cluster.
 const REFETCH_COST_BYTES: usize = 8 << 10;
+
+/// Progress notifications are due at only this many moments of each interval.
+const NOTIFY_TICKS: u128 = 10;
+
+/// When a watcher that stays silent gets a progress notification: after the interval, rounded up to
+/// a tick, so that any number of watchers share a few quorum reads. etcd adds up to a tenth too.
+fn next_notification(ctx: &CallContext) -> Instant {
+    let interval = ctx.membership.settings().watch_progress_notify_interval;
+    let tick_us = (interval.as_micros() / NOTIFY_TICKS).max(1);
+    let due_us = (host::unix_time() + interval).as_micros();
+    Instant::now() + interval + Duration::from_micros((due_us.next_multiple_of(tick_us) - due_us) as u64)
+}
 
 /// A command from the session to one watcher.
 pub(super) enum WatcherCommand {
@@ -88,10 +103,12 @@ impl Watcher {
     ) -> Watcher {
         let after =
             parse_revision(request.start_revision).map_or(now, |first| Revision(first.0.saturating_sub(1)));
-        let changes = SharedWatch::new(ctx.client.clone(), Arc::clone(&ctx.watch_polls), keys, after);
+        let old_values = if request.prev_kv { OldValues::Included } else { OldValues::Omitted };
+        let changes =
+            SharedWatch::new(ctx.client.clone(), Arc::clone(&ctx.watch_polls), keys, old_values, after);
         Watcher {
             id,
-            notify_at: Instant::now() + ctx.membership.settings().watch_progress_notify_interval,
+            notify_at: next_notification(&ctx),
             ctx,
             origin,
             sender,
@@ -311,7 +328,9 @@ impl Watcher {
     }
 
     fn postpone_progress(&mut self) {
-        self.notify_at = Instant::now() + self.ctx.membership.settings().watch_progress_notify_interval;
+        if self.request.progress_notify {
+            self.notify_at = next_notification(&self.ctx);
+        }
     }
 
     /// Sends all buffered events. A watch that starts at a future revision has none yet.

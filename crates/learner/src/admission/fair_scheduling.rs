@@ -6,19 +6,24 @@
 //! follow without a pause, and the learner reads its sockets in between. So the request of a modest
 //! caller waits for one quantum of each busy one. A flow's requests keep their order (D18).
 //!
+//! A busy learner must not look dead, or its clients would carry their load to the next one. So a
+//! step ends after a bounded amount of query work, even within a round or with a single caller, and
+//! clients are told regularly which of their queries wait here.
+//!
 //! Commands are scheduled by the leader. This learner reports to it whose transactions are
 //! expensive.
 //!
 //! Backpressure limits the reply bytes that one user or client gets in one batch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use synod_protocol::command::Record;
 use synod_protocol::fair_scheduling::{
     CALL_BYTES, CallerId, Flow, KEY_BYTES, RoundRobin, quantum_bytes, within_quota,
 };
 use synod_protocol::message::{HistoryRequest, KeyRange, QueryResult, RangeQuery, Reads, WatchRequest};
-use synod_protocol::role::Delay;
+use synod_protocol::role::{Delay, NamedTimer};
+use synod_protocol::selection::OldValues;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClientId, Control};
 use synod_store::Storage;
@@ -30,6 +35,13 @@ use crate::timer::{Out, Timer};
 pub(super) const SMALL_READ_BYTES: u64 = 4 << 10;
 /// Bytes that a record or an event takes in a reply, beside its key and values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
+/// Bytes of work on range queries and watches after which a step serves no more jobs.
+const MAX_STEP_BYTES: u64 = 4 << 20;
+/// A page with a higher count was counted from an index, without a scan.
+const MAX_COUNTED_KEYS: u64 = 10_000;
+/// Milliseconds between two reports of the waiting queries. A client's shortest timeout is 300.
+const QUEUED_INTERVAL_MS: u64 = 50;
+pub(crate) const QUEUED_TIMER: NamedTimer = NamedTimer::new("queued queries");
 
 /// The account against which memory counts: all connections of a user share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -45,7 +57,7 @@ pub(crate) enum Job {
     Gets(Reads),
     /// A stale range query, or a linearizable one whose quorum read is complete.
     Query(RangeQuery),
-    Watch(WatchRequest),
+    Watch(WatchRequest, OldValues),
     /// The cancellation of this watch, which must not overtake the watch.
     Unwatch(u64),
     HistoryFetch(HistoryRequest),
@@ -57,7 +69,7 @@ impl Job {
         let bounds = |keys: &KeyRange| keys.first.len() + keys.end.as_ref().map_or(0, |end| end.len());
         let bytes = match self {
             Job::Gets(gets) => gets.iter().map(|get| size_of_val(&get) + get.key.len()).sum(),
-            Job::Query(RangeQuery { keys, .. }) | Job::Watch(WatchRequest { keys, .. }) => bounds(keys),
+            Job::Query(RangeQuery { keys, .. }) | Job::Watch(WatchRequest { keys, .. }, _) => bounds(keys),
             Job::HistoryFetch(HistoryRequest::Key { key, .. }) => key.len(),
             Job::HistoryFetch(HistoryRequest::Page { .. } | HistoryRequest::Hold { .. })
             | Job::Unwatch(_) => 0,
@@ -75,8 +87,19 @@ pub(super) struct Scheduler {
     callers: BTreeMap<ClientId, CallerId>,
     /// The number of connections of each caller.
     connections: BTreeMap<CallerId, u64>,
-    /// Whether a user, or more than one caller, has been seen. Until then nothing is charged.
+    /// Whether a user, or more than one caller, has been seen.
+    has_tenants: bool,
+    /// Whether work is charged and jobs take turns: with tenants, or during an overload.
     is_active: bool,
+    /// Bytes of work on range queries and watches in this step.
+    step_bytes: u64,
+    /// The same for all earlier steps since `queue` was last empty.
+    busy_bytes: u64,
+    /// Whether this step has ended a round early, which the next step continues.
+    is_round_interrupted: bool,
+    /// The range queries in `queue`.
+    queued_queries: BTreeSet<(ClientId, u64)>,
+    is_queued_timer_set: bool,
     /// For each caller with expensive transactions, the bytes of work that its next one may cost.
     txn_costs: BTreeMap<CallerId, u64>,
     /// The costs that have changed in this batch.
@@ -98,7 +121,13 @@ impl Scheduler {
             is_serving_backlog: false,
             callers: BTreeMap::new(),
             connections: BTreeMap::new(),
+            has_tenants: false,
             is_active: false,
+            step_bytes: 0,
+            busy_bytes: 0,
+            is_round_interrupted: false,
+            queued_queries: BTreeSet::new(),
+            is_queued_timer_set: false,
             txn_costs: BTreeMap::new(),
             unreported: BTreeMap::new(),
             cheap_txn_bytes: tuning.batch_bytes,
@@ -113,7 +142,8 @@ impl Scheduler {
         self.unassign(client);
         self.callers.insert(client, caller);
         *self.connections.entry(caller).or_default() += 1;
-        self.is_active |= self.connections.len() > 1 || matches!(caller, CallerId::User(_));
+        self.has_tenants |= self.connections.len() > 1 || matches!(caller, CallerId::User(_));
+        self.is_active |= self.has_tenants;
     }
 
     fn unassign(&mut self, client: ClientId) {
@@ -127,6 +157,7 @@ impl Scheduler {
     pub(super) fn on_disconnect(&mut self, client: ClientId) {
         self.unassign(client);
         self.queue.retain(|(other, _)| *other != client);
+        self.queued_queries.retain(|(other, _)| *other != client);
     }
 
     pub(super) fn is_assigned(&self, client: ClientId) -> bool {
@@ -163,7 +194,7 @@ impl Scheduler {
         let flow = self.flow_of(client);
         let has_turn = match self.is_serving_backlog {
             true => !self.queue.is_exhausted(flow),
-            false => self.queue.credit(flow) > 0,
+            false => self.queue.credit(flow) > 0 && self.step_bytes <= MAX_STEP_BYTES,
         };
         if has_turn {
             self.queue.charge(flow, bytes);
@@ -175,6 +206,9 @@ impl Scheduler {
     /// Queues a job, or the rest of one, that was refused its turn.
     pub(super) fn defer(&mut self, client: ClientId, job: Job) {
         let (flow, bytes) = (self.flow_of(client), job.bytes());
+        if let Job::Query(query) = &job {
+            self.queued_queries.insert((client, query.id));
+        }
         match self.is_serving_backlog {
             true => self.queue.push_front(flow, (client, job), bytes),
             false => self.queue.push_back(flow, (client, job), bytes),
@@ -189,13 +223,32 @@ impl Scheduler {
     /// The next waiting job of this round. While the jobs take too much memory, further rounds
     /// follow in the same step, and TCP's flow control slows the senders (I14).
     pub(super) fn next_job(&mut self) -> Option<(ClientId, Job)> {
+        if self.step_bytes > MAX_STEP_BYTES && self.queue.queued_bytes() <= self.max_bytes {
+            self.is_round_interrupted = self.has_backlog();
+            self.is_serving_backlog = false;
+            return None;
+        }
+
         let mut next = self.queue.pop();
         if next.is_none() && self.queue.queued_bytes() > self.max_bytes {
             self.queue.next_round();
             next = self.queue.pop();
         }
         (self.is_serving_backlog, self.is_dirty) = (next.is_some(), true);
+        if let Some((_, (client, Job::Query(query)))) = &next {
+            self.queued_queries.remove(&(*client, query.id));
+        }
         next.map(|(_, job)| job)
+    }
+
+    /// Reports the waiting queries. Those that wait for a quorum read aren't among them, so clients
+    /// still leave a learner that is cut off.
+    pub(super) fn on_queued_timer(&mut self, effects: &mut Out) {
+        self.is_queued_timer_set = false;
+        let queued = Vec::from_iter(self.queued_queries.iter().copied());
+        for queries in queued.chunk_by(|one, other| one.0 == other.0) {
+            effects.send_control(queries[0].0, Control::Queued(queries.iter().map(|(_, id)| *id).collect()));
+        }
     }
 
     /// Whether another reply may be built for this client in this batch.
@@ -215,6 +268,7 @@ impl Scheduler {
         let bytes = match result {
             QueryResult::Part(page) => {
                 self.charge_work(client, page.count * KEY_BYTES);
+                self.add_step_bytes(page.count.min(MAX_COUNTED_KEYS) * KEY_BYTES);
                 page.found.iter().map(|found| size(&found.key, &found.record)).sum()
             }
             QueryResult::Changes { events, .. } => {
@@ -233,12 +287,21 @@ impl Scheduler {
             | QueryResult::Refused(_) => return 0,
         };
         self.charge_reply(client, bytes as u64);
+        self.add_step_bytes(bytes as u64);
         bytes as u64
     }
 
     /// Charges a scan over this many revisions. One scan is bounded, and so is its charge.
     pub(super) fn charge_history_scan(&mut self, client: ClientId, revisions: u64, max_bytes: u64) {
-        self.charge_work(client, revisions.saturating_mul(KEY_BYTES).min(max_bytes));
+        let scan_bytes = revisions.saturating_mul(KEY_BYTES).min(max_bytes);
+        self.charge_work(client, scan_bytes);
+        self.add_step_bytes(scan_bytes);
+    }
+
+    fn add_step_bytes(&mut self, bytes: u64) {
+        self.step_bytes += bytes;
+        self.is_active |= self.step_bytes > MAX_STEP_BYTES;
+        self.is_dirty = true;
     }
 
     fn charge_work(&mut self, client: ClientId, bytes: u64) {
@@ -267,7 +330,7 @@ impl Scheduler {
     /// A transaction of the client that `attached` finds has done `bytes` of work. The estimate for
     /// its caller rises at once, and falls by a quarter with each cheaper transaction.
     pub(super) fn on_txn_work(&mut self, attached: impl FnOnce() -> Option<ClientId>, bytes: u64) {
-        if !self.is_active || (bytes <= self.cheap_txn_bytes && self.txn_costs.is_empty()) {
+        if !self.has_tenants || (bytes <= self.cheap_txn_bytes && self.txn_costs.is_empty()) {
             return;
         }
         let caller = attached().map(|client| self.caller_of(client));
@@ -295,12 +358,24 @@ impl Scheduler {
     fn end_round<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         self.is_dirty = false;
         self.reply_bytes.clear();
+        let step_bytes = std::mem::take(&mut self.step_bytes);
         if !self.is_active {
             return;
         }
-        if self.queue.next_round() > 0 {
+
+        let is_interrupted = std::mem::take(&mut self.is_round_interrupted);
+        if is_interrupted || self.queue.next_round() > 0 {
             effects.set_timer(Timer::Share, Delay::exactly(0));
+            self.busy_bytes += step_bytes;
+        } else {
+            self.busy_bytes = 0;
+            self.is_active = self.has_tenants;
         }
+        if self.busy_bytes > MAX_STEP_BYTES && !self.is_queued_timer_set {
+            self.is_queued_timer_set = true;
+            effects.set_named_timer(QUEUED_TIMER, Delay::exactly(QUEUED_INTERVAL_MS));
+        }
+
         if !self.unreported.is_empty() {
             let costs = std::mem::take(&mut self.unreported).into_iter().collect();
             if let Some(leader) = state.leader() {

@@ -13,21 +13,24 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroU64;
 
+use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::{
     Consistency, KeyRange, LeaseInfo, QueryKind, QueryResult, RangePage, RangeQuery,
 };
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::role::Delay;
+use synod_protocol::selection::Detail;
 use synod_protocol::{ClientId, Control, LeaseId, Revision};
-use synod_store::history::{History, HistoryReadError, UndoScans};
+use synod_store::history::{History, HistoryReadError};
 use synod_store::{FilteredSnapshot, Lease, Leases, RecordRef, Storage};
 
 use super::gateway_registry::GatewayRegistry;
 use super::list_cursors::ListCursors;
+use super::older_page::read_older_page;
 use super::page::{Keys, MAX_PAGE_KEYS, OldRecords, PageBuilder, build_page};
 use super::quorum_read::QuorumReads;
 use crate::admission::{Admission, Request};
-use crate::history::{defer_miss, read_error_result, unchanged_until};
+use crate::history::{defer_miss, read_error_result};
 use crate::lease_expiry::LeaseExpiry;
 use crate::query::{busy, send_result, truncate_bounds};
 use crate::replication::Demand;
@@ -38,8 +41,6 @@ use crate::timer::{Out, Timer};
 const MAX_SNAPSHOTS: Cap<usize> = Cap::size(16, 1..=3);
 /// So many of them may be spare: no list has come back for them, or all their lists have ended.
 const MAX_SPARE_SNAPSHOTS: usize = 4;
-/// Chunks of the history that are scanned for one query at an older revision.
-const UNDO_SCAN_CHUNKS: Cap<u64> = Cap::size(16, 2..=8);
 
 /// The keys as they were at a revision.
 #[derive(Clone)]
@@ -69,8 +70,6 @@ pub(crate) struct RangeQueries<S: Storage> {
     snapshots: VecDeque<RangeSnapshot<S>>,
     cursors: ListCursors,
     is_timer_set: bool,
-    /// Scans of the history for older revisions, which may take several requests.
-    undo_scans: UndoScans,
     gateways: GatewayRegistry,
 }
 
@@ -111,10 +110,11 @@ impl<S: Storage> RangeQueries<S> {
         QueryContext { admission, history, lease_expiry, state }: QueryContext<'_, S>,
         effects: &mut Out,
     ) {
+        let selection = admission.hints().take_selection(client, query.id);
         if let Err(rejection) = admission.admit(client, Request::RangeQuery(query), state) {
             return send_result(client, query.id, rejection.into_result(state), state, effects);
         }
-        let result = match query.want {
+        let mut result = match query.want {
             QueryKind::Count if query.wants_value_limit() => QueryResult::Part(RangePage {
                 revision: state.machine.revision(),
                 count: state.machine.raised_value_bytes(),
@@ -148,10 +148,13 @@ impl<S: Storage> RangeQueries<S> {
                 lease_expiry,
                 admission.is_restricted(client),
             ),
-            QueryKind::Attached(lease) => list_lease_keys(query, lease, state),
+            QueryKind::Attached(lease) => {
+                list_lease_keys(query, lease, selection.map_or(Detail::Metadata, |it| it.detail), state)
+            }
             QueryKind::Records | QueryKind::Keys | QueryKind::Count => {
                 if let Some(revision) = query.revision
                     && self.snapshots.iter().all(|snapshot| snapshot.revision != revision)
+                    && !history.index().covers(revision)
                 {
                     admission.charge_history_scan(client, revision, state);
                 }
@@ -163,6 +166,9 @@ impl<S: Storage> RangeQueries<S> {
             }
         };
         admission.charge_result(client, &result);
+        if let (Some(selection), QueryResult::Part(page)) = (selection, &mut result) {
+            selection.retain(&mut page.found);
+        }
         send_result(client, query.id, result, state, effects);
     }
 
@@ -200,8 +206,7 @@ impl<S: Storage> RangeQueries<S> {
             }
             page
         } else {
-            self.ensure_timer(tuning.snapshot_keep_ms, effects);
-            match self.read_older_page(query, revision, history, state) {
+            match read_older_page(query, revision, history, state) {
                 Ok(Some(page)) => page,
                 Ok(None) => return QueryResult::RETRY_AT_ONCE,
                 Err(error) => return read_error_result(error, history, state),
@@ -233,32 +238,6 @@ impl<S: Storage> RangeQueries<S> {
         });
     }
 
-    /// The first page of a range at an older revision. `None` if the scan needs another request.
-    fn read_older_page(
-        &mut self,
-        query: &RangeQuery,
-        revision: Revision,
-        history: &History,
-        state: &State<S>,
-    ) -> Result<Option<RangePage>, HistoryReadError> {
-        let tuning = &state.config.tuning;
-        let slice_bytes = UNDO_SCAN_CHUNKS.get() * tuning.chunk_bytes;
-        let mut undone = self.undo_scans.undo_indexed(history, query, revision, slice_bytes);
-        if undone.is_none() {
-            let unchanged = unchanged_until(history, &query.keys, revision, state);
-            let wants_values = query.want == QueryKind::Records || query.wants_sizes();
-            undone =
-                self.undo_scans.undo_retained(history, &query.keys, unchanged, slice_bytes, wants_values)?;
-        }
-        let Some(old_records) = undone else { return Ok(None) };
-
-        let mut query = query.clone();
-        query.keys.end = old_records.next.clone().or(query.keys.end);
-        let keys = Keys::Current(&state.machine);
-        let page = build_page(&query, revision, keys, old_records.records, tuning.chunk_bytes);
-        Ok(Some(RangePage { next: page.next.or(old_records.next), ..page }))
-    }
-
     /// The oldest revision at which a list may be under way.
     pub(crate) fn oldest_listed(&self) -> Option<Revision> {
         self.cursors.oldest()
@@ -270,12 +249,12 @@ impl<S: Storage> RangeQueries<S> {
         }
     }
 
-    /// Drops the snapshots, cursors and scans that no client has used since the last tick.
+    /// Drops the snapshots and cursors that no client has used since the last tick.
     pub(crate) fn on_tick(&mut self, keep_ms: u64, effects: &mut Out) {
         self.is_timer_set = false;
         self.snapshots.retain_mut(|snapshot| std::mem::take(&mut snapshot.was_used));
         self.cursors.on_tick();
-        if self.undo_scans.evict_idle() || !self.snapshots.is_empty() || self.cursors.oldest().is_some() {
+        if !self.snapshots.is_empty() || self.cursors.oldest().is_some() {
             self.ensure_timer(keep_ms, effects);
         }
     }
@@ -303,11 +282,22 @@ fn list_leases(numbers: &KeyRange, leases: &Leases, expiry: &LeaseExpiry, is_for
 }
 
 /// The first keys of a range that are attached to a lease.
-fn list_lease_keys<S: Storage>(query: &RangeQuery, lease: LeaseId, state: &State<S>) -> QueryResult {
+fn list_lease_keys<S: Storage>(
+    query: &RangeQuery,
+    lease: LeaseId,
+    detail: Detail,
+    state: &State<S>,
+) -> QueryResult {
     let mut builder = PageBuilder::new(query, state.machine.revision(), state.config.tuning.chunk_bytes);
+    // A lease still lists the keys under a range tombstone, which only a lookup reveals.
+    let needs_lookup = detail != Detail::Key || !state.machine.storage().is_collected();
+    let blank = KeyMetadata { created: Revision::ZERO, modified: Revision::ZERO, version: 0 };
     for key in state.machine.leases().keys_of(lease, query.keys.first.clone()) {
-        let record = state.machine.get(key);
-        if record.is_some_and(|record| builder.push(key, RecordRef::of(&record), Some(lease)).is_break()) {
+        let metadata =
+            if needs_lookup { state.machine.get(key).map(|record| record.stamp) } else { Some(blank) };
+        if metadata
+            .is_some_and(|stamp| builder.push(key, RecordRef { stamp, value: &[] }, Some(lease)).is_break())
+        {
             break;
         }
     }
@@ -320,7 +310,6 @@ impl<S: Storage> Default for RangeQueries<S> {
             snapshots: VecDeque::new(),
             cursors: ListCursors::default(),
             is_timer_set: false,
-            undo_scans: UndoScans::default(),
             gateways: GatewayRegistry::default(),
         }
     }

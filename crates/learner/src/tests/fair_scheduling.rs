@@ -314,3 +314,40 @@ fn i14_the_connections_of_a_gateway_in_the_same_process_share_one_budget() {
     driver.learner.admission.reply_budget().on_flushed(&[(other, 0)]);
     assert_eq!(served(driver, other, 2), 2);
 }
+
+#[test]
+fn a_busy_learner_takes_short_steps_and_reports_the_queries_that_only_wait_for_their_turn() {
+    for callers in [1, 20] {
+        let driver = &mut Driver::new();
+        driver.open(1);
+        call(driver, OPERATORS, Operation::Put { key: b"k", value: &vec![0; 1_000_000] }, 1);
+        let client = |id| ClientId(7 + id % callers);
+        let first = driver.run(|learner, effects| {
+            for id in 0..callers {
+                learner.on_caller(client(id), CallerId::Address(id.into()));
+            }
+            for id in 0..40 {
+                learner.on_message(client(id).into(), list(id), effects).unwrap();
+            }
+            // This one gets no quorum.
+            learner.on_message(C7.into(), ToLearner::Look(RangeQuery::read_barrier(99)), effects).unwrap();
+        });
+
+        let mut steps =
+            vec![first, driver.run(|learner, effects| learner.on_named_timer(QUEUED_TIMER, effects))];
+        let waiting = Control::Queued((5..40).filter(|id| client(*id) == C7).collect());
+        assert!(driver.controls.contains(&(C7.into(), waiting)), "{:?}", driver.controls);
+
+        steps.extend(next_rounds(driver));
+        let pages = |sent| {
+            let all = (0..callers).flat_map(|id| results(sent, client(id)));
+            all.filter(|result| matches!(result, QueryResult::Part(_))).count()
+        };
+        let pages = Vec::from_iter(steps.iter().map(pages));
+        assert!(pages.iter().all(|pages| *pages <= 5) && pages.iter().sum::<usize>() == 40, "{pages:?}");
+
+        driver.run(|learner, effects| learner.on_named_timer(QUEUED_TIMER, effects));
+        assert_eq!(driver.controls, []);
+        assert_eq!(driver.learner.admission.is_scheduling(), callers > 1);
+    }
+}

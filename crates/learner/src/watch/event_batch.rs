@@ -3,13 +3,18 @@
 //! A reply may end within a revision. Its cursor then counts the events of that revision that the
 //! client has, so that the next reply neither repeats nor skips one (D18).
 
+use bytes::Bytes;
 use synod_protocol::Revision;
 use synod_protocol::message::{QueryResult, WatchCursor, WatchEvent};
+use synod_protocol::selection::OldValues;
 use synod_store::history::History;
 use synod_store::{Change, Storage};
 
 use crate::history::{cursor_after, hide_compacted, max_scan_bytes};
 use crate::state::State;
+
+/// A scan for one reply passes omitted old values of at most this many times the reply's limit.
+const MAX_OMITTED_RATIO: u64 = 2;
 
 pub(super) struct EventBatch {
     /// The client's cursor: it has all events up to here.
@@ -20,6 +25,10 @@ pub(super) struct EventBatch {
     bytes: u64,
     /// The limit of `bytes`. A single larger event is sent alone.
     max_bytes: u64,
+    old_values: OldValues,
+    /// How many more bytes of old values may be skipped. History pages hold them inline, so this
+    /// bounds the time of a scan.
+    omittable_bytes: u64,
     /// Whether a change was left out, so that no later one may be added.
     is_full: bool,
     /// If the client was throttled: milliseconds after which it should retry.
@@ -29,21 +38,28 @@ pub(super) struct EventBatch {
 impl EventBatch {
     /// A batch to which the changes of the watched keys will be offered from the start of the
     /// cursor's next revision, including those that the client has.
-    pub(super) fn new<S: Storage>(start: WatchCursor, state: &State<S>) -> EventBatch {
+    pub(super) fn new<S: Storage>(start: WatchCursor, old_values: OldValues, state: &State<S>) -> EventBatch {
         EventBatch {
             start,
             end: cursor_after(start.revision),
             events: Vec::new(),
             bytes: 0,
             max_bytes: max_scan_bytes(state),
+            old_values,
+            omittable_bytes: u64::MAX,
             is_full: false,
             retry_ms: None,
         }
     }
 
     /// A batch to which only the changes after the cursor will be offered.
-    pub(super) fn resuming<S: Storage>(start: WatchCursor, state: &State<S>) -> EventBatch {
-        EventBatch { end: start, ..EventBatch::new(start, state) }
+    pub(super) fn resuming<S: Storage>(
+        start: WatchCursor,
+        old_values: OldValues,
+        state: &State<S>,
+    ) -> EventBatch {
+        let omittable_bytes = MAX_OMITTED_RATIO * max_scan_bytes(state);
+        EventBatch { end: start, omittable_bytes, ..EventBatch::new(start, old_values, state) }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -63,15 +79,22 @@ impl EventBatch {
         (self.is_full, self.retry_ms) = (true, Some(retry_ms));
     }
 
-    /// Adds the next change, if it fits. All batches share one copy of its event.
-    pub(super) fn push(&mut self, change: Change<'_>, shared: &mut Option<WatchEvent>) {
+    /// Adds the next change, if it fits. Batches share one copy of its event, which may lack the
+    /// old value only if all of them omit it.
+    pub(super) fn push(&mut self, mut change: Change<'_>, shared: &mut Option<WatchEvent>) {
         if self.is_full || change.revision <= self.start.revision {
             return;
         }
         if change.revision > self.end.revision.next() {
             self.end = cursor_after(Revision(change.revision.0 - 1));
         }
-        self.is_full = !self.events.is_empty() && self.bytes + change.bytes() > self.max_bytes;
+
+        if let (OldValues::Omitted, Some(before)) = (self.old_values, &mut change.before) {
+            self.omittable_bytes = self.omittable_bytes.saturating_sub(before.value.len() as u64);
+            before.value = &[];
+        }
+        let fits = self.bytes + change.bytes() <= self.max_bytes && self.omittable_bytes > 0;
+        self.is_full = !self.events.is_empty() && !fits;
         if self.is_full {
             return;
         }
@@ -79,7 +102,11 @@ impl EventBatch {
         // Events that the client has are counted, but not sent.
         if self.end > self.start {
             self.bytes += change.bytes();
-            self.events.push(shared.get_or_insert_with(|| change.to_event()).clone());
+            let mut event = shared.get_or_insert_with(|| change.to_event()).clone();
+            if let (OldValues::Omitted, Some(before)) = (self.old_values, &mut event.before) {
+                before.value = Bytes::new();
+            }
+            self.events.push(event);
         }
     }
 

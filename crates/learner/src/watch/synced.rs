@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use synod_protocol::ClientId;
 use synod_protocol::message::{KeyRange, WatchCursor};
+use synod_protocol::selection::OldValues;
 
 use crate::admission::MemoryOwner;
 
@@ -21,11 +22,18 @@ const MAX_ID: WatchId = (ClientId(u64::MAX), u64::MAX);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SyncedWatches {
-    /// The keys, the cursor and the memory of each watch.
-    watches: BTreeMap<WatchId, (KeyRange, WatchCursor, Reservation)>,
+    watches: BTreeMap<WatchId, SyncedWatch>,
     by_prefix: BTreeSet<(Bytes, WatchId)>,
     /// Bytes of each owner's watches.
     reserved_bytes: BTreeMap<MemoryOwner, u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct SyncedWatch {
+    keys: KeyRange,
+    cursor: WatchCursor,
+    old_values: OldValues,
+    reservation: Reservation,
 }
 
 /// The memory of one watch.
@@ -60,16 +68,18 @@ impl SyncedWatches {
         id: WatchId,
         keys: KeyRange,
         cursor: WatchCursor,
+        old_values: OldValues,
         reservation: Reservation,
     ) {
         *self.reserved_bytes.entry(reservation.owner).or_default() += reservation.bytes;
         self.by_prefix.insert((keys.common_prefix(), id));
-        self.watches.insert(id, (keys, cursor, reservation));
+        self.watches.insert(id, SyncedWatch { keys, cursor, old_values, reservation });
     }
 
     /// Removes a watch. Returns its keys and its cursor.
     pub(super) fn remove(&mut self, id: WatchId) -> Option<(KeyRange, WatchCursor)> {
-        let (keys, cursor, Reservation { owner, bytes }) = self.watches.remove(&id)?;
+        let SyncedWatch { keys, cursor, reservation: Reservation { owner, bytes }, .. } =
+            self.watches.remove(&id)?;
         match self.reserved_bytes[&owner] - bytes {
             0 => self.reserved_bytes.remove(&owner),
             rest => self.reserved_bytes.insert(owner, rest),
@@ -84,16 +94,20 @@ impl SyncedWatches {
     }
 
     pub(super) fn keys(&self, id: WatchId) -> &KeyRange {
-        &self.watches[&id].0
+        &self.watches[&id].keys
     }
 
     pub(super) fn cursor(&self, id: WatchId) -> WatchCursor {
-        self.watches[&id].1
+        self.watches[&id].cursor
+    }
+
+    pub(super) fn old_values(&self, id: WatchId) -> OldValues {
+        self.watches[&id].old_values
     }
 
     /// The watches whose keys and cursor match.
     pub(super) fn matching(&self, matches: impl Fn(&KeyRange, WatchCursor) -> bool) -> Vec<WatchId> {
-        let found = self.watches.iter().filter(|(_, (keys, cursor, _))| matches(keys, *cursor));
+        let found = self.watches.iter().filter(|(_, watch)| matches(&watch.keys, watch.cursor));
         found.map(|(id, _)| *id).collect()
     }
 
@@ -101,7 +115,7 @@ impl SyncedWatches {
         let (indexed, watches) = (self.by_prefix.len(), self.watches.len());
         assert!(indexed == watches, "D18: {indexed} of {watches} synced watches can be found by key");
         let counted: u64 = self.reserved_bytes.values().sum();
-        let actual: u64 = self.watches.values().map(|(.., reservation)| reservation.bytes).sum();
+        let actual: u64 = self.watches.values().map(|watch| watch.reservation.bytes).sum();
         assert!(counted == actual, "A8: quotas count {counted} bytes of watches, which take {actual}");
     }
 
@@ -123,7 +137,7 @@ impl SyncedWatches {
             }
             None
         });
-        candidates.flatten().map(|(_, id)| *id).filter(move |id| self.watches[id].0.contains(&whole))
+        candidates.flatten().map(|(_, id)| *id).filter(move |id| self.watches[id].keys.contains(&whole))
     }
 }
 
@@ -150,6 +164,7 @@ mod tests {
                 (ClientId(id % 3), *id),
                 keys.clone(),
                 cursor,
+                OldValues::Included,
                 Reservation::new(MemoryOwner::Client(ClientId(id % 3)), keys),
             );
         }

@@ -4,7 +4,8 @@
 //! After a pause or a change of learner, many of them arrive at once. If each scanned by itself,
 //! they would fall behind faster than they are answered. So watches that arrive in a row catch up
 //! as a batch, the oldest cursor first: each segment of the history is read once for all of them,
-//! and indexed by key.
+//! and sorted by key. That applies to the pages in memory. A watch that is further behind uses the
+//! history's index instead.
 
 use std::ops::ControlFlow;
 
@@ -12,6 +13,7 @@ use synod_protocol::Revision;
 use synod_protocol::command::Record;
 use synod_protocol::message::{KeyRange, QueryResult, WatchCursor, WatchEvent, WatchRequest};
 use synod_protocol::metamorphic::Cap;
+use synod_protocol::selection::OldValues;
 use synod_store::history::{History, HistoryReadError};
 use synod_store::{Change, RecordRef, Storage};
 
@@ -37,6 +39,7 @@ pub(super) fn needs_scan<S: Storage>(
 pub(super) fn scan<S: Storage>(
     keys: &KeyRange,
     after: WatchCursor,
+    old_values: OldValues,
     shared: Option<&mut SharedScan>,
     history: &History,
     state: &State<S>,
@@ -44,28 +47,38 @@ pub(super) fn scan<S: Storage>(
     if after.revision < history.watchable_after() {
         return Err(HistoryReadError::Forgotten);
     }
-    let (mut batch, scanned) = match shared
-        .and_then(|shared| shared.segment_after(after.revision, history, state))
-    {
-        Some(segment) => {
-            let mut batch = EventBatch::new(after, state);
-            segment.offer(keys, &mut batch);
-            (batch, segment.upto)
-        }
-        None => {
-            let unchanged = unchanged_until(history, keys, after.revision, state);
-            if unchanged == state.machine.revision() {
-                return Ok(None);
+    let (mut batch, scanned) =
+        match shared.and_then(|shared| shared.segment_after(after.revision, history, state)) {
+            Some(segment) => {
+                let mut batch = EventBatch::new(after, old_values, state);
+                segment.offer(keys, &mut batch);
+                (batch, segment.upto)
             }
-            let (from, mut batch) = (after.max(cursor_after(unchanged)), EventBatch::resuming(after, state));
-            let scanned =
-                history.changes_of(&mut keys.clone(), from, max_scan_bytes(state), &mut |_, change, _| {
-                    batch.push(change, &mut None);
-                    if batch.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-                })?;
-            (batch, scanned)
-        }
-    };
+            None => {
+                let unchanged = unchanged_until(history, keys, after.revision, state);
+                if unchanged == state.machine.revision() {
+                    return Ok(None);
+                }
+                let (from, mut batch) =
+                    (after.max(cursor_after(unchanged)), EventBatch::resuming(after, old_values, state));
+                let wants_old_values = old_values == OldValues::Included;
+                let scanned = history.index().changes_of(
+                    keys,
+                    from,
+                    wants_old_values,
+                    max_scan_bytes(state),
+                    &mut |_, change| {
+                        batch.push(change, &mut None);
+                        if batch.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                    },
+                )?;
+                if scanned == after.revision && batch.is_empty() {
+                    // This request has only extended the index.
+                    return Ok(Some(QueryResult::RETRY_AT_ONCE));
+                }
+                (batch, scanned)
+            }
+        };
     batch.hide_compacted(history);
     let is_synced = batch.is_empty() && scanned == state.machine.revision();
     Ok((!is_synced).then(|| batch.into_result(scanned)))
@@ -84,6 +97,9 @@ impl SharedScan {
         history: &History,
         state: &State<S>,
     ) -> Option<&Segment> {
+        if !history.index().is_recent(after) {
+            return None;
+        }
         self.0.take_if(|last| last.after < after && last.upto <= after);
         let segment = self.0.get_or_insert_with(|| Segment::read(history, after, max_scan_bytes(state)));
         (after < segment.upto).then_some(segment)

@@ -16,6 +16,8 @@ const RECORD_BYTES: u64 = 49;
 const RETAINED_BYTES: Cap<u64> = Cap::size(256 << 10, 200..=600);
 /// The maximum size of a transaction's results, in bytes.
 const MAX_BYTES: Cap<u64> = Cap::size(CAP_CLIENT as u64, 200..=600);
+/// The maximum bytes that a transaction scans to select its results.
+const MAX_SCANNED_BYTES: u64 = CAP_CLIENT as u64;
 
 /// The size of a transaction's results so far, and the work done for them.
 pub(super) struct TxnMeter {
@@ -23,12 +25,19 @@ pub(super) struct TxnMeter {
     max_bytes: u64,
     /// The number of keys examined, plus the number of steps.
     keys: u64,
+    /// The bytes that were scanned to select the results.
+    scanned_bytes: u64,
 }
 
 impl TxnMeter {
     /// Allows `max_bytes` of results, which is 0 if no client waits for them.
     pub(super) fn new(max_bytes: u64) -> TxnMeter {
-        TxnMeter { bytes: MESSAGE_BYTES, max_bytes: max_bytes.min(MAX_BYTES.get()), keys: 0 }
+        TxnMeter {
+            bytes: MESSAGE_BYTES,
+            max_bytes: max_bytes.min(MAX_BYTES.get()),
+            keys: 0,
+            scanned_bytes: 0,
+        }
     }
 
     /// Allows small results although no client waits for them yet.
@@ -38,7 +47,7 @@ impl TxnMeter {
 
     /// Whether the results are still within their limit.
     pub(super) fn fits(&self) -> bool {
-        self.bytes <= self.max_bytes
+        self.bytes <= self.max_bytes && self.scanned_bytes <= MAX_SCANNED_BYTES
     }
 
     /// The size of the results so far, in bytes of a message.
@@ -55,12 +64,16 @@ impl TxnMeter {
         self.bytes += steps as u64 * STEP_BYTES;
     }
 
+    pub(super) fn add_scanned(&mut self, bytes: usize) {
+        self.scanned_bytes += bytes as u64 + RECORD_BYTES;
+    }
+
     pub(super) fn add_record(&mut self, key: &[u8], value: &[u8]) {
         self.bytes += (key.len() + value.len()) as u64 + RECORD_BYTES;
     }
 
     /// The transaction's cost for fair scheduling, in bytes.
     pub(super) fn work_bytes(&self) -> u64 {
-        self.bytes + self.keys * KEY_BYTES
+        self.bytes + self.scanned_bytes + self.keys * KEY_BYTES
     }
 }

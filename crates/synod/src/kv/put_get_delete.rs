@@ -244,8 +244,10 @@ impl Get {
         };
         let follow = async || {
             let known = client.record(key.clone(), Consistency::Linearizable).await?.value;
-            let (mut record, mut watch) =
-                (known.record, client.watch(KeyRange::one(key.clone())).after(known.revision));
+            let (mut record, mut watch) = (
+                known.record,
+                client.watch(KeyRange::one(key.clone())).without_old_values().after(known.revision),
+            );
             while !record.as_ref().is_some_and(|record| self.is_wanted(record)) {
                 record = watch.next().await?.after;
             }

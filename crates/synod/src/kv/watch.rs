@@ -43,6 +43,10 @@ impl Watch {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let client = invocation.client();
         let mut watch = client.watch(self.keys.keys()?);
+        // Only JSON shows old values.
+        if !matches!(self.output, Format::Json) {
+            watch = watch.without_old_values();
+        }
         if let Some(after) = self.after {
             // A learner that replays its log would show what a later slot compacts. A read makes it
             // catch up first. The watch itself needs no quorum, and reports any other failure.

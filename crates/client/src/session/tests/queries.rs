@@ -314,3 +314,27 @@ fn d9_a_reported_compaction_refuses_first_pages_until_the_next_connection() {
         assert_eq!(harness.ended().remove(0).1.err(), refusal, "at {revision}, reconnects: {reconnects}");
     }
 }
+
+#[test]
+fn a_query_is_neither_resent_nor_moved_for_as_long_as_its_learner_reports_it_as_queued() {
+    let mut harness = Harness::new();
+    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(60_000));
+    harness.step();
+    let learner = harness.learner();
+    let id = sent_queries(&mut harness).1[0];
+
+    for _ in 0..200 {
+        harness.advance(ms(100));
+        harness.session.on_queued(learner, &[id], harness.now);
+        assert_eq!(harness.learner(), learner);
+        assert!(!sent_queries(&mut harness).1.contains(&id));
+    }
+
+    // The learner is alive, but has dropped the query.
+    for _ in 0..4 {
+        harness.advance(ms(100));
+        harness.session.on_queued(learner, &[id + 1], harness.now);
+    }
+    assert_ne!(harness.learner(), learner);
+    assert!(sent_queries(&mut harness).1.contains(&id));
+}

@@ -1,0 +1,42 @@
+//! The control messages that precede a request, and tell a learner what its reply may leave out.
+
+use synod_protocol::Control;
+use synod_protocol::message::{Message, ToLearner};
+use synod_protocol::selection::OldValues;
+
+use crate::session::Session;
+
+/// The first protocol version with hints.
+const MIN_PROTOCOL: u32 = 19;
+
+/// What the peer of one connection has been told.
+#[derive(Debug, Default)]
+pub(super) struct Hints {
+    is_supported: bool,
+    old_values: OldValues,
+}
+
+impl Hints {
+    pub(super) fn new(peer_protocol: u32) -> Hints {
+        Hints { is_supported: peer_protocol >= MIN_PROTOCOL, old_values: OldValues::Included }
+    }
+
+    /// Returns the hint that must be sent before `message`, and counts it as sent.
+    #[inline]
+    pub(super) fn announce<T>(&mut self, message: &Message, session: &Session<T>) -> Option<Control> {
+        if !self.is_supported {
+            return None;
+        }
+        match message {
+            Message::Learner(ToLearner::Look(query)) => {
+                Some(Control::Select(query.id, session.query_options(query.id)?.selection.clone()?))
+            }
+            Message::Learner(ToLearner::Watch(watch)) => {
+                let wanted = session.query_options(watch.id)?.old_values;
+                let previous = std::mem::replace(&mut self.old_values, wanted);
+                (wanted != previous).then_some(Control::OldValues(wanted))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Predicate pushdown: tells a learner which records of a range its reader will use.
+//!
+//! A [`Selection`] is only a hint. Releases up to 0.1.4 ignore it and send every record, so the
+//! reader always applies its own filters, order and limit too. No replicated state depends on it
+//! (S7).
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec;
+use crate::ids::Revision;
+use crate::keys::{KeyMetadata, KeyRange, KeyValue};
+use crate::txn::StepResult;
+
+/// Marks the empty range that carries a selection in a transaction.
+const STEP_PREFIX: &[u8] = b"\xffselect";
+
+/// Whether watch events carry the values that their changes have replaced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum OldValues {
+    /// Previous records are complete.
+    #[default]
+    Included,
+    /// Previous records have their metadata and lease, and an empty value.
+    Omitted,
+}
+
+/// How much of each record the reader uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Detail {
+    /// Only its key.
+    Key,
+    /// Everything but its value.
+    Metadata,
+    /// All of it.
+    Value,
+}
+
+/// The field by which records are ranked. Ties are broken by ascending key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum SortField {
+    /// The key.
+    Key,
+    /// The version.
+    Version,
+    /// The revision that created the key.
+    Created,
+    /// The revision that set its value.
+    Modified,
+    /// The value.
+    Value,
+}
+
+/// The first `limit` records, in some order, among those whose revisions are within bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Selection {
+    /// The lowest and the highest revision of creation.
+    pub created: [Revision; 2],
+    /// The lowest and the highest revision of the last change.
+    pub modified: [Revision; 2],
+    /// The field that decides which records come first.
+    pub sort_field: SortField,
+    /// Whether the highest values of that field come first.
+    pub is_descending: bool,
+    /// The maximum number of records.
+    pub limit: u64,
+    /// The parts of these records that are needed.
+    pub detail: Detail,
+}
+
+impl Selection {
+    /// Selects every record in full.
+    pub const ALL: Selection = Selection {
+        created: [Revision::ZERO, Revision(u64::MAX)],
+        modified: [Revision::ZERO, Revision(u64::MAX)],
+        sort_field: SortField::Key,
+        is_descending: false,
+        limit: u64::MAX,
+        detail: Detail::Value,
+    };
+
+    /// Whether a record's revisions are within the bounds.
+    pub fn matches(&self, metadata: KeyMetadata) -> bool {
+        let is_within = |revision, [min, max]: [Revision; 2]| (min..=max).contains(&revision);
+        is_within(metadata.created, self.created) && is_within(metadata.modified, self.modified)
+    }
+
+    /// Whether a scan in key order meets the selected records first.
+    pub fn is_key_order(&self) -> bool {
+        self.sort_field == SortField::Key && !self.is_descending
+    }
+
+    /// Removes the records that aren't selected. The others stay in key order.
+    pub fn retain(&self, found: &mut Vec<KeyValue>) {
+        found.retain(|it| self.matches(it.record.stamp));
+
+        let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
+        if found.len() > limit {
+            found.select_nth_unstable_by(limit, |one, other| self.compare(one, other));
+            found.truncate(limit);
+            found.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        }
+    }
+
+    fn compare(&self, one: &KeyValue, other: &KeyValue) -> Ordering {
+        let ascending = match self.sort_field {
+            SortField::Key => one.key.cmp(&other.key),
+            SortField::Version => one.record.stamp.version.cmp(&other.record.stamp.version),
+            SortField::Created => one.record.stamp.created.cmp(&other.record.stamp.created),
+            SortField::Modified => one.record.stamp.modified.cmp(&other.record.stamp.modified),
+            SortField::Value => one.record.value.cmp(&other.record.value),
+        };
+        let ordering = if self.is_descending { ascending.reverse() } else { ascending };
+        ordering.then_with(|| one.key.cmp(&other.key))
+    }
+
+    /// The range of the read step that applies this selection to the read step before it.
+    ///
+    /// The steps of a transaction are frozen, so a selection travels in the bounds of an empty
+    /// range, which needs no permission. An older learner finds no keys there. A newer one answers
+    /// with [`Selection::step_result`].
+    pub fn to_step(&self) -> KeyRange {
+        KeyRange::range([STEP_PREFIX, &codec::encode_opaque(self)].concat(), Bytes::new())
+    }
+
+    /// The selection that a read step carries, if any.
+    pub fn from_step(keys: KeyRange<&[u8]>) -> Option<Selection> {
+        if !keys.end?.is_empty() {
+            return None;
+        }
+        let decoded = codec::decode_prefix(keys.first.strip_prefix(STEP_PREFIX)?);
+        decoded.ok().map(|(selection, _)| selection)
+    }
+
+    /// The result of such a step, if the whole range has `count` keys.
+    pub fn step_result(count: u64) -> StepResult {
+        StepResult::Deleted(count)
+    }
+
+    /// The count in a [`Selection::step_result`]. `None` if the learner has ignored the selection.
+    pub fn count_in(result: &StepResult) -> Option<u64> {
+        if let StepResult::Deleted(count) = result { Some(*count) } else { None }
+    }
+}
