@@ -311,7 +311,10 @@ fn spawn_thread(
 ) -> io::Result<()> {
     let work = move || {
         let _named = logging::span(node).entered();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // Other threads wake the readers of pipes, through the runtime's global queue. All those
+        // readers must run before the loop, so that their messages form one batch.
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().global_queue_interval(1).enable_all().build();
         end(runtime.map_err(|error| HaltCause::Failed.because(error.to_string())).and_then(|runtime| {
             // The loop is a task for the sake of its batching; see `event_loop`.
             let result = runtime.block_on(runtime.spawn(run));

@@ -4,9 +4,10 @@
 //! most 4 KiB before the hello, then more, depending on the peer. While frames arrive slowly, the
 //! reader reports the progress of a [transfer](synod_protocol::transport#transfers).
 
+use std::future::poll_fn;
 use std::io;
+use std::task::{Context, Poll, ready};
 
-use futures::StreamExt;
 use synod_protocol::rights::Actor;
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::PROGRESS_INTERVAL;
@@ -15,11 +16,10 @@ use synod_protocol::wire::{self, Payload, Release, WireError};
 use synod_protocol::{Control, Introduction, Profile};
 use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
-use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
+use tokio_util::codec::{Decoder, LengthDelimitedCodec};
 
 use crate::error::LinkError;
 use crate::outbox::Outbox;
-use crate::pipe::IDLE_BUFFER_BYTES;
 use crate::stream::Reader;
 
 /// Initial bytes of the read buffer.
@@ -87,8 +87,6 @@ struct Framing {
     codec: LengthDelimitedCodec,
     /// When to report progress, unless a read ends with a frame before then.
     report_at: Option<Instant>,
-    /// Whether an empty buffer is replaced, which a large frame may have enlarged.
-    is_pipe: bool,
 }
 
 impl Framing {
@@ -110,9 +108,6 @@ impl Decoder for Framing {
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Self::Item>> {
         if buffer.is_empty() {
             self.report_at = None;
-            if self.is_pipe {
-                *buffer = BytesMut::with_capacity(IDLE_BUFFER_BYTES);
-            }
             return Ok(None);
         }
         Ok(match self.codec.decode(buffer)? {
@@ -125,7 +120,12 @@ impl Decoder for Framing {
 /// Frames of one connection, in order.
 #[derive(Debug)]
 pub struct FrameReader {
-    frames: FramedRead<Reader, Framing>,
+    incoming: Reader,
+    framing: Framing,
+    /// The bytes that were read, but aren't part of a returned frame.
+    buffer: BytesMut,
+    /// Whether the buffer has no whole frame. Decoding it again would report false progress.
+    needs_bytes: bool,
     /// The peer's release, which determines how strictly its frames are decoded.
     release: Release,
     /// The newest protocol version that the peer supports.
@@ -143,12 +143,12 @@ impl FrameReader {
             .length_field_length(4)
             .max_frame_length(wire::CAP_BEFORE_HELLO)
             .new_codec();
-        let is_pipe = incoming.is_pipe();
-        let capacity = if is_pipe { IDLE_BUFFER_BYTES } else { READ_BUFFER_BYTES };
-        let frames =
-            FramedRead::with_capacity(incoming, Framing { codec, report_at: None, is_pipe }, capacity);
+        let capacity = if incoming.is_pipe() { 0 } else { READ_BUFFER_BYTES };
         FrameReader {
-            frames,
+            incoming,
+            framing: Framing { codec, report_at: None },
+            buffer: BytesMut::with_capacity(capacity),
+            needs_bytes: true,
             release: Release::Same,
             protocol: wire::SUPPORTED_VERSIONS.newest,
             introduction: None,
@@ -157,7 +157,7 @@ impl FrameReader {
     }
 
     pub(crate) fn set_max_frame_bytes(&mut self, bytes: usize) {
-        self.frames.decoder_mut().codec.set_max_frame_length(bytes);
+        self.framing.codec.set_max_frame_length(bytes);
     }
 
     /// Records what the peer's greeting has shown of its release and its cluster.
@@ -178,18 +178,34 @@ impl FrameReader {
     }
 
     pub(crate) fn incoming(&self) -> &Reader {
-        self.frames.get_ref()
+        &self.incoming
     }
 
     /// The bytes that were read, but aren't part of a returned frame.
     pub(crate) fn buffered(&self) -> &[u8] {
-        self.frames.read_buffer()
+        &self.buffer
+    }
+
+    /// The next item of [`Framing`]; `None` at the end of the stream. Unlike tokio-util's
+    /// `FramedRead`, this lets a pipe hand over its buffer.
+    fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Option<BytesMut>>>> {
+        loop {
+            if self.needs_bytes && ready!(self.incoming.poll_append(context, &mut self.buffer))? == 0 {
+                return Poll::Ready(self.framing.decode_eof(&mut self.buffer).transpose());
+            }
+
+            let item = self.framing.decode(&mut self.buffer).transpose();
+            self.needs_bytes = item.is_none();
+            if item.is_some() {
+                return Poll::Ready(item);
+            }
+        }
     }
 
     /// The next frame's body, undecoded; `None` at the end of the stream.
     pub(crate) async fn next_body(&mut self) -> Option<io::Result<BytesMut>> {
         loop {
-            if let Some(body) = self.frames.next().await?.transpose() {
+            if let Some(body) = poll_fn(|context| self.poll_item(context)).await?.transpose() {
                 return Some(body);
             }
         }
@@ -212,7 +228,8 @@ impl FrameReader {
     /// The next frame or control message that this release knows, or progress. Cancel-safe.
     pub async fn receive<M: Payload>(&mut self) -> Result<Received<M>, LinkError> {
         loop {
-            let Some(body) = self.frames.next().await.ok_or(LinkError::Closed)?? else {
+            let Some(body) = poll_fn(|context| self.poll_item(context)).await.ok_or(LinkError::Closed)??
+            else {
                 return Ok(Received::Progress);
             };
             let bytes = body.len();
@@ -273,7 +290,7 @@ mod tests {
     #[test]
     fn progress_is_reported_only_while_reads_end_within_frames() {
         let codec = LengthDelimitedCodec::builder().little_endian().new_codec();
-        let (mut framing, mut buffer) = (Framing { codec, report_at: None, is_pipe: false }, BytesMut::new());
+        let (mut framing, mut buffer) = (Framing { codec, report_at: None }, BytesMut::new());
         let mut read = |bytes: &[u8]| {
             std::thread::sleep(PROGRESS_INTERVAL);
             buffer.extend_from_slice(bytes);

@@ -278,9 +278,6 @@ pub async fn accept_detached(
     let socket = match socket {
         Detached::Tcp(stream) => Socket::Tcp(TcpStream::from_std(stream)?),
         Detached::Memory(socket) => Socket::Memory(socket),
-        Detached::Local(stream) => {
-            return accept_local(cluster, stream::plain(Socket::from_unix(stream)?)).await;
-        }
         Detached::Pipe(pipe) => return accept_local(cluster, stream::piped(pipe)).await,
     };
     accept_socket(cluster, own, socket).await

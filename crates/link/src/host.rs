@@ -202,6 +202,17 @@ pub fn unix_time() -> Duration {
         .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
+/// The pause of a task that polls at this interval. It is at most that long, and ends when
+/// those of this process's other tasks do, so that one wake-up serves them all.
+pub fn coalesced(interval: Duration) -> Duration {
+    static ORIGIN: std::sync::LazyLock<std::time::Instant> =
+        std::sync::LazyLock::new(std::time::Instant::now);
+    if is_virtual() {
+        return interval;
+    }
+    interval - Duration::from_nanos((ORIGIN.elapsed().as_nanos() % interval.as_nanos().max(1)) as u64)
+}
+
 /// Looks up a name on the current virtual host.
 pub(crate) fn resolve_virtual(name: &str) -> Option<IpAddr> {
     with_world(|world| {

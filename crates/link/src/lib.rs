@@ -53,7 +53,7 @@ pub use handshake::{
 };
 pub use listener::Listener;
 #[doc(hidden)]
-pub use local::{LocalPort, local_learner, over_network, without_descriptors};
+pub use local::{LocalPort, local_learner, over_network};
 #[doc(hidden)]
 pub use memory::MemorySocket;
 pub use outbox::Outbox;

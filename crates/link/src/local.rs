@@ -1,11 +1,10 @@
-//! The connection to a role in this very process: a pair of Unix sockets or a pipe, without TLS.
+//! The connection to a role in this very process: a pipe, without TLS.
 //!
 //! So the roles of a server reach each other although their host's name doesn't resolve yet, or its
 //! advertised address doesn't lead back to it. Virtual hosts share a process, and use their
 //! network.
 
 use std::io;
-use std::os::unix::net::UnixStream;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use synod_protocol::{Cluster, LearnerId, NodeId};
@@ -13,26 +12,18 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::host;
 use crate::pipe::Pipe;
-use crate::socket::{Detached, Socket};
+use crate::socket::Detached;
 use crate::stream::{self, Outgoing, Reader};
 
 tokio::task_local! {
-    /// Present within [`without_descriptors`]. A dial passes through released signatures, which
-    /// have no room for it.
-    static USES_PIPES: ();
-    /// Present within [`over_network`].
+    /// Present within [`over_network`]. A dial passes through released signatures, which have no
+    /// parameter for it.
     static USES_NETWORK: ();
 }
 
 /// Runs `dials`, which reach whatever has their addresses, even if their roles run in this process.
 pub fn over_network<F: Future>(dials: F) -> impl Future<Output = F::Output> {
     USES_NETWORK.scope((), dials)
-}
-
-/// Runs `dials`, whose connections within this process become pipes. A process can have thousands
-/// of those, since they keep no descriptors and only small buffers.
-pub fn without_descriptors<F: Future>(dials: F) -> impl Future<Output = F::Output> {
-    USES_PIPES.scope((), dials)
 }
 
 struct Route {
@@ -87,17 +78,7 @@ pub(crate) fn connect(node: NodeId, address: &str) -> io::Result<Option<(Reader,
     }
 
     let Some(port) = port_of(node, address) else { return Ok(None) };
-    let offer = |end| port.send(end).map_err(|_| io::ErrorKind::ConnectionRefused);
-
-    if USES_PIPES.try_with(|()| ()).is_ok() {
-        let (own, other) = Pipe::pair();
-        offer(Detached::Pipe(other))?;
-        return Ok(Some(stream::piped(own)));
-    }
-
-    let (own, other) = UnixStream::pair()?;
-    own.set_nonblocking(true)?;
-    other.set_nonblocking(true)?;
-    offer(Detached::Local(other))?;
-    Ok(Some(stream::plain(Socket::from_unix(own)?)))
+    let (own, other) = Pipe::pair();
+    port.send(Detached::Pipe(other)).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+    Ok(Some(stream::piped(own)))
 }

@@ -73,11 +73,10 @@ impl Outbox {
         self.queued_bytes
     }
 
-    /// Whether the peer runs in this process, and so shares its memory. It takes a system call.
+    /// Whether the peer runs in this process, and so shares its memory.
     #[doc(hidden)]
     pub fn is_in_process(&self) -> bool {
-        // Links use pipes and Unix sockets only within a process.
-        !self.half.has_ip_address()
+        self.half.is_pipe()
     }
 
     /// Adds a message. The next flush writes it.
@@ -338,18 +337,12 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     #[tokio::test]
-    async fn i14_pipes_and_socket_pairs_are_in_process_but_loopback_is_not() {
+    async fn i14_pipes_are_in_process_but_loopback_is_not() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (unix, _other) = std::os::unix::net::UnixStream::pair().unwrap();
-        unix.set_nonblocking(true).unwrap();
 
-        let ends = [
-            stream::piped(crate::pipe::Pipe::pair().0),
-            stream::plain(crate::Socket::from_unix(unix).unwrap()),
-            stream::plain(crate::Socket::Tcp(tcp)),
-        ];
-        assert_eq!(ends.map(|(_, half)| Outbox::new(half).is_in_process()), [true, true, false]);
+        let ends = [stream::piped(crate::pipe::Pipe::pair().0), stream::plain(crate::Socket::Tcp(tcp))];
+        assert_eq!(ends.map(|(_, half)| Outbox::new(half).is_in_process()), [true, false]);
     }
 
     /// A peer that reads a little at a time, and never everything, still gets every message whole

@@ -1,22 +1,21 @@
-//! A connection within this process that takes no file descriptor, and no buffer while it is idle.
+//! A connection within this process. It takes no file descriptor, and no buffer while it is idle.
 //!
-//! Each direction is a bounded channel of chunks, so a reader that is behind blocks its writer, as
-//! with a socket (I14). tokio's `duplex` can't write without waiting, and never shrinks.
+//! Each direction has one bounded buffer, so a reader that is behind blocks its writer, as with a
+//! socket (I14). The reader takes the whole buffer instead of copying it. The only system call is
+//! the runtime's, when it wakes the other thread. tokio's `duplex` can't write without waiting, and
+//! never shrinks.
 
 use std::io::{self, ErrorKind, IoSlice};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
 
-use bytes::Bytes;
-use tokio::io::ReadBuf;
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::mpsc::{Receiver, Sender, channel};
+use bytes::BytesMut;
+use tokio::sync::Notify;
+use tokio::task::coop;
 
-/// The most bytes that one write takes.
-const CHUNK_BYTES: usize = 16 << 10;
-/// The most chunks that are written and not read.
-const WINDOW_CHUNKS: usize = 16;
-/// The buffer that the reader of a pipe and its outbox each keep between messages.
+/// The most bytes that are written and not read.
+const WINDOW_BYTES: usize = 256 << 10;
+/// The buffer that the outbox of a pipe keeps between messages.
 pub(crate) const IDLE_BUFFER_BYTES: usize = 1 << 10;
 
 /// One end of a connection.
@@ -26,84 +25,142 @@ pub struct Pipe {
     pub(crate) write: WriteHalf,
 }
 
+/// Dropping it fails later writes.
 #[derive(Debug)]
-pub(crate) struct ReadHalf {
-    chunks: Receiver<Bytes>,
-    /// What is left of the latest chunk.
-    unread: Bytes,
+pub(crate) struct ReadHalf(Arc<Direction>);
+
+/// Dropping it ends the stream.
+#[derive(Debug)]
+pub(crate) struct WriteHalf(Arc<Direction>);
+
+#[derive(Debug, Default)]
+struct Direction {
+    state: Mutex<State>,
+    /// Wakes the writers that wait for space.
+    space: Notify,
 }
 
-/// It has no sender once it is shut down. Dropping it ends the stream too.
-#[derive(Debug)]
-pub(crate) struct WriteHalf(Mutex<Option<Sender<Bytes>>>);
+#[derive(Debug, Default)]
+struct State {
+    unread: BytesMut,
+    /// The reader, while it waits.
+    reader: Option<Waker>,
+    is_closed: bool,
+}
+
+impl Direction {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn close(&self) {
+        let mut state = self.state();
+        state.is_closed = true;
+        wake_reader(state);
+        self.space.notify_waiters();
+    }
+}
+
+/// Unlocks first, because the reader's thread may preempt this one.
+fn wake_reader(mut state: MutexGuard<'_, State>) {
+    let reader = state.reader.take();
+    drop(state);
+    reader.into_iter().for_each(Waker::wake);
+}
 
 impl Pipe {
     pub(crate) fn pair() -> (Pipe, Pipe) {
-        let end = |sender, chunks| Pipe {
-            read: ReadHalf { chunks, unread: Bytes::new() },
-            write: WriteHalf(Mutex::new(Some(sender))),
-        };
-        let (to_first, at_first) = channel(WINDOW_CHUNKS);
-        let (to_second, at_second) = channel(WINDOW_CHUNKS);
-        (end(to_second, at_first), end(to_first, at_second))
+        let [there, back] = [Arc::default(), Arc::default()];
+        let first = Pipe { read: ReadHalf(Arc::clone(&back)), write: WriteHalf(Arc::clone(&there)) };
+        (first, Pipe { read: ReadHalf(there), write: WriteHalf(back) })
     }
 }
 
 impl ReadHalf {
-    /// Reads nothing only at the end of the stream.
-    pub(crate) fn poll_read(&mut self, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<()> {
-        while self.unread.is_empty() {
-            let Some(chunk) = ready!(self.chunks.poll_recv(context)) else { break };
-            self.unread = chunk;
+    /// Takes up to `max` bytes. Returns none only at the end of the stream.
+    pub(crate) fn poll_take(&mut self, context: &mut Context<'_>, max: usize) -> Poll<BytesMut> {
+        // A writer that never pauses must not starve the other tasks of the reader's thread.
+        let budget = ready!(coop::poll_proceed(context));
+        let mut state = self.0.state();
+        if state.unread.is_empty() && !state.is_closed {
+            state.reader = Some(context.waker().clone());
+            return Poll::Pending;
         }
-        into.put_slice(&self.unread.split_to(self.unread.len().min(into.remaining())));
-        Poll::Ready(())
+        budget.made_progress();
+
+        let length = state.unread.len();
+        let bytes = if length > max { state.unread.split_to(max) } else { std::mem::take(&mut state.unread) };
+        drop(state);
+        if length == WINDOW_BYTES {
+            self.0.space.notify_waiters();
+        }
+        Poll::Ready(bytes)
+    }
+}
+
+impl Drop for ReadHalf {
+    fn drop(&mut self) {
+        self.0.close();
     }
 }
 
 impl WriteHalf {
-    fn sender(&self) -> MutexGuard<'_, Option<Sender<Bytes>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let sender = self.sender();
-        let permit = match sender.as_ref().map(Sender::try_reserve) {
-            Some(Ok(permit)) => permit,
-            Some(Err(TrySendError::Full(()))) => return Err(ErrorKind::WouldBlock.into()),
-            Some(Err(TrySendError::Closed(()))) | None => return Err(ErrorKind::BrokenPipe.into()),
-        };
-
-        let length = CHUNK_BYTES.min(slices.iter().map(|slice| slice.len()).sum());
-        let mut chunk = Vec::with_capacity(length);
-        for slice in slices {
-            chunk.extend_from_slice(&slice[..slice.len().min(length - chunk.len())]);
+        let mut state = self.0.state();
+        let before = state.unread.len();
+        if state.is_closed {
+            return Err(ErrorKind::BrokenPipe.into());
+        } else if before == WINDOW_BYTES {
+            return Err(ErrorKind::WouldBlock.into());
         }
-        permit.send(chunk.into());
+
+        let length = (WINDOW_BYTES - before).min(slices.iter().map(|slice| slice.len()).sum());
+        state.unread.reserve(length);
+        for slice in slices {
+            let space = WINDOW_BYTES - state.unread.len();
+            state.unread.extend_from_slice(&slice[..slice.len().min(space)]);
+        }
+        wake_reader(state);
         Ok(length)
     }
 
+    fn would_block(&self) -> bool {
+        let state = self.0.state();
+        state.unread.len() == WINDOW_BYTES && !state.is_closed
+    }
+
+    /// Waits until a write succeeds or fails at once.
     pub(crate) async fn writable(&self) -> io::Result<()> {
-        let sender = self.sender().clone().ok_or(ErrorKind::BrokenPipe)?;
-        sender.reserve().await.map(drop).map_err(|_| ErrorKind::BrokenPipe.into())
+        // This precedes the check, so that a read between the two isn't missed.
+        let space = self.0.space.notified();
+        if self.would_block() {
+            space.await;
+        }
+        Ok(())
     }
 
     pub(crate) fn shut_down(&self) {
-        *self.sender() = None;
+        self.0.close();
+    }
+}
+
+impl Drop for WriteHalf {
+    fn drop(&mut self) {
+        self.0.close();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+
     use futures::FutureExt;
 
     use super::*;
 
-    async fn read(pipe: &mut Pipe) -> Vec<u8> {
-        let mut bytes = [0; 5_000];
-        let mut into = ReadBuf::new(&mut bytes);
-        std::future::poll_fn(|context| pipe.read.poll_read(context, &mut into)).await;
-        into.filled().to_vec()
+    async fn read(pipe: &mut Pipe) -> BytesMut {
+        poll_fn(|context| pipe.read.poll_take(context, 5_000)).await
     }
 
     #[tokio::test]
@@ -113,12 +170,14 @@ mod tests {
         let write = |from: usize| {
             one.write.try_write(&[&bytes[from..from + 9], &bytes[from + 9..]].map(IoSlice::new))
         };
-        let sent = (0..WINDOW_CHUNKS).fold(0, |sent, _| sent + write(sent).unwrap());
+        let sent = write(0).unwrap();
+        assert_eq!(sent, WINDOW_BYTES);
         assert_eq!(write(sent).unwrap_err().kind(), ErrorKind::WouldBlock);
-        assert!(one.write.writable().now_or_never().is_none());
+        let mut writable = Box::pin(one.write.writable());
+        assert!(writable.as_mut().now_or_never().is_none());
 
         let mut received = read(&mut other).await;
-        one.write.writable().await.unwrap();
+        writable.now_or_never().unwrap().unwrap();
         one.write.shut_down();
         while let more @ [_, ..] = &read(&mut other).await[..] {
             received.extend(more);
@@ -127,5 +186,25 @@ mod tests {
 
         drop(one);
         assert_eq!(other.write.try_write(&[IoSlice::new(b"x")]).unwrap_err().kind(), ErrorKind::BrokenPipe);
+    }
+
+    #[tokio::test]
+    async fn small_writes_gather_into_one_read() {
+        let (one, mut other) = Pipe::pair();
+        for _ in 0..1_000 {
+            one.write.try_write(&[IoSlice::new(b"x")]).unwrap();
+        }
+        assert_eq!(read(&mut other).await.len(), 1_000);
+    }
+
+    #[tokio::test]
+    async fn a_blocked_writer_learns_that_its_reader_is_gone() {
+        let (one, other) = Pipe::pair();
+        one.write.try_write(&[IoSlice::new(&vec![0; WINDOW_BYTES])]).unwrap();
+        let mut writable = pin!(one.write.writable());
+        assert!(writable.as_mut().now_or_never().is_none());
+
+        drop(other);
+        assert!(writable.now_or_never().is_some());
     }
 }

@@ -38,8 +38,6 @@ pub enum Detached {
     /// A virtual host's.
     Memory(MemorySocket),
     /// One from this very process.
-    Local(UnixStream),
-    /// The same, without descriptors.
     Pipe(Pipe),
 }
 

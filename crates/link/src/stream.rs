@@ -8,6 +8,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
+use bytes::BytesMut;
 use rustix::net::Shutdown;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
@@ -196,6 +197,29 @@ impl Reader {
         matches!(self.0, ReadHalf::Pipe(_))
     }
 
+    /// Appends bytes to `buffer`, and returns their number. That is 0 at the end of the stream.
+    #[inline]
+    pub(crate) fn poll_append(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut BytesMut,
+    ) -> Poll<io::Result<usize>> {
+        let ReadHalf::Pipe(pipe) = &mut self.0 else {
+            buffer.reserve(1);
+            return pin!(self.read_buf(buffer)).poll(context);
+        };
+
+        if buffer.is_empty() {
+            // An empty buffer would still keep the allocation of the last frames.
+            *buffer = BytesMut::new();
+        }
+        let bytes = ready!(pipe.poll_take(context, usize::MAX));
+        let length = bytes.len();
+        // This copies only if the buffer has the beginning of a frame.
+        buffer.unsplit(bytes);
+        Poll::Ready(Ok(length))
+    }
+
     /// Whether it is encrypted.
     pub fn is_encrypted(&self) -> bool {
         self.tls().is_some()
@@ -249,7 +273,11 @@ impl AsyncRead for Reader {
         match &mut self.get_mut().0 {
             ReadHalf::Plain(half) => Pin::new(half).poll_read(context, into),
             ReadHalf::Encrypted(read, tls) => poll_decrypt(read, tls, context, into),
-            ReadHalf::Pipe(half) => half.poll_read(context, into).map(Ok),
+            ReadHalf::Pipe(half) => {
+                let bytes = ready!(half.poll_take(context, into.remaining()));
+                into.put_slice(&bytes);
+                Poll::Ready(Ok(()))
+            }
             ReadHalf::Memory(half, None) => Pin::new(half).poll_read(context, into),
             ReadHalf::Memory(half, Some(tls)) => poll_decrypt(half, tls, context, into),
         }
@@ -298,11 +326,6 @@ fn poll_decrypt(
 impl Outgoing {
     pub(crate) fn is_pipe(&self) -> bool {
         matches!(*self.half, WriteHalf::Pipe(_))
-    }
-
-    /// Whether it is neither a pipe nor a Unix socket.
-    pub(crate) fn has_ip_address(&self) -> bool {
-        self.half.local_address().is_ok()
     }
 
     /// The socket, without keeping it open.
