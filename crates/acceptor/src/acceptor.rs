@@ -27,6 +27,7 @@ use crate::disk_positions::OwnPosition;
 use crate::durable::{Durable, Head};
 use crate::free_space::{FreeSpace, Space};
 use crate::record::Record;
+use crate::standing_probes::{Answer, Probe, StandingProbes};
 use crate::{chunks, disk_positions, formation};
 
 /// An acceptor's timers.
@@ -76,6 +77,7 @@ pub struct Acceptor {
     position: OwnPosition,
     /// The known corruption of its journal.
     corruption: Corruption,
+    probes: StandingProbes,
 }
 
 impl Acceptor {
@@ -93,6 +95,7 @@ impl Acceptor {
             reply: None,
             free_space: FreeSpace::default(),
             corruption: Corruption::default(),
+            probes: StandingProbes::default(),
         }
     }
 
@@ -236,17 +239,47 @@ impl Acceptor {
             self.lead = Lead::Doubted;
         }
 
-        // The timer was set while the network seemed far slower.
+        self.review_leader_timer(effects);
+        self.answer_probe(Probe { from, number: probe, known }, effects);
+    }
+
+    /// Restarts a timer that was set while the network seemed far slower.
+    fn review_leader_timer(&mut self, effects: &mut Out) {
         if !self.leader_silent && self.timer_ms > 2 * self.config.election_timeout_ms {
             self.set_leader_timer(effects);
         }
+    }
+
+    fn probe_answer(&self) -> Answer {
         let Head { promised, rosters, .. } = self.durable.head();
         let silent = self.leader_silent || promised.is_none();
-        let (promised, disk, news) = (*promised, self.durable.head().disk().id, rosters.if_newer_than(known));
+        let is_delayed = self.trickling == Some(promised.proposer);
+        Answer { promised: *promised, is_silent: silent, is_delayed, rosters: rosters.version() }
+    }
+
+    fn answer_probe(&mut self, request: Probe, effects: &mut Out) {
+        let answer = self.probe_answer();
+        self.probes.record(request, answer);
+
+        let Probe { from, number: probe, known } = request;
+        let Answer { promised, is_silent: silent, .. } = answer;
+        let disk = self.durable.head().disk().id;
+        let news = self.durable.head().rosters.if_newer_than(known);
         effects.send(from, ToProposer::ProbeReply { probe, promised, silent, disk, news });
         // The leader's own word would wait behind the transfer.
-        if self.trickling == Some(promised.proposer) {
+        if answer.is_delayed {
             effects.send_control(from, Control::Delayed);
+        }
+    }
+
+    fn answer_standing_probes(&mut self, effects: &mut Out) {
+        self.review_leader_timer(effects);
+        let answer = self.probe_answer();
+        while let Some(probe) = self.probes.take_outdated(answer) {
+            // A proposer that has got the promise is past its pre-vote.
+            if probe.from != answer.promised.proposer {
+                self.answer_probe(probe, effects);
+            }
         }
     }
 
@@ -541,7 +574,17 @@ impl Role for Acceptor {
         self.config.election_timeout_ms = times.election_timeout_ms;
     }
 
+    fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
+        if let (NodeId::Proposer(proposer), true) = (peer, is_allowed) {
+            self.probes.allow(proposer);
+        }
+    }
+
     fn on_link(&mut self, peer: NodeId, up: bool, effects: &mut Out) {
+        if let (NodeId::Proposer(proposer), false) = (peer, up) {
+            self.probes.on_disconnect(proposer);
+        }
+
         // The leader's process has ended, or the network failed: don't wait for the timeout. If the
         // leader is back, its next message arrives before a quorum calls it silent.
         if !up && peer == NodeId::Proposer(self.durable.head().promised.proposer) {
@@ -570,6 +613,9 @@ impl Role for Acceptor {
 
     fn end_of_batch(&mut self, effects: &mut Out) {
         self.flush_reply(effects);
+        if !self.probes.is_empty() {
+            self.answer_standing_probes(effects);
+        }
     }
 
     fn standing(&self) -> NodeIdentity {

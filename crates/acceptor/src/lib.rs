@@ -18,6 +18,7 @@ mod formation;
 mod free_space;
 pub mod inspect;
 mod record;
+mod standing_probes;
 pub mod vote;
 mod vote_log;
 

@@ -18,6 +18,7 @@ use synod_link::host;
 use synod_link::{Link, Outbox, PendingLink, with_timeout};
 use synod_process::{ConnectionId, HostCommand, HostEvent, RateLimitedCounter};
 use synod_protocol::message::Message;
+use synod_protocol::transport::QUIESCENCE_PROTOCOL;
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::wire::Payload;
 use synod_protocol::{ClientId, Cluster, ClusterVersion, Control, Introduction, NodeId};
@@ -103,6 +104,11 @@ impl<M: Payload + Send + 'static> Transport<M> {
 
     pub(crate) fn dropped(&self) -> &RateLimitedCounter {
         &self.dropped
+    }
+
+    /// Whether `peer` is connected, and its release takes part in quiescence.
+    pub(crate) fn allows_quiescence(&self, peer: NodeId) -> bool {
+        self.open.get(&peer).is_some_and(|socket| socket.protocol >= QUIESCENCE_PROTOCOL)
     }
 
     /// Keeps a connection on which a greeting has arrived. Returns the event for the process.

@@ -21,6 +21,7 @@ use synod_protocol::{HaltCause, LearnerId, Slot};
 use synod_store::Storage;
 use tracing::{error, info, warn};
 
+use crate::quiescence::Repeats;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 use hash_chain::{Comparisons, HashChains, PeerComparison};
@@ -58,6 +59,7 @@ pub(crate) struct DivergenceDetector {
     overruled: Vec<LearnerId>,
     /// The peer whose state the operator has declared right, for as long as it differs.
     trusted: Option<LearnerId>,
+    repeats: Repeats<StateHashes>,
 }
 
 impl DivergenceDetector {
@@ -71,7 +73,12 @@ impl DivergenceDetector {
             logged: Vec::new(),
             overruled: Vec::new(),
             trusted: None,
+            repeats: Repeats::new(),
         }
+    }
+
+    pub(crate) fn allow_quiescence(&mut self, peer: LearnerId, is_allowed: bool) {
+        self.repeats.allow(peer.into(), is_allowed);
     }
 
     /// These peers differed before a restart.
@@ -145,8 +152,14 @@ impl DivergenceDetector {
             let differs = self.comparisons.of(peer).differs;
             sent.extend(differs.and_then(|slot| Some((slot, self.chains.at(slot)?))));
             let requested = self.comparisons.probes(peer, &self.chains);
-            if !sent.is_empty() {
-                effects.send(peer, ToLearner::Chains(StateHashes { told: sent, asked: requested }));
+            let hashes = StateHashes { told: sent, asked: requested };
+
+            // A peer that is catching up can compare these chains only when it has reached them.
+            let agrees = differs.is_none() && self.comparisons.of(peer).equal >= self.chains.last_slot();
+            let is_due =
+                !agrees || self.repeats.on_tick(peer, &hashes, state.config.tuning.times.subscribe_ms);
+            if is_due && !hashes.told.is_empty() {
+                effects.send(peer, ToLearner::Chains(hashes));
             }
         }
         self.evaluate(true, state, effects)

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use synod_protocol::message::LearnerStatus;
+use synod_protocol::message::{LearnerStatus, Subscribe};
 use synod_protocol::{ClusterId, ClusterVersion, LearnerId, Slot};
 use synod_store::history::{History, HistoryStore, ResumeState};
 use synod_store::{MemoryStorage, StateMachine, Storage};
@@ -16,6 +16,7 @@ use crate::divergence::DivergenceDetector;
 use crate::history::{LocalHistory, Readiness};
 use crate::lease_expiry::LeaseExpiry;
 use crate::outbox::Outbox;
+use crate::quiescence::Repeats;
 use crate::range_delete::TombstoneCollector;
 use crate::read::{QuorumReads, RangeQueries};
 use crate::replication::{Demand, Relay, Replication};
@@ -35,6 +36,7 @@ pub struct Learner<S: Storage = MemoryStorage> {
     pub(crate) replication: Replication,
     pub(crate) relay: Relay,
     pub(crate) demand: Demand,
+    pub(crate) subscriptions: Repeats<Subscribe>,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) snapshot_sender: SnapshotSender<S>,
     pub(crate) snapshot_receiver: SnapshotReceiver<S>,
@@ -71,6 +73,7 @@ impl<S: Storage> Learner<S> {
             replication: Replication::new(applied, tuning),
             relay: Relay::default(),
             demand: Demand::new(tuning),
+            subscriptions: Repeats::new(),
             checkpoints: Checkpoints::new(applied),
             snapshot_sender: SnapshotSender::default(),
             snapshot_receiver: SnapshotReceiver::new(),

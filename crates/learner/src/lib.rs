@@ -778,9 +778,8 @@ impl<S: Storage> Role for Learner<S> {
 
     fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
         match peer {
-            NodeId::Proposer(_) => self.subscriptions.allow(peer, is_allowed),
             NodeId::Learner(peer) => self.divergence.allow_quiescence(peer, is_allowed),
-            NodeId::Acceptor(_) | NodeId::Client(_) => {}
+            _ => self.subscriptions.allow(peer, is_allowed),
         }
     }
 

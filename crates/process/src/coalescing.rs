@@ -27,6 +27,11 @@ impl Grid {
         self.next(now + delay - delay.min(Duration::from_micros(self.interval_us)) / 2)
     }
 
+    /// The finest grid of some of these moments whose interval is longer than `interval`.
+    pub(crate) fn coarser_than(self, interval: Duration) -> Grid {
+        Grid { interval_us: (interval.as_micros() as u64 + 1).next_multiple_of(self.interval_us), ..self }
+    }
+
     /// The first moment after `time`.
     pub(crate) fn next(self, time: Duration) -> Duration {
         let wall_us = time.as_micros() as u64 + self.origin_us;

@@ -28,6 +28,7 @@ mod intake;
 mod leader;
 mod phases;
 mod progress;
+mod quiescence;
 mod reconfig;
 mod renewals;
 pub mod subscribers;
@@ -41,8 +42,8 @@ use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::message::{
-    Accepted, Fetched, Promise, Propose, ProposeRefusal, ReconfigReply, ReconfigRequest, Status, StreamMode,
-    Subscribe, ToClient, ToLearner, ToProposer,
+    Accepted, Fetched, Promise, Propose, ProposeRefusal, Status, StreamMode, Subscribe, ToClient, ToLearner,
+    ToProposer,
 };
 use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
@@ -72,6 +73,7 @@ use election::Election;
 use handover::{Action, Handover, Situation};
 use intake::Intake;
 use phases::{Phase, is_full};
+use quiescence::Quiescence;
 use subscribers::Subscribers;
 use suspension::Suspension;
 use timer::Out;
@@ -86,6 +88,7 @@ pub struct Proposer {
     subscribers: Subscribers,
     version: HeaderVersion,
     intake: Intake,
+    quiescence: Quiescence,
     /// During a pre-vote: the leadership that may still resume.
     suspension: Option<Suspension>,
     reports: LearnerReports,
@@ -108,6 +111,7 @@ impl Proposer {
             subscribers: Subscribers::default(),
             version: HeaderVersion::default(),
             intake: Intake::new(&config.tuning),
+            quiescence: Quiescence::default(),
             suspension: None,
             reports: LearnerReports::default(),
             rosters: Rosters::default(),
@@ -145,6 +149,7 @@ impl Proposer {
         let Phase::PreVote(pre_vote) = &self.phase else { return };
         self.election.record_probe(pre_vote.probe);
         pre_vote.send_probe(&self.rosters, self.config.tuning.times, effects);
+        self.quiescence.on_probe(pre_vote, &self.rosters, &self.config, effects);
     }
 
     fn on_probe_reply(
@@ -422,6 +427,7 @@ impl Proposer {
         self.version.on_subscribe(from, (rules, used), rosters, self.subscribers.all());
         self.subscribers.set_full(from, is_full);
         self.reports.record(from, synced, pinned);
+        self.quiescence.on_subscribe(from, subscribe);
         if let Phase::Leading(leader) = &mut self.phase {
             leader.raise_floor(&self.reports, &self.subscribers, &self.config.tuning);
             let chosen =
@@ -438,6 +444,7 @@ impl Proposer {
             leader.assert_invariants();
             self.positions.merge(leader.collect_positions());
             leader.heartbeat(&self.subscribers, &self.config.tuning, effects);
+            self.quiescence.send_news(leader, &self.subscribers, &self.config.tuning, effects);
             effects.set_timer(Timer::Heartbeat, Delay::exactly(self.config.tuning.times.heartbeat_ms));
         } else if let Phase::Preparing(phase1) = &self.phase {
             phase1.heartbeat(self.config.tuning.times, effects);
@@ -480,24 +487,6 @@ impl Proposer {
     }
 
     // Operators' requests.
-
-    fn on_reconfig_request(
-        &mut self,
-        from: ClientId,
-        request: u64,
-        wanted: ReconfigRequest,
-        effects: &mut Out,
-    ) {
-        let change = match &mut self.phase {
-            Phase::PreVote(_) | Phase::Preparing(_) => {
-                ReconfigReply::NotLeading { leader: self.election.other_leader(self.config.id) }
-            }
-            Phase::Leading(leader) => {
-                leader.on_reconfig_request(wanted, &self.reports, &self.config.tuning, effects)
-            }
-        };
-        effects.send(from, ToClient::Change { request, change });
-    }
 
     fn on_status(&self, from: ClientId, request: u64, effects: &mut Out) {
         let status =
@@ -552,7 +541,14 @@ impl Role for Proposer {
             (ToProposer::Fetched(fetched), NodeId::Acceptor(from)) => self.on_fetched(from, fetched),
             (ToProposer::Took(_), NodeId::Learner(_)) => {}
             (ToProposer::Change { request, wish }, NodeId::Client(from)) => {
-                self.on_reconfig_request(from, request, *wish, effects);
+                let change = self.phase.on_reconfig_request(
+                    *wish,
+                    &self.election,
+                    &self.reports,
+                    &self.config,
+                    effects,
+                );
+                effects.send(from, ToClient::Change { request, change });
             }
             (ToProposer::Status { request }, NodeId::Client(from)) => self.on_status(from, request, effects),
             (
@@ -589,7 +585,10 @@ impl Role for Proposer {
             }
             (Control::Settle(slot), NodeId::Acceptor(_)) => self.phase.on_settle(slot, &self.config),
             (Control::AskTruncation(slot), NodeId::Acceptor(_)) => self.phase.on_ask_truncation(slot),
-            (Control::Delayed, NodeId::Acceptor(from)) => self.handover.on_delayed(from),
+            (Control::Delayed, NodeId::Acceptor(from)) => {
+                self.handover.on_delayed(from);
+                self.quiescence.on_delayed(&self.config.tuning, effects);
+            }
             (Control::LinkProbed(number, bytes), NodeId::Acceptor(from)) => {
                 self.handover.on_link_probed(from, number, bytes, effects);
             }
@@ -692,6 +691,7 @@ impl Role for Proposer {
             (NodeId::Learner(learner), false) => {
                 self.subscribers.remove(learner);
                 self.reports.unpin(learner);
+                self.quiescence.allow(peer, false);
             }
             (NodeId::Client(client), false) => self.intake.fair_queue.on_disconnect(client),
             (NodeId::Acceptor(acceptor), up) => match &mut self.phase {
@@ -757,6 +757,8 @@ impl Role for Proposer {
             }
             leader.pipeline.set_header(self.time_us, self.version.header());
             leader.send_ready(&mut self.subscribers, &self.config.tuning, effects);
+        } else if let Phase::PreVote(pre_vote) = &self.phase {
+            self.quiescence.review(pre_vote, &self.rosters, &self.config, effects);
         }
     }
 
@@ -773,6 +775,10 @@ impl Role for Proposer {
     #[inline]
     fn others(&self) -> Option<&Arc<Roster>> {
         self.phase.extra_roster(&self.rosters, &self.election)
+    }
+
+    fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
+        self.quiescence.allow(peer, is_allowed);
     }
 
     fn is_routine(&self, timer: Timer) -> bool {

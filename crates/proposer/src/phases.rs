@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use synod_protocol::message::{PhaseName, ProposerStatus};
+use synod_protocol::message::{PhaseName, ProposerStatus, ReconfigReply, ReconfigRequest};
 use synod_protocol::{Handicap, Roster, Rosters, Slot};
 
 use crate::config::Config;
@@ -12,7 +12,8 @@ use crate::election::pre_vote::PreVote;
 use crate::handover::{Backlog, Situation};
 use crate::leader::Leader;
 use crate::subscribers::Subscribers;
-use crate::timer::Timer;
+use crate::timer::{Out, Timer};
+use crate::truncation::reports::LearnerReports;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
@@ -33,6 +34,23 @@ impl Phase {
     pub(crate) fn on_ask_truncation(&mut self, last: Slot) {
         if let Phase::Leading(leader) = self {
             leader.hurry_truncation(last);
+        }
+    }
+
+    /// An operator asks for a reconfiguration.
+    pub(crate) fn on_reconfig_request(
+        &mut self,
+        wanted: ReconfigRequest,
+        election: &Election,
+        reports: &LearnerReports,
+        config: &Config,
+        effects: &mut Out,
+    ) -> ReconfigReply {
+        match self {
+            Phase::PreVote(_) | Phase::Preparing(_) => {
+                ReconfigReply::NotLeading { leader: election.other_leader(config.id) }
+            }
+            Phase::Leading(leader) => leader.on_reconfig_request(wanted, reports, &config.tuning, effects),
         }
     }
 
@@ -69,6 +87,9 @@ impl Phase {
         match (self, timer) {
             (Phase::PreVote(_), Timer::Probe) | (Phase::Leading(_), Timer::Heartbeat) => true,
             (Phase::Leading(leader), Timer::Heal) => leader.is_at_rest(),
+            (Phase::Leading(leader), Timer::Resend) => {
+                leader.pipeline.in_flight() == 0 && leader.is_at_rest()
+            }
             _ => false,
         }
     }

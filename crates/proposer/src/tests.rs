@@ -22,6 +22,7 @@ mod handover;
 mod leader;
 mod positions;
 mod pre_vote;
+mod quiescence;
 mod reconfig;
 mod suspension;
 mod thrifty;

@@ -55,6 +55,7 @@ mod moving;
 mod observer;
 mod operator;
 mod parameters;
+mod quiescence;
 mod rollback;
 mod seeds;
 mod servers;

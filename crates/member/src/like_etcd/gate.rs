@@ -331,7 +331,7 @@ impl PeerGate {
     pub(super) async fn review(&self) -> Infallible {
         let mut has_warned = self.has_authority;
         loop {
-            sleep(REVIEW_INTERVAL).await;
+            sleep(synod_link::host::coalesced(REVIEW_INTERVAL)).await;
             if !has_warned && self.awaits_upgrade() {
                 has_warned = true;
                 warn!(

@@ -92,7 +92,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
         }
 
         // Either way it is time for another look.
-        let _ = timeout(POLL_INTERVAL, changes.changed()).await;
+        let _ = timeout(synod_link::host::coalesced(POLL_INTERVAL), changes.changed()).await;
     }
 }
 
@@ -120,7 +120,7 @@ async fn why_absent(own: &Entry, unlisted: &[String]) -> String {
 pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
     let mut before: BTreeMap<u16, String> = BTreeMap::new();
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep(synod_link::host::coalesced(POLL_INTERVAL)).await;
         let mut moved = roles.gate.verify_moves().await;
         let is_accepted = |number: &u16, url: &String| before.get(number) == Some(url);
         if !moved.iter().all(|(number, url)| is_accepted(number, url)) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use synod_protocol::transport::LINGER;
-use synod_protocol::transport::keepalive::{Keepalive, KeepaliveAction};
+use synod_protocol::transport::keepalive::{Keepalive, KeepaliveAction, STEADY_PING_INTERVAL};
 use synod_protocol::transport::timeouts::RoundTrips;
 use synod_protocol::{Cluster, NodeId, Roster};
 
@@ -206,6 +206,14 @@ impl Peers {
         let whole_ms = |keepalive: &Keepalive| keepalive.round_trip_time().map(|time| time.as_millis());
         let before = whole_ms(keepalive);
         keepalive.on_pong(now);
+        if let Some(grid) = self.grid
+            && keepalive.next_poll() >= now + STEADY_PING_INTERVAL
+        {
+            // All steady links are pinged in one wake-up, and none later than it would be alone.
+            let round = grid.coarser_than(STEADY_PING_INTERVAL).next(now);
+            // `next_poll` moves on to the first moment of the grid after this one.
+            keepalive.set_next_ping(round - Duration::from_micros(1));
+        }
         self.poll_at = self.poll_at.min(next_poll(keepalive, self.grid));
         std::mem::take(&mut self.have_changed) || whole_ms(keepalive) != before
     }
@@ -252,6 +260,28 @@ mod tests {
     use synod_protocol::{AcceptorId, ProposerId};
 
     use super::*;
+
+    #[test]
+    fn steady_links_are_pinged_together_and_no_later_than_alone() {
+        let ms = Duration::from_millis;
+        let mut peers = Peers::default();
+        peers.coalesce_pings(Grid::new(ms(50), ms(7)));
+        peers.monitor(ms(0), ProposerId(1).into(), &Cluster::example((3, 1, 1), ""));
+
+        let mut rounds = Vec::new();
+        for now in 0..6_000 {
+            if [200, 400, 600].contains(&now) {
+                peers.insert(ms(now), AcceptorId(now as u16 / 200).into(), ConnectionId::inbound(now));
+            }
+            if peers.poll_at() <= ms(now) {
+                let mut pinged = Vec::new();
+                peers.poll(ms(now), |peer| pinged.push(peer), drop);
+                rounds.push((now, pinged.len()));
+                pinged.iter().for_each(|peer| _ = peers.on_pong(ms(now), peers.connections[peer]));
+            }
+        }
+        assert!(rounds.ends_with(&[(3_143, 3), (4_193, 3), (5_243, 3)]), "{rounds:?}");
+    }
 
     #[test]
     fn a_ping_behind_a_transfer_shows_the_queue_until_one_is_answered_promptly() {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use synod_protocol::message::ToAcceptor;
 use synod_protocol::role::Delay;
 use synod_protocol::transport::timeouts::Timeouts;
-use synod_protocol::{AcceptorId, Ballot, DiskId, Rosters, Voter};
+use synod_protocol::{AcceptorId, Ballot, DiskId, ProposerId, Roster, Rosters, Voter};
 
 use crate::timer::{Out, Timer};
 
@@ -149,6 +149,15 @@ impl PreVote {
         rosters.is_phase2(&followers).then_some(ballot)
     }
 
+    /// The leader, if every acceptor hears it and this proposer isn't about to campaign.
+    pub(crate) fn unanimous_leader(&self, roster: &Roster) -> Option<ProposerId> {
+        let ballot = self.live_leader()?;
+        let hears_it =
+            |id| self.replies.get(&id).is_some_and(|(_, promised, silent)| *promised == ballot && !silent);
+        let is_unanimous = roster.is_known() && roster.quorums.acceptors().all(hears_it);
+        (is_unanimous && self.resolve == PreVoteStage::Watching).then_some(ballot.proposer)
+    }
+
     /// Sends the probe to all acceptors, and sets the timer that repeats it.
     pub(crate) fn send_probe(&self, rosters: &Rosters, times: Timeouts, effects: &mut Out) {
         let (probe, known) = (self.probe, rosters.version());
@@ -214,7 +223,7 @@ impl PreVote {
 mod tests {
     use super::*;
     use crate::tests::roster;
-    use synod_protocol::{ProposerId, QuorumSystem, Roster};
+    use synod_protocol::QuorumSystem;
 
     fn ballot(round: u64) -> Ballot {
         Ballot { round, proposer: ProposerId(1), life: 1 }

@@ -129,6 +129,12 @@ impl Keepalive {
         self.ping_sent_at.map_or(self.next_ping_at, |ping_sent_at| ping_sent_at + self.pong_timeout())
     }
 
+    /// Moves the next ping. The timeout of an outstanding ping stays as it is.
+    #[doc(hidden)]
+    pub fn set_next_ping(&mut self, at: Duration) {
+        self.next_ping_at = at;
+    }
+
     /// A transfer to or from the peer has made progress.
     pub fn on_transfer(&mut self, now: Duration) {
         if self.ping_sent_at.is_some() {
