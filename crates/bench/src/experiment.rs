@@ -5,6 +5,7 @@
 //! | [`throughput`] | none | What are throughput, latency and cost per request? |
 //! | [`build_comparison`] | `--against DIR` | Is this build as fast as another one? |
 //! | [`instruction_count`] | `--count` | How many instructions and allocations does a request take? |
+//! | `request_cost` | `--costs` | How does the CPU time of a request grow with data and clients? |
 //! | [`failover`] | `--gap` | How long do writes stall when the leader is killed? |
 //! | [`overload`] | `--overload` | Does backpressure keep goodput up beyond the capacity? |
 //! | [`noisy_neighbour`] | `--greedy` | Does fair scheduling protect an ordinary client? |
@@ -22,6 +23,8 @@ pub mod learner_join;
 pub mod noisy_neighbour;
 pub mod overload;
 pub mod reconfiguration;
+#[doc(hidden)]
+pub mod request_cost;
 pub mod throughput;
 
 use std::path::Path;

@@ -2,17 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Parser};
 use synod_bench::case::{Case, Engine, RequestKind, Topology};
 use synod_bench::experiment::degradation::Condition;
 use synod_bench::experiment::noisy_neighbour::NeighbourLoad;
+use synod_bench::experiment::request_cost;
 use synod_bench::experiment::throughput::Baseline;
 use synod_console::duration;
 
 /// Measures a Synod cluster on this host: speed, latency, and what a call costs
 #[derive(Debug, Parser)]
 #[command(name = "synod-bench", version, after_help = AFTER_HELP)]
-#[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members", "count", "large", "greedy"]))]
+#[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members", "count", "large", "greedy", "costs"]))]
 pub(crate) struct Flags {
     /// Kinds of calls; several give several cases
     #[arg(long = "case", value_enum, value_delimiter = ',', default_value = "puts")]
@@ -83,6 +85,10 @@ pub(crate) struct Flags {
     /// some are named
     #[arg(long, value_enum, value_name = "KINDS", value_delimiter = ',', num_args = 0.., conflicts_with_all = ["against", "json", "cases", "rounds", "gateway"])]
     pub(crate) greedy: Option<Vec<NeighbourLoad>>,
+    /// Instead: measure one member's CPU time per request at two sizes, with both engines and with
+    /// `etcd` from PATH; all shapes unless some are named
+    #[arg(long, value_name = "SHAPES", value_delimiter = ',', num_args = 0.., value_parser = PossibleValuesParser::new(request_cost::names()), conflicts_with_all = ["against", "cases", "rounds", "seconds", "in_flight", "value_bytes", "acceptors", "learners", "engine", "keys", "gateway"])]
+    pub(crate) costs: Option<Vec<String>>,
     /// Number of sessions, watchers or leases for --growth
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) others: u32,

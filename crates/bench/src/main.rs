@@ -17,6 +17,7 @@ use synod_bench::experiment::instruction_count::{self, Count};
 use synod_bench::experiment::learner_join::{self, JoinConfig};
 use synod_bench::experiment::overload::{self, OverloadConfig};
 use synod_bench::experiment::reconfiguration::{self, Impact};
+use synod_bench::experiment::request_cost::{self, Costs};
 use synod_bench::experiment::throughput::{Baseline, ThroughputConfig};
 use synod_bench::experiment::{failover, larger_than_memory, noisy_neighbour, remove_data_on_success};
 use synod_bench::load::idle_sessions;
@@ -103,6 +104,12 @@ async fn measure(flags: &Flags, dirs: (&Path, PathBuf)) -> Result<()> {
     if let Some(kinds) = &flags.greedy {
         let window = Duration::from_secs(flags.seconds.unwrap_or(SECONDS));
         return noisy_neighbour::run(kinds, &flags.cases()[0].shape, window, dirs.0, &dirs.1).await;
+    }
+    if let Some(shapes) = &flags.costs {
+        if !flags.json {
+            println!("{}", Costs::HEADER);
+        }
+        return request_cost::run(shapes, dirs.0, &dirs.1, |costs| report(flags, costs, costs.row())).await;
     }
     if flags.join {
         return run_join(flags, dirs).await;

@@ -47,8 +47,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("test-cluster", &["protocol", "console", "store", "acceptor", "proposer", "learner", "daemon", "client", "operator"]),
     // These form clusters or ask processes how they are, as the `synod` command does.
     ("supervisor", &["protocol", "journal", "client", "operator", "checker", "console"]),
-    // The supervisor's library starts the clusters that are measured.
-    ("bench", &["protocol", "client", "operator", "supervisor", "console"]),
+    // The supervisor's library starts the clusters that are measured. The gateway has etcd's API.
+    ("bench", &["protocol", "client", "operator", "supervisor", "console", "gateway"]),
     ("gateway", &["protocol", "link", "client", "operator", "console", "daemon", "member"]),
     // A server runs all roles.
     (

@@ -1,0 +1,150 @@
+//! A cluster of one member, and the CPU time that it uses.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use futures::future::try_join_all;
+use serde::Serialize;
+use synod_gateway::etcd_client::EtcdClient;
+
+use super::requests::{Request, put};
+use crate::process::{Process, ProcessKind, Usage, free_ports};
+
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// A call is repeated for this long. A member gets as long to settle before that.
+const WINDOW: Duration = Duration::from_millis(200);
+/// The largest error of [`Usage::cpu_us`]: a tick each of user and system time.
+const TICKS_US: u64 = 20_000;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Server {
+    Memory,
+    Disk,
+    Etcd,
+}
+
+/// The cost of one call.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Cost {
+    pub(super) cpu_ms: f64,
+    pub(super) wall_ms: f64,
+}
+
+pub(super) struct Member {
+    process: Process,
+    url: String,
+    client: EtcdClient,
+}
+
+impl Member {
+    pub(super) async fn start(server: Server, bin_dir: &Path, dir: &Path) -> Result<Member> {
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        let ports = free_ports(2)?;
+        let [url, peer] = [ports[0], ports[1]].map(|port| format!("http://127.0.0.1:{port}"));
+        let synod = |engine| {
+            let mut command = Command::new(bin_dir.join("synod-server"));
+            command.arg("--like-etcd").env("SYNOD_ENGINE", engine);
+            command
+        };
+        let mut command = match server {
+            Server::Memory => synod("memory"),
+            Server::Disk => synod("disk"),
+            Server::Etcd => Command::new("etcd"),
+        };
+        command.args(["--name", "m", "--initial-cluster", &format!("m={peer}")]);
+        command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        command.arg("--data-dir").arg(dir.join("data"));
+        let log = dir.join("log");
+        let process = Process::start(ProcessKind::Member, 0, command, &log)?;
+
+        let ready = async {
+            loop {
+                if let Ok(client) = EtcdClient::connect(&url).await
+                    && put("ready", 1).send(&client).await.is_ok()
+                {
+                    return client;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let client = tokio::time::timeout(STARTUP_TIMEOUT, ready).await;
+        let client = client.with_context(|| format!("the member doesn't answer; see {}", log.display()))?;
+        Ok(Member { process, url, client })
+    }
+
+    pub(super) fn client(&self) -> &EtcdClient {
+        &self.client
+    }
+
+    /// Opens another connection.
+    pub(super) async fn connect(&self) -> Result<EtcdClient> {
+        EtcdClient::connect(&self.url).await
+    }
+
+    pub(super) async fn call<R: Request>(&self, request: R) -> Result<R::Response> {
+        request.send(&self.client).await
+    }
+
+    /// Measures `work`, which returns the number of its calls.
+    pub(super) async fn measure(&self, work: impl Future<Output = Result<usize>>) -> Result<Cost> {
+        tokio::time::sleep(WINDOW).await;
+        let pid = self.process.pid();
+        let usage = Usage::of(pid);
+        let before = cpu_ns_by_thread(pid);
+        let started_at = Instant::now();
+        let calls = work.await? as f64;
+        let wall_ms = started_at.elapsed().as_secs_f64() * 1e3;
+
+        // The threads' times are precise, but only the process's time includes threads that ended.
+        let after = cpu_ns_by_thread(pid);
+        let used_ns = after.iter().map(|(thread, ns)| ns.saturating_sub(*before.get(thread).unwrap_or(&0)));
+        let min_us = Usage::of(pid).since(usage).cpu_us.saturating_sub(TICKS_US);
+        let cpu_ms = used_ns.sum::<u64>().max(min_us * 1_000) as f64 / 1e6;
+        Ok(Cost { cpu_ms: cpu_ms / calls, wall_ms: wall_ms / calls })
+    }
+
+    /// Measures one request.
+    pub(super) async fn once(&self, request: impl Request) -> Result<Cost> {
+        self.measure(async { self.call(request).await.map(|_| 1) }).await
+    }
+
+    /// Measures concurrent clients that repeat a request. `request` gets the number of the call.
+    pub(super) async fn repeat<R: Request>(
+        &self,
+        clients: usize,
+        request: impl Fn(usize) -> R,
+    ) -> Result<Cost> {
+        let client = async |number: usize| {
+            let started_at = Instant::now();
+            let mut calls = 0;
+            while calls == 0 || started_at.elapsed() < WINDOW {
+                self.call(request(calls * clients + number)).await?;
+                calls += 1;
+            }
+            anyhow::Ok(calls)
+        };
+        self.measure(async { Ok(try_join_all((0..clients).map(client)).await?.iter().sum()) }).await
+    }
+
+    /// Measures one second without requests.
+    pub(super) async fn idle(&self) -> Result<Cost> {
+        self.measure(async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Ok(1)
+        })
+        .await
+    }
+}
+
+fn cpu_ns_by_thread(pid: u32) -> BTreeMap<PathBuf, u64> {
+    let read = |thread: PathBuf| {
+        let text = std::fs::read_to_string(thread.join("schedstat")).ok()?;
+        Some((thread, text.split(' ').next()?.parse().ok()?))
+    };
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| read(thread.path())).collect()
+}
