@@ -17,31 +17,36 @@
 mod backfill;
 mod backpressure;
 mod frame;
+mod index_files;
 mod retention;
 mod scrub;
 mod writer;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use synod_journal::io_errors::is_missing;
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::scrub::ScrubTarget;
 use synod_protocol::{ClusterVersion, Revision, Slot};
 use synod_store::history::{
-    EntryOffset, HistoryPosition, HistoryReadError, HistoryStore, OlderEnd, Page, ResumeState, SeekTarget,
+    EntryOffset, HistoryPosition, HistoryReadError, HistoryStore, OlderEnd, Page, PageHeader, ResumeState,
+    SeekTarget,
 };
 use tracing::warn;
 
 use crate::integrity::lock;
 use backpressure::{Backpressure, MAX_PENDING_BYTES, MIN_PENDING_BYTES, PAUSE_MS};
 use frame::{FrameHeader, Packer};
+use index_files::{INDEX_PREFIX, IndexFiles};
 use retention::Retention;
 
 /// The subdirectory of a learner's data directory that holds the segments.
@@ -53,8 +58,8 @@ const WRITE_BYTES: u64 = 1 << 20;
 /// Bytes between two entries of the sparse index. From an entry on, a page is found by reading one
 /// page header after the other.
 const INDEX_INTERVAL_BYTES: Cap<u64> = Cap::size(512 << 10, 200..=5_000);
-/// The number of sparse-index entries whose page headers are cached.
-const MAX_CACHED_INDEXES: Cap<usize> = Cap::size(16, 1..=3);
+/// The number of page headers that are cached. They take 2 MB, and describe 1 GB of history.
+const MAX_CACHED_HEADERS: Cap<usize> = Cap::size(16_000, 1..=30);
 
 /// The segment files of the history: the [`HistoryStore`] of a learner.
 pub struct HistoryFiles<D> {
@@ -75,8 +80,15 @@ pub struct HistoryFiles<D> {
     /// The number of the next segment, and the packer of the last. The lock also serializes
     /// writers.
     next: Mutex<(u64, Packer)>,
-    /// An LRU cache of page headers, keyed by the sparse-index entry at which they begin.
-    indexes: Mutex<VecDeque<(PageAddress, PageIndex)>>,
+    headers: Mutex<HeaderCache>,
+    index_files: IndexFiles,
+}
+
+/// Page headers, keyed by the sparse-index entry at which they begin. It is emptied when full.
+#[derive(Default)]
+struct HeaderCache {
+    indexes: BTreeMap<PageAddress, PageIndex>,
+    count: usize,
 }
 
 /// The address of a page: its segment's number, and its offset in bytes.
@@ -153,8 +165,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         wake_writer: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<(HistoryFiles<D>, ResumeState)> {
         let names = disk.names()?;
-        if names.iter().any(|name| name == UNFINISHED_FILE) {
-            disk.remove(UNFINISHED_FILE)?;
+        for name in names.iter().filter(|name| *name == UNFINISHED_FILE || name.starts_with(INDEX_PREFIX)) {
+            disk.remove(name)?;
         }
         let mut numbers: Vec<u64> =
             names.iter().filter_map(|name| name.strip_prefix("pages-")?.parse().ok()).collect();
@@ -213,7 +225,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             wake_writer: Box::new(wake_writer),
             file_set: file_set.into(),
             next: Mutex::new((numbers.last().map_or(1, |last| last + 1), Packer::default())),
-            indexes: Mutex::default(),
+            headers: Mutex::default(),
+            index_files: IndexFiles::default(),
         };
         Ok((files, resume))
     }
@@ -250,25 +263,40 @@ impl<D: Disk + Clone> HistoryFiles<D> {
 
     /// Reads from a segment the page that contains `start`. Returns `None` if that page is corrupt
     /// or missing.
-    fn read(&self, address @ (number, first): PageAddress, start: SeekTarget) -> io::Result<Option<Page>> {
-        let Some(file) = if_exists(self.disk.clone().open(&segment_name(number)))? else { return Ok(None) };
-        let mut indexes = lock(&self.indexes);
-        let known = indexes.iter().position(|(known, _)| *known == address).and_then(|at| indexes.remove(at));
-        indexes.push_front(known.unwrap_or((address, PageIndex::new())));
-        indexes.truncate(MAX_CACHED_INDEXES.get());
-        let index = &mut indexes[0].1;
+    fn read(&self, address: PageAddress, start: SeekTarget) -> io::Result<Option<Page>> {
+        let Some(file) = if_exists(self.disk.clone().open(&segment_name(address.0)))? else {
+            return Ok(None);
+        };
+        let Some((offset, frame)) = self.find_frame(&file, address, start)? else { return Ok(None) };
+        let page = frame.read_page(&file, offset)?;
+        // The file may have been recycled meanwhile.
+        Ok(page.filter(|page| page.head == frame.page && start.is_at_or_after(frame.page.from)))
+    }
+
+    /// The offset and header of the page that contains `start`, searching from `address` on.
+    fn find_frame(
+        &self,
+        file: &D::File,
+        address @ (_, first): PageAddress,
+        start: SeekTarget,
+    ) -> io::Result<Option<(u64, FrameHeader)>> {
+        let mut headers = lock(&self.headers);
+        if headers.count > MAX_CACHED_HEADERS.get() {
+            *headers = HeaderCache::default();
+        }
+
+        let HeaderCache { indexes, count } = &mut *headers;
+        let index = indexes.entry(address).or_default();
         while index.last().is_none_or(|(_, frame)| start.is_at_or_after(frame.page.to)) {
             let offset = index.last().map_or(first, |(offset, frame)| offset + frame.bytes);
             let follows = |frame: &FrameHeader| {
                 index.last().is_none_or(|(_, last)| last.page.to.spot == frame.page.from.spot)
             };
-            let Some(frame) = FrameHeader::read(&file, offset)?.filter(follows) else { return Ok(None) };
+            let Some(frame) = FrameHeader::read(file, offset)?.filter(follows) else { return Ok(None) };
             index.push((offset, frame));
+            *count += 1;
         }
-        let (offset, frame) = index[index.partition_point(|(_, frame)| start.is_at_or_after(frame.page.to))];
-        let (page, head) = (frame.read_page(&file, offset)?, frame.page);
-        // The file may have been recycled meanwhile.
-        Ok(page.filter(|page| page.head == head && start.is_at_or_after(head.from)))
+        Ok(Some(index[index.partition_point(|(_, frame)| start.is_at_or_after(frame.page.to))]))
     }
 }
 
@@ -376,17 +404,11 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
 
     fn find(&self, start: SeekTarget) -> Result<Page, HistoryReadError> {
         let address @ (number, _) = {
-            let FileSet { files, sparse_index, pending, .. } = &*lock(&self.file_set);
-            let page = pending.get(pending.partition_point(|page| start.is_at_or_after(page.head.to)));
-            if let Some(page) = page.filter(|page| start.is_at_or_after(page.head.from)) {
+            let file_set = lock(&self.file_set);
+            if let Some(page) = file_set.pending_page(start) {
                 return Ok(page.clone());
             }
-            let before = files.partition_point(|file| start.is_at_or_after(file.from));
-            let number = files[before.checked_sub(1).ok_or(HistoryReadError::Forgotten)?].number;
-            let entries = sparse_index.range(sparse_index.partition_point(|((file, _), _)| *file < number)..);
-            let earlier =
-                entries.take_while(|((file, _), from)| *file == number && start.is_at_or_after(*from));
-            earlier.last().map_or((number, 0), |(address, _)| *address)
+            file_set.address_before(start).ok_or(HistoryReadError::Forgotten)?
         };
         let read = self.read(address, start);
         let mut file_set = lock(&self.file_set);
@@ -411,6 +433,40 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         }
     }
 
+    fn find_part(&self, at: EntryOffset, part: Range<usize>) -> Option<(PageHeader, Bytes)> {
+        let start = SeekTarget::At(at);
+        let address = {
+            let file_set = lock(&self.file_set);
+            if file_set.pending_page(start).is_some() {
+                return None;
+            }
+            file_set.address_before(start)?
+        };
+
+        // The read of the whole page meets any error again, and reports it.
+        let file = self.disk.clone().open(&segment_name(address.0)).ok()?;
+        let (offset, frame) = self.find_frame(&file, address, start).ok()??;
+        Some((frame.page, frame.read_part(&file, offset, part)?.into()))
+    }
+
+    fn put_index(&self, run: Bytes, end: EntryOffset) -> Option<u64> {
+        let number = self.index_files.put(run, end);
+        (self.wake_writer)();
+        Some(number)
+    }
+
+    fn read_index(&self, number: u64, part: Range<usize>) -> Option<Bytes> {
+        self.index_files.read(self.disk.clone(), number, part)
+    }
+
+    fn is_index_backlogged(&self) -> bool {
+        self.index_files.unwritten_bytes() > self.max_pending_bytes / 2
+    }
+
+    fn clear_index(&self) {
+        self.index_files.clear();
+    }
+
     fn hold(&self, archive: u64, slot: Slot) {
         lock(&self.file_set).retention.record(archive, slot);
         (self.wake_writer)();
@@ -426,6 +482,22 @@ impl<D> fmt::Debug for HistoryFiles<D> {
 impl FileSet {
     fn first(&self) -> Option<HistoryPosition> {
         self.files.front().map(|file| file.from).or(self.pending.front().map(|page| page.head.from))
+    }
+
+    fn pending_page(&self, start: SeekTarget) -> Option<&Page> {
+        let place = self.pending.partition_point(|page| start.is_at_or_after(page.head.to));
+        self.pending.get(place).filter(|page| start.is_at_or_after(page.head.from))
+    }
+
+    /// The last known address up to `start`, within its segment. `None` if no segment has `start`.
+    fn address_before(&self, start: SeekTarget) -> Option<PageAddress> {
+        let files = self.files.partition_point(|file| start.is_at_or_after(file.from));
+        let number = self.files[files.checked_sub(1)?].number;
+        let entries = self.sparse_index.partition_point(|((file, _), from)| {
+            *file < number || *file == number && start.is_at_or_after(*from)
+        });
+        let known = entries.checked_sub(1).map(|last| self.sparse_index[last].0);
+        known.max(Some((number, 0)))
     }
 
     /// Whether more than `max_bytes` are pending, and the writer is worth waiting for.

@@ -7,6 +7,7 @@
 mod gateway_registry;
 mod get;
 mod list_cursors;
+mod older_page;
 pub(crate) mod page;
 mod quorum_read;
 mod range_query;

@@ -45,10 +45,10 @@ use synod_store::MemoryStorage;
 use super::*;
 
 const INCARNATION: u64 = 1_000;
-const C7: ClientId = ClientId(7);
-const C8: ClientId = ClientId(8);
+pub(crate) const C7: ClientId = ClientId(7);
+pub(crate) const C8: ClientId = ClientId(8);
 
-type Sent = Vec<(NodeId, Message)>;
+pub(crate) type Sent = Vec<(NodeId, Message)>;
 
 struct Driver {
     learner: Learner,
@@ -57,7 +57,7 @@ struct Driver {
     controls: Vec<(NodeId, Control)>,
 }
 
-fn cluster() -> Cluster {
+pub(crate) fn cluster() -> Cluster {
     Cluster::example((5, 3, 3), "")
 }
 
@@ -156,7 +156,7 @@ fn ballot(round: u64, proposer: u16) -> Ballot {
     Ballot { round, proposer: ProposerId(proposer), life: 9 }
 }
 
-fn chosen(round: u64, proposer: u16, prefix: u64, first: u64, values: &[Value]) -> ToLearner {
+pub(crate) fn chosen(round: u64, proposer: u16, prefix: u64, first: u64, values: &[Value]) -> ToLearner {
     let (ballot, prefix) = (ballot(round, proposer), Slot(prefix));
     ToLearner::Chosen(Chosen {
         ballot,
@@ -177,7 +177,7 @@ fn fetched(first: u64, values: &[Value], held: u64) -> ToLearner {
     })
 }
 
-fn batch(commands: &[Command<'_>]) -> Value {
+pub(crate) fn batch(commands: &[Command<'_>]) -> Value {
     let mut builder = BatchBuilder::default();
     commands.iter().for_each(|command| builder.push(command));
     builder.finish().0
@@ -206,7 +206,7 @@ fn sent_to(sent: &Sent, to: impl Into<NodeId>) -> Vec<Message> {
     sent.iter().filter(|(node, _)| *node == to).map(|(_, message)| message.clone()).collect()
 }
 
-fn to_client(sent: &Sent, client: ClientId) -> Vec<ToClient> {
+pub(crate) fn to_client(sent: &Sent, client: ClientId) -> Vec<ToClient> {
     let messages = sent_to(sent, client).into_iter();
     messages
         .filter_map(|message| if let Message::Client(message) = message { Some(message) } else { None })

@@ -6,14 +6,13 @@
 //! key's previous record and the time of its slot. The newest pages are in memory; a
 //! [`HistoryStore`] retains them for longer, and across restarts.
 //!
-//! [`UndoScans`] rolls the current keys back to an older revision. [`Replay`] rolls a backup
-//! forward.
+//! An index finds the changes of a range of keys. [`UndoScans`] uses it to roll the current keys
+//! back to an older revision. [`Replay`] rolls a backup forward.
 
 mod backfill;
-mod change_index;
 mod entry;
 mod holes;
-mod old_values;
+mod index;
 mod page;
 mod raised_limit;
 mod replay;
@@ -22,7 +21,7 @@ mod undo;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fmt::Debug;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,12 +35,16 @@ use crate::storage::RecordRef;
 pub use backfill::OlderEnd;
 pub use entry::{Change, HistoryEntry};
 use holes::{Holes, KeySpan, overlaps};
-pub use old_values::UndoRecords;
+use index::Index;
+#[doc(hidden)]
+pub use index::{IndexReader, ValueLocation, ValueReader};
 use page::{Entries, IndexedPage, OpenPage};
 pub use page::{EntryOffset, HistoryPosition, Page, PageHeader, ResumeState};
 pub(crate) use raised_limit::RaisedLimit;
 pub use replay::{RecoveryTarget, Replay, ReplayError};
-pub use undo::UndoScans;
+#[doc(hidden)]
+pub use undo::{ChangedKeys, OldRecord, UndoRequest};
+pub use undo::{UndoRecords, UndoScans};
 
 /// Pages that stay in memory, however small the budget is.
 const MIN_PAGES: usize = 7;
@@ -89,7 +92,7 @@ pub enum HistoryReadError {
     Failed,
 }
 
-/// Keeps pages outside memory. Only [`HistoryStore::find`] reads a disk.
+/// Keeps pages outside memory. Only lookups, such as [`HistoryStore::find`], use a disk.
 pub trait HistoryStore: Debug + Send + Sync {
     /// Appends the next page. It may wait for a writer that is far behind.
     fn put(&self, page: Page);
@@ -127,6 +130,36 @@ pub trait HistoryStore: Debug + Send + Sync {
     #[doc(hidden)]
     fn prepend(&self, _pages: Vec<Page>) {}
 
+    /// Returns the header of the page that contains `at`, and a part of its body. The caller must
+    /// verify that part. `None` if the caller should read the whole page instead.
+    #[doc(hidden)]
+    fn find_part(&self, _at: EntryOffset, _part: Range<usize>) -> Option<(PageHeader, Bytes)> {
+        None
+    }
+
+    /// Keeps a run of the index as long as any page before `end`. Returns the run's number, or
+    /// `None` if this store keeps no runs.
+    #[doc(hidden)]
+    fn put_index(&self, _run: Bytes, _end: EntryOffset) -> Option<u64> {
+        None
+    }
+
+    /// Returns a part of a run, which the caller must verify. `None` if it can't be read.
+    #[doc(hidden)]
+    fn read_index(&self, _number: u64, _part: Range<usize>) -> Option<Bytes> {
+        None
+    }
+
+    /// Whether so many runs wait in memory to be written that the index shouldn't grow.
+    #[doc(hidden)]
+    fn is_index_backlogged(&self) -> bool {
+        false
+    }
+
+    /// Forgets all runs.
+    #[doc(hidden)]
+    fn clear_index(&self) {}
+
     /// Forgets all pages.
     fn clear(&self);
     /// Where the oldest page begins.
@@ -152,6 +185,7 @@ pub struct History {
     listed: Option<Revision>,
     store: Option<Arc<dyn HistoryStore>>,
     holes: Holes,
+    index: Index,
     /// The store's last answer to [`HistoryStore::is_congested`].
     is_congested: bool,
 }
@@ -171,6 +205,7 @@ impl History {
             listed: None,
             store: None,
             holes: Holes::default(),
+            index: Index::default(),
             is_congested: false,
         }
     }
@@ -211,7 +246,10 @@ impl History {
     }
 
     fn store_page(&mut self, page: Page) {
-        self.store.iter().for_each(|store| store.put(page.clone()));
+        if let Some(store) = &self.store {
+            store.put(page.clone());
+            self.index.on_page(&page, &**store);
+        }
         self.poll_store(0);
         self.bytes += page.head.bytes;
         self.pages.push_back(IndexedPage::new(page));
@@ -224,6 +262,9 @@ impl History {
             self.bytes -= oldest.bytes;
             self.pages.pop_front();
         }
+
+        let stored = self.store.iter().filter_map(|store| store.first());
+        self.index.trim(stored.fold(self.first_in_memory().spot, |first, stored| first.min(stored.spot)));
     }
 
     /// Whether further changes should wait for the history store. It takes
@@ -248,6 +289,7 @@ impl History {
     pub fn reset(&mut self, current: HistoryPosition) {
         (self.open, self.pages, self.bytes) = (OpenPage::new(current), VecDeque::new(), 0);
         self.holes = Holes::default();
+        self.index = Index::default();
         self.store.iter().for_each(|store| store.clear());
     }
 
@@ -284,6 +326,10 @@ impl History {
         if after.next() < self.resume.compacted { Err(HistoryReadError::Forgotten) } else { Ok(()) }
     }
 
+    fn check_no_pending_deletes(&self, keys: &KeyRange, after: Revision) -> Result<(), HistoryReadError> {
+        if self.has_pending_deletes(keys, after) { Err(HistoryReadError::Failed) } else { Ok(()) }
+    }
+
     /// The revision of the latest compaction. Older versions of keys must not be served.
     pub fn compacted(&self) -> Revision {
         self.resume.compacted
@@ -301,6 +347,26 @@ impl History {
 
     fn first_in_memory(&self) -> HistoryPosition {
         self.pages.front().map_or(self.open.from, |first| first.page.head.from)
+    }
+
+    /// Where the stored pages end. The open page follows, or a hole and the pages behind it.
+    fn stored_end(&self) -> HistoryPosition {
+        self.pages.back().map_or(self.open.from, |last| last.page.head.to)
+    }
+
+    /// The page that contains `start`, which lies before [`History::stored_end`].
+    fn stored_page(&self, start: SeekTarget) -> Result<Page, HistoryReadError> {
+        if start.is_at_or_after(self.first_in_memory()) {
+            let place = self.pages.partition_point(|it| start.is_at_or_after(it.page.head.to));
+            return Ok(self.pages[place].page.clone());
+        }
+        self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(start)
+    }
+
+    /// Reads the changes of some keys without those of the others.
+    #[doc(hidden)]
+    pub fn index(&self) -> IndexReader<'_> {
+        IndexReader { history: self }
     }
 
     /// The entries in memory, if every change after `revision` is among them.
@@ -392,21 +458,7 @@ impl History {
         visit: &mut dyn FnMut(u64, Change<'_>, &mut KeyRange) -> ControlFlow<()>,
     ) -> Result<Revision, HistoryReadError> {
         self.check_not_compacted(after.revision)?;
-        self.positioned_changes_of(keys, after, max_bytes, |at, change, keys| visit(at.time_us, change, keys))
-    }
-
-    /// Like [`History::changes_of`], with the position before each change. It reads compacted
-    /// changes too.
-    fn positioned_changes_of(
-        &self,
-        keys: &mut KeyRange,
-        after: WatchCursor,
-        max_bytes: u64,
-        mut visit: impl FnMut(HistoryPosition, Change<'_>, &mut KeyRange) -> ControlFlow<()>,
-    ) -> Result<Revision, HistoryReadError> {
-        if self.has_pending_deletes(keys, after.revision) {
-            return Err(HistoryReadError::Failed);
-        }
+        self.check_no_pending_deletes(keys, after.revision)?;
         let (keys, known) = (RefCell::new(keys), Cell::new(after.more));
         let were_delivered = |revision, count| {
             let left = known.get().checked_sub(count).filter(|_| revision == after.revision.next());
@@ -420,7 +472,7 @@ impl History {
         };
         self.changes_skipping(after.revision, max_bytes, skips, &mut |at, change| {
             let is_new = keys.borrow().contains(change.key) && !were_delivered(change.revision, 1);
-            if is_new { visit(at, change, &mut keys.borrow_mut()) } else { ControlFlow::Continue(()) }
+            if is_new { visit(at.time_us, change, &mut keys.borrow_mut()) } else { ControlFlow::Continue(()) }
         })
     }
 
@@ -457,6 +509,10 @@ impl History {
             let Some(changed) = modified.take() else { break };
             if changed <= after {
                 return unchanged;
+            }
+            // Each step reads a whole revision, which only pays off where the index has a gap.
+            if self.index().covers(after) {
+                break;
             }
             unchanged = Revision(changed.0 - 1);
             // An error can be ignored here: the caller's forward read meets it again.

@@ -34,7 +34,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         segment.synced_bytes = segment.bytes;
 
         // A segment that was dropped may have had this number.
-        lock(&self.indexes).retain(|((number, _), _)| *number != segment.number);
+        lock(&self.headers).indexes.retain(|(number, _), _| *number != segment.number);
         lock(&self.file_set).record_prepended(segment);
         Ok(())
     }

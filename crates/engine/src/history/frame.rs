@@ -81,6 +81,44 @@ impl FrameHeader {
         Ok(page.filter(is_sound).map(|page| FrameHeader { page, bytes: frame_bytes, copies }))
     }
 
+    /// Reads a part of the body of the frame at `offset`, without verifying it. Returns `None` if
+    /// that fails.
+    pub(super) fn read_part(
+        &self,
+        file: &impl FrameSource,
+        offset: u64,
+        part: Range<usize>,
+    ) -> Option<Vec<u8>> {
+        let mut copies = vec![0; self.copies as usize * TRIPLE_BYTES];
+        let mut literals = offset + PageHeader::BYTES as u64;
+        if self.copies > 0 {
+            file.fill(offset + self.bytes - copies.len() as u64, &mut copies).ok()?;
+            literals += TRIPLE_BYTES as u64;
+        }
+
+        // Reads what the part needs of a piece of the body, which the file has at `source`.
+        let mut bytes = vec![0; part.len()];
+        let mut read = |piece: Range<u64>, source: u64| {
+            let start = part.start.max(piece.start as usize);
+            let end = part.end.min(piece.end as usize);
+            if start >= end {
+                return Some(());
+            }
+            let source = source.checked_add(start as u64 - piece.start)?;
+            file.fill(source, &mut bytes[start - part.start..end - part.start]).ok()
+        };
+
+        let mut covered = 0;
+        for [at, length, source] in copies.chunks(TRIPLE_BYTES).map(decode_triple) {
+            read(covered..at, literals)?;
+            literals = literals.checked_add(at.checked_sub(covered)?)?;
+            covered = at.checked_add(length)?;
+            read(at..covered, source)?;
+        }
+        read(covered..u64::MAX, literals)?;
+        Some(bytes)
+    }
+
     /// Reads the page of the frame at `offset`. Returns `None` if it is truncated or corrupt.
     pub(super) fn read_page(&self, file: &impl FrameSource, offset: u64) -> Result<Option<Page>> {
         let mut frame = vec![0; self.bytes as usize];

@@ -118,6 +118,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 return written;
             }
         }
+        let first = lock(&self.file_set).first();
+        self.index_files.write(&mut disk, first.map_or((Slot(u64::MAX), 0), |first| first.spot));
         if let Some(retention) = retention {
             retention.save(&mut disk)?;
             lock(&self.file_set).retention.record_saved(&retention, now_s);

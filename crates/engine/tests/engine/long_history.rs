@@ -1,6 +1,7 @@
 //! A history that retains changes by their age, and its packed pages.
 
 mod backfill;
+mod index;
 
 use std::collections::BTreeMap;
 use std::fs;

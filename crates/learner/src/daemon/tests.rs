@@ -1,5 +1,7 @@
 //! Counts at an older revision, which the disk engine makes in several pages.
 
+mod costs;
+
 use bytes::Bytes;
 use synod_engine::{Options, open};
 use synod_protocol::cluster::Limits;

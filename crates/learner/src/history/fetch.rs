@@ -93,7 +93,7 @@ fn key_versions<S: Storage>(
     let (mut events, mut bytes, max_bytes) = (Vec::new(), 0, state.config.tuning.chunk_bytes);
     let from = cursor_after(unchanged_until(history, key, after, state));
     let upto =
-        history.changes_of(&mut key.clone(), from, max_scan_bytes(state), &mut |time_us, change, _| {
+        history.index().changes_of(key, from, true, max_scan_bytes(state), &mut |time_us, change| {
             bytes += change.bytes();
             if bytes > max_bytes && !events.is_empty() {
                 return ControlFlow::Break(());

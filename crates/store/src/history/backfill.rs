@@ -57,10 +57,8 @@ impl History {
 
         let whole = if last.is_at_or_after(self.open.from) {
             self.open.clone().close(self.resume)
-        } else if last.is_at_or_after(self.first_in_memory()) {
-            self.pages[self.pages.partition_point(|it| last.is_at_or_after(it.page.head.to))].page.clone()
         } else {
-            self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(last)?
+            self.stored_page(last)?
         };
 
         let page = whole.cut(floor, end);

@@ -58,11 +58,6 @@ pub(super) fn overlaps(one: &KeyRange, other: &KeyRange) -> bool {
     one.contains(first) && other.contains(first)
 }
 
-/// Whether an entry keeps this offset. Entries behind an open hole of their slot are renumbered.
-pub(super) fn is_final((_, entry): EntryOffset) -> bool {
-    entry < PLACEHOLDER_ENTRIES
-}
-
 impl Holes {
     pub(super) fn are_open(&self) -> bool {
         !self.open.is_empty()

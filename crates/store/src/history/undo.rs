@@ -1,66 +1,216 @@
 //! Reads at an older revision: the current keys, with each key's first change since then undone
 //! (D14).
 //!
-//! The history may have gigabytes. So each request scans only a slice of it, and the partial result
-//! is cached until the client asks again. A scan is an index: of a large value it keeps only the
-//! place in the history, and reads the value again for the page that needs it. So one scan serves
-//! all pages and counts of a long list. If too many keys have changed even for that, only the first
-//! are kept, and the client continues by pagination.
+//! The index's runs are merged by key, as in an LSM tree, but the oldest change wins. A request
+//! does bounded work and leaves no state behind: the client continues by pagination. Values are
+//! read separately, once the caller knows which of them fit its page.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use synod_protocol::Revision;
 use synod_protocol::command::Record;
-use synod_protocol::message::{KeyRange, RangeQuery, WatchCursor};
+use synod_protocol::message::{KeyRange, QueryKind};
 use synod_protocol::metamorphic::Cap;
 
-use super::change_index::ChangeIndex;
-use super::holes::is_final;
-use super::old_values::{KEY_BYTES, MAX_LOADS, MAX_PAGE_KEYS, RESULTS_PER_SLICE, UndoRecords, ValueCache};
-use super::{EntryOffset, History, HistoryReadError};
+use super::index::{Coverage, Cursor, IndexReader, RawEntry, Run, ValueLocation};
+use super::{History, HistoryEntry, HistoryReadError, SeekTarget};
 
-/// The maximum number of cached scans.
-const MAX_SCANS: Cap<usize> = Cap::size(4, 1..=2);
-/// After this many requests for other scans, an unfinished scan counts as abandoned.
-const IDLE_REQUESTS: Cap<u64> = Cap::size(256, 4..=16);
-/// A value of at most this many bytes always stays in the scan.
-const SMALL_VALUE_BYTES: Cap<usize> = Cap::size(256, 0..=4);
-/// A key as it was at the revision of a scan.
-#[derive(Clone, Debug)]
-struct OldRecord {
-    record: Option<Record>,
-    /// The change that has the record's value, if the record here lacks it.
-    value_at: Option<EntryOffset>,
+/// The maximum number of keys in one result.
+const MAX_PAGE_KEYS: Cap<usize> = Cap::size(2_000, 1..=4);
+/// If no more pages than this have the changes since a revision, they are scanned.
+const SCANNED_PAGES: Cap<usize> = Cap::size(2, 0..=3);
+
+/// What a read at an older revision needs.
+#[derive(Clone, Copy, Debug)]
+pub struct UndoRequest<'a> {
+    /// The keys to read.
+    pub keys: &'a KeyRange,
+    /// The revision. It may be compacted: only the caller knows who may still read it (D9).
+    pub revision: Revision,
+    /// A count needs only the keys that were created or deleted, and only whether they existed.
+    pub want: QueryKind,
+    /// The result may end after this many keys that existed at the revision.
+    pub limit: u64,
+    /// About how many bytes may be read.
+    pub max_bytes: u64,
 }
 
+/// A record as it was at an older revision.
 #[derive(Clone, Debug)]
-struct UndoScan {
-    keys: KeyRange,
-    revision: Revision,
-    /// Changes up to this revision were read.
-    upto: Revision,
-    records: BTreeMap<Bytes, OldRecord>,
-    bytes: u64,
-    cache: ValueCache,
-    /// The request count from which on another scan may evict this one.
-    pinned_until: u64,
+pub struct OldRecord {
+    /// The record. Its value is empty if it has a location.
+    pub record: Record,
+    /// Where the history has the value.
+    pub location: Option<ValueLocation>,
 }
 
-/// A cache of the undo scans that clients will come back for.
+/// Like [`UndoRecords`], before the values are read.
+#[derive(Clone, Debug, Default)]
+pub struct ChangedKeys {
+    /// See [`UndoRecords::records`].
+    pub records: BTreeMap<Bytes, Option<OldRecord>>,
+    /// See [`UndoRecords::next`].
+    pub next: Option<Bytes>,
+}
+
+impl IndexReader<'_> {
+    /// Returns the first keys of a range that have changed since a revision. Returns `None` if this
+    /// call has only extended the index; the caller then asks again.
+    pub fn undo(self, request: UndoRequest<'_>) -> Result<Option<ChangedKeys>, HistoryReadError> {
+        let UndoRequest { keys, revision, max_bytes, .. } = request;
+        let history = self.history;
+        if revision < history.retained_after() {
+            return Err(HistoryReadError::Forgotten);
+        }
+        if revision >= history.end_position().revision || keys.is_empty() {
+            return Ok(Some(ChangedKeys::default()));
+        }
+        history.check_no_pending_deletes(keys, revision)?;
+        if self.is_within_pages(revision, SCANNED_PAGES.get()) {
+            return self.undo_scanned(request, SeekTarget::After(revision), ChangedKeys::default()).map(Some);
+        }
+
+        let Coverage { mut runs, gap_after } = self.cover(keys, revision, max_bytes)?;
+        runs.retain(|run| request.want != QueryKind::Count || !run.has_only_updates);
+
+        // Nothing after the first change of a single key matters, not even a gap.
+        if keys.single().is_some() {
+            for run in std::mem::take(&mut runs) {
+                let changed = self.undo_indexed(request, &[run])?;
+                if !changed.records.is_empty() {
+                    return Ok(Some(changed));
+                }
+            }
+        }
+        if gap_after.is_some() {
+            return Ok(None);
+        }
+
+        let changed = self.undo_indexed(request, &runs)?;
+        self.undo_scanned(request, SeekTarget::At(history.stored_end().spot), changed).map(Some)
+    }
+
+    fn undo_indexed(
+        self,
+        request: UndoRequest<'_>,
+        runs: &[Arc<Run>],
+    ) -> Result<ChangedKeys, HistoryReadError> {
+        let UndoRequest { keys, revision, want, limit, max_bytes } = request;
+        let is_wanted = |entry: RawEntry<'_>| {
+            entry.revision() > revision && (want != QueryKind::Count || !entry.is_update())
+        };
+
+        // Among equal keys, the heap yields the oldest run first.
+        let mut cursors = Vec::new();
+        let mut heap = BinaryHeap::new();
+        for run in runs {
+            let cursor = Cursor::new(self, run, &keys.first)?;
+            if let Some(key) = cursor.key_in(keys) {
+                heap.push(Reverse((key, cursors.len())));
+                cursors.push(cursor);
+            }
+        }
+
+        let mut records: Vec<(Bytes, Option<OldRecord>)> = Vec::new();
+        let mut existing = 0;
+        let mut bytes = 0;
+        let mut next = None;
+        while let Some(Reverse((key, place))) = heap.pop() {
+            let cursor = &mut cursors[place];
+            let read_before = cursor.read_bytes;
+            if records.last().is_some_and(|(last, _)| *last == key) {
+                cursor.skip_key(&key)?;
+            } else {
+                if let Some(entry) = cursor.entry_in(keys).filter(|entry| is_wanted(*entry)) {
+                    let record = record_before(entry);
+                    existing += u64::from(record.is_some());
+                    records.push((key.clone(), record));
+                }
+                cursor.advance(is_wanted)?;
+            }
+            bytes += cursor.read_bytes - read_before;
+            heap.extend(cursor.key_in(keys).map(|key| Reverse((key, place))));
+
+            let is_full = existing >= limit || records.len() == MAX_PAGE_KEYS.get() || bytes > max_bytes;
+            if is_full
+                && let Some(Reverse((later, _))) = heap.peek()
+                && *later != key
+            {
+                next = Some(Bytes::copy_from_slice(later));
+                break;
+            }
+        }
+        Ok(ChangedKeys { records: records.into_iter().collect(), next })
+    }
+
+    /// Adds the keys that have first changed from `start` on. Those changes are in memory.
+    fn undo_scanned(
+        self,
+        UndoRequest { keys, revision, want, max_bytes, .. }: UndoRequest<'_>,
+        start: SeekTarget,
+        ChangedKeys { mut records, mut next }: ChangedKeys,
+    ) -> Result<ChangedKeys, HistoryReadError> {
+        let mut bytes = 0;
+        self.history.read(
+            start,
+            |_| false,
+            |(_, entry)| {
+                let HistoryEntry::Change(change) = entry else { return ControlFlow::Continue(()) };
+                let is_covered =
+                    keys.contains(change.key) && next.as_ref().is_none_or(|next| change.key < &next[..]);
+                let is_update = change.before.is_some() && change.after.is_some();
+                let is_wanted = change.revision > revision && (want != QueryKind::Count || !is_update);
+                if !is_covered || !is_wanted || records.contains_key(change.key) {
+                    return ControlFlow::Continue(());
+                }
+
+                bytes += change.before.map_or(0, |record| record.value.len() as u64);
+                let record = change.record_before().map(|record| OldRecord { record, location: None });
+                records.insert(Bytes::copy_from_slice(change.key), record);
+
+                // Many megabytes may wait behind a hole (I14).
+                while (records.len() > MAX_PAGE_KEYS.get() || bytes > max_bytes && records.len() > 1)
+                    && let Some((key, dropped)) = records.pop_last()
+                {
+                    bytes -= dropped.map_or(0, |old| old.record.value.len() as u64);
+                    next = Some(key);
+                }
+                ControlFlow::Continue(())
+            },
+        )?;
+        Ok(ChangedKeys { records, next })
+    }
+}
+
+fn record_before(entry: RawEntry<'_>) -> Option<OldRecord> {
+    let change = entry.decode();
+    change.before.map(|before| OldRecord {
+        record: Record { stamp: before.metadata, value: Bytes::new(), lease: change.leases[0] },
+        location: Some(before.value),
+    })
+}
+
+/// Keys that have changed since a revision, as they were at it.
+#[derive(Clone, Debug, Default)]
+pub struct UndoRecords {
+    /// The records at that revision. `None` for a key that didn't exist then.
+    pub records: BTreeMap<Bytes, Option<Record>>,
+    /// The first key that this result doesn't cover. `None` if it covers the whole range.
+    pub next: Option<Bytes>,
+}
+
+/// Reads keys as they were at an older revision, a slice at a time.
 #[derive(Clone, Debug, Default)]
 pub struct UndoScans {
-    /// The least recently used scan comes first.
-    scans: VecDeque<UndoScan>,
-    requests: u64,
-    /// The value of `requests` at the last call of [`UndoScans::evict_idle`].
-    requests_at_last_tick: u64,
-    index: ChangeIndex,
+    _private: (),
 }
 
 impl UndoScans {
-    /// Returns the first keys of a range that have changed since `revision`. Reads and caches about
+    /// Returns the first keys of a range that have changed since `revision`. Reads about
     /// `slice_bytes`. Returns `None` if there is more to read; the caller then asks again.
     pub fn undo(
         &mut self,
@@ -69,8 +219,8 @@ impl UndoScans {
         revision: Revision,
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
-        check_readable(history, revision)?;
-        self.undo_retained(history, keys, revision, slice_bytes, true)
+        let want = QueryKind::Records;
+        read_records(history, UndoRequest { keys, revision, want, limit: u64::MAX, max_bytes: slice_bytes })
     }
 
     /// Like [`UndoScans::undo`], but the values in the records may be empty. Counts and lists of
@@ -82,154 +232,43 @@ impl UndoScans {
         revision: Revision,
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
-        check_readable(history, revision)?;
-        self.undo_retained(history, keys, revision, slice_bytes, false)
+        let want = QueryKind::Keys;
+        read_records(history, UndoRequest { keys, revision, want, limit: u64::MAX, max_bytes: slice_bytes })
     }
 
-    /// Like [`UndoScans::undo`], also at a compacted revision whose changes are still retained.
-    /// Only a list that began before the compaction may see that (D9).
-    #[doc(hidden)]
-    pub fn undo_retained(
-        &mut self,
-        history: &History,
-        keys: &KeyRange,
-        revision: Revision,
-        slice_bytes: u64,
-        wants_values: bool,
-    ) -> Result<Option<UndoRecords>, HistoryReadError> {
-        if revision < history.retained_after() {
-            return Err(HistoryReadError::Forgotten);
-        }
-        if revision >= history.end_position().revision || keys.is_empty() {
-            return Ok(Some(UndoRecords::default()));
-        }
-        self.requests += 1;
-        let existing = self.scans.iter().position(|scan| scan.serves(keys, revision));
-        let mut scan = existing.and_then(|at| self.scans.remove(at)).unwrap_or_else(|| UndoScan {
-            keys: keys.clone(),
-            revision,
-            upto: revision,
-            records: BTreeMap::new(),
-            bytes: 0,
-            cache: ValueCache::default(),
-            pinned_until: 0,
-        });
-        // New changes may have pushed these keys out of the scan. Then the next request starts
-        // another.
-        let is_complete = scan.advance(history, slice_bytes)? && scan.keys.contains(&keys.first);
-        let undone = is_complete.then(|| scan.page(history, keys, slice_bytes, wants_values)).transpose()?;
-        scan.pinned_until = if undone.is_some() { 0 } else { self.requests + IDLE_REQUESTS.get() };
-        self.scans.push_back(scan);
-        if self.scans.len() > MAX_SCANS.get() {
-            // Scans that evicted each other would never finish, so the new one is dropped instead.
-            let idle = self.scans.iter().position(|scan| scan.pinned_until <= self.requests);
-            self.scans.remove(idle.unwrap_or(MAX_SCANS.get()));
-        }
-        Ok(undone)
-    }
-
-    /// Like [`UndoScans::undo_retained`], from an index that frequent reads build up. It returns
-    /// only what the query needs: for a count, the keys that have come or gone. `None` if the
-    /// history must be scanned.
-    #[doc(hidden)]
-    pub fn undo_indexed(
-        &mut self,
-        history: &History,
-        query: &RangeQuery,
-        revision: Revision,
-        slice_bytes: u64,
-    ) -> Option<UndoRecords> {
-        let has_scan = self.scans.iter().any(|scan| scan.serves(&query.keys, revision));
-        self.index.undo(history, query, revision, slice_bytes, !has_scan && query.keys.single().is_none())
-    }
-
-    /// Drops all scans if there was no request since the last call. Returns whether any scan
-    /// remains.
+    /// Returns whether anything is cached, which is never the case: the history owns its index.
     pub fn evict_idle(&mut self) -> bool {
-        if std::mem::replace(&mut self.requests_at_last_tick, self.requests) == self.requests {
-            self.scans.clear();
-        }
-        self.index.evict_idle() || !self.scans.is_empty()
+        false
     }
 }
 
-fn check_readable(history: &History, revision: Revision) -> Result<(), HistoryReadError> {
-    if revision < history.oldest_readable() { Err(HistoryReadError::Forgotten) } else { Ok(()) }
-}
-
-impl UndoScan {
-    fn serves(&self, keys: &KeyRange, revision: Revision) -> bool {
-        self.revision == revision && self.keys.contains(&keys.first)
+fn read_records(
+    history: &History,
+    request: UndoRequest<'_>,
+) -> Result<Option<UndoRecords>, HistoryReadError> {
+    if request.revision < history.oldest_readable() {
+        return Err(HistoryReadError::Forgotten);
     }
+    let Some(changed) = history.index().undo(request)? else { return Ok(None) };
 
-    /// Reads the next slice. Returns whether the scan is complete.
-    fn advance(&mut self, history: &History, slice_bytes: u64) -> Result<bool, HistoryReadError> {
-        let size = |key: &[u8], old: &OldRecord| {
-            (KEY_BYTES + key.len() + old.record.as_ref().map_or(0, |it| it.value.len())) as u64
-        };
-        let UndoScan { keys, upto, records, bytes, .. } = self;
-        let is_single = keys.single().is_some();
-        *upto = history.positioned_changes_of(
-            keys,
-            WatchCursor { revision: *upto, more: 0 },
-            slice_bytes,
-            |at, mut change, keys| {
-                if !records.contains_key(change.key) {
-                    let may_defer = *bytes > slice_bytes / 4 && is_final(at.spot);
-                    let large = change.before.as_mut().filter(|it| it.value.len() > SMALL_VALUE_BYTES.get());
-                    let value_at = large.filter(|_| may_defer).map(|before| {
-                        before.value = &[];
-                        at.spot
-                    });
-                    let record = OldRecord { record: change.record_before(), value_at };
-                    *bytes += size(change.key, &record);
-                    records.insert(Bytes::copy_from_slice(change.key), record);
-                }
-                while *bytes > slice_bytes
-                    && records.len() > 1
-                    && let Some((key, record)) = records.pop_last()
-                {
-                    *bytes -= size(&key, &record);
-                    keys.end = Some(key);
-                }
-                if is_single && !records.is_empty() {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            },
-        )?;
-        Ok(*upto == history.end_position().revision || is_single && !records.is_empty())
-    }
-
-    fn page(
-        &mut self,
-        history: &History,
-        keys: &KeyRange,
-        slice_bytes: u64,
-        wants_values: bool,
-    ) -> Result<UndoRecords, HistoryReadError> {
-        let (mut records, mut next) = (Vec::new(), self.keys.end.as_ref());
-        let (mut bytes, mut loads) = (0, 0);
-        for (key, old) in self.records.range(keys.first.clone()..).take_while(|(key, _)| keys.contains(key)) {
-            let is_full = bytes > slice_bytes / RESULTS_PER_SLICE || loads == MAX_LOADS.get();
-            if is_full || records.len() == MAX_PAGE_KEYS.get() {
-                next = Some(key);
-                break;
-            }
-            let mut record = old.record.clone();
-            if let Some(record) = record.as_mut().filter(|_| wants_values) {
-                if let Some(at) = old.value_at {
-                    loads += usize::from(!self.cache.contains(at));
-                    record.value = self.cache.load(history, at, slice_bytes / 2)?;
-                }
-                bytes += record.value.len() as u64;
-            }
-            records.push((key.clone(), record));
+    let mut undone = UndoRecords { records: BTreeMap::new(), next: changed.next };
+    let mut values = history.index().values();
+    let mut bytes = 0;
+    for (key, mut old) in changed.records {
+        let key = Bytes::copy_from_slice(&key);
+        if bytes > request.max_bytes {
+            undone.next = Some(key);
+            break;
         }
-        let next = next.filter(|next| keys.contains(next)).cloned();
-        Ok(UndoRecords { records: records.into_iter().collect(), next })
+        if request.want == QueryKind::Records
+            && let Some(OldRecord { record, location: Some(location) }) = &mut old
+        {
+            record.value = Bytes::copy_from_slice(&values.read(*location)?);
+            bytes += location.bytes as u64;
+        }
+        undone.records.insert(key, old.map(|old| old.record));
     }
+    Ok(Some(undone))
 }
 
 #[cfg(test)]

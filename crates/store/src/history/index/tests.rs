@@ -1,35 +1,32 @@
 //! The index against a copy of the keys at each revision.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use synod_protocol::Slot;
-use synod_protocol::message::{Consistency, KeyRange};
+use bytes::Bytes;
+use synod_protocol::command::{KeyMetadata, Record};
+use synod_protocol::message::QueryKind;
 use synod_protocol::random::Random;
+use synod_protocol::{LeaseId, Slot};
 
 use super::*;
-use crate::history::{HistoryEntry, HistoryPosition};
+use crate::history::{Change, ChangedKeys, HistoryEntry, HistoryPosition, OldRecord, UndoRequest};
 use crate::storage::RecordRef;
 
 const KEYS: u64 = 40;
-const SLICE_BYTES: u64 = 1 << 20;
+const SLICE_BYTES: u64 = 10_000;
 
 struct Model {
     history: History,
     /// The keys at each revision.
     states: Vec<BTreeMap<Bytes, Record>>,
     random: Random,
-    index: ChangeIndex,
 }
 
 impl Model {
     fn with_revisions(count: u64) -> Model {
         let history = History::new(HistoryPosition::after_slot(Slot::ZERO, Revision::ZERO), 1 << 30);
-        let mut model = Model {
-            history,
-            states: vec![BTreeMap::new()],
-            random: Random::new(1),
-            index: ChangeIndex::default(),
-        };
+        let mut model = Model { history, states: vec![BTreeMap::new()], random: Random::new(1) };
         (0..count).for_each(|_| model.write());
         model
     }
@@ -56,22 +53,29 @@ impl Model {
             state.extend(after.map(|record| (key, record)));
         }
         self.history.end_slot();
+        if self.random.below(8) == 0 {
+            self.history.close_page(0);
+        }
         self.states.push(state);
     }
 
     /// Checks the answer to a random query. Returns whether there was one.
     fn read(&mut self, revision: u64, slice_bytes: u64) -> bool {
         let first = self.random.below(KEYS);
-        let query = RangeQuery {
-            id: 0,
-            consistency: Consistency::Stale,
-            revision: None,
-            keys: KeyRange::range(key(first), key(first + 1 + self.random.below(8))),
+        let query = UndoRequest {
+            keys: &KeyRange::range(key(first), key(first + 1 + self.random.below(8))),
+            revision: Revision(revision),
             limit: 1 + self.random.below(8),
             want: if self.random.below(2) == 0 { QueryKind::Count } else { QueryKind::Records },
+            max_bytes: slice_bytes,
         };
-        let undone = self.index.undo(&self.history, &query, Revision(revision), slice_bytes, true);
-        let Some(UndoRecords { records, next }) = undone else { return false };
+        let index = self.history.index();
+        let Ok(Some(ChangedKeys { records, next })) = index.undo(query) else { return false };
+        let load = |OldRecord { record, location }| Record {
+            value: location.map_or(record.value, |at| index.values().read(at).unwrap()),
+            ..record
+        };
+        let records = BTreeMap::from_iter(records.into_iter().map(|(key, old)| (key, old.map(load))));
 
         let covered = KeyRange { first: key(first), end: next.or(query.keys.end.clone()) };
         assert!(!covered.is_empty(), "a list must get on");
@@ -95,32 +99,77 @@ fn d14_the_index_shows_each_revision_as_it_was_while_writes_go_on() {
     let mut answered = 0;
     for _ in 0..500 {
         model.write();
-        let revision = model.random.below(400);
+        let revision = model.random.below(model.states.len() as u64);
         answered += u64::from(model.read(revision, SLICE_BYTES));
     }
     assert!(answered > 400, "it has answered only {answered} reads");
+    assert!(model.history.index.lock().runs.len() < 40, "the runs of 190 pages are merged");
+}
 
-    assert!(model.index.evict_idle() && !model.index.keys.is_empty());
-    assert!(!model.index.evict_idle() && model.index.keys.is_empty());
+/// Takes runs, but no pages.
+#[derive(Debug)]
+struct RunSink;
+
+impl HistoryStore for RunSink {
+    fn put(&self, _page: Page) {}
+    fn clear(&self) {}
+    fn first(&self) -> Option<HistoryPosition> {
+        Some(HistoryPosition::after_slot(Slot::ZERO, Revision::ZERO))
+    }
+    fn find(&self, _start: SeekTarget) -> Result<Page, HistoryReadError> {
+        Err(HistoryReadError::Failed)
+    }
+    fn hold(&self, _archive: u64, _slot: Slot) {}
+    fn put_index(&self, _run: Bytes, _end: EntryOffset) -> Option<u64> {
+        Some(1)
+    }
+}
+
+/// A history of 400,000 changes, which are this many microseconds apart.
+fn history_at_intervals(interval_us: u64) -> History {
+    let mut history = Model::with_revisions(0).history;
+    history.attach_store(Arc::new(RunSink), Default::default());
+    for revision in (1..=400_000).map(Revision) {
+        history.open.to.time_us += interval_us;
+        let key = &revision.0.to_be_bytes();
+        history.append(HistoryEntry::Change(Change {
+            revision,
+            key,
+            before: None,
+            after: None,
+            leases: [None; 2],
+        }));
+        history.end_slot();
+    }
+    history
 }
 
 #[test]
-fn i14_the_index_leaves_revisions_that_are_too_far_back_to_scans() {
-    let mut model = Model::with_revisions(1_500);
-    assert!((0..100).all(|_| !model.read(0, 100_000)), "I14: the index has outgrown its limit");
-    assert!(model.index.keys.is_empty(), "it isn't built again and again");
-    assert!((0..100).any(|_| model.read(950, 100_000)));
+fn i14_the_index_keeps_within_its_memory() {
+    let history = history_at_intervals(100);
+    assert!(history.index().covers(Revision::ZERO));
+
+    let state = history.index.lock();
+    let bytes: u64 = state.runs.iter().filter(|run| run.is_resident()).map(|run| run.bytes).sum();
+    assert!(bytes <= RESIDENT_BYTES.get(), "I14: the index has outgrown its limit");
+}
+
+#[test]
+fn a_flood_of_writes_pays_only_for_the_index_of_its_beginning() {
+    let history = history_at_intervals(5);
+    let indexed: u64 = history.index.lock().runs.iter().map(|run| run.changes).sum();
+    assert!((100_000..120_000).contains(&indexed), "{indexed} changes are indexed");
 }
 
 #[test]
 fn d14_the_index_declines_while_deletes_are_missing_from_the_history() {
     let mut model = Model::with_revisions(600);
-    assert!((0..20).any(|_| model.read(50, SLICE_BYTES)));
+    assert!((0..80).any(|_| model.read(50, SLICE_BYTES)));
 
     model.write();
     model.history.open_hole(KeyRange::all());
-    assert!((0..20).all(|_| !model.read(50, SLICE_BYTES)), "D14: deleted keys are missing");
+    assert!((0..80).all(|_| !model.read(50, SLICE_BYTES)), "D14: deleted keys are missing");
 
     model.history.close_hole();
-    assert!((0..20).any(|_| model.read(50, SLICE_BYTES)));
+    assert!((0..80).any(|_| model.read(50, SLICE_BYTES)));
 }

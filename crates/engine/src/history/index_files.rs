@@ -1,0 +1,94 @@
+//! Scratch files for the runs of the key index that don't fit in memory.
+//!
+//! They are never synced, and are removed with their pages or at the next start. The index verifies
+//! what it reads, and rebuilds what is corrupt or missing.
+
+use std::collections::BTreeMap;
+use std::io::{IoSlice, Result};
+use std::ops::Range;
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use synod_journal::{Disk, DiskFile};
+use synod_store::history::EntryOffset;
+use tracing::warn;
+
+use super::{if_exists, lock};
+
+pub(super) const INDEX_PREFIX: &str = "index-";
+
+/// The lock is never held during disk I/O.
+#[derive(Default)]
+pub(super) struct IndexFiles(Mutex<Runs>);
+
+#[derive(Default)]
+struct Runs {
+    /// For the number of each run, where the pages that it describes end.
+    ends: BTreeMap<u64, EntryOffset>,
+    unwritten: BTreeMap<u64, Bytes>,
+    last_number: u64,
+    is_failing: bool,
+}
+
+fn file_name(number: u64) -> String {
+    format!("{INDEX_PREFIX}{number}")
+}
+
+impl IndexFiles {
+    pub(super) fn put(&self, run: Bytes, end: EntryOffset) -> u64 {
+        let mut runs = lock(&self.0);
+        runs.last_number += 1;
+        let number = runs.last_number;
+        runs.ends.insert(number, end);
+        runs.unwritten.insert(number, run);
+        number
+    }
+
+    /// Lets the next write remove all runs.
+    pub(super) fn clear(&self) {
+        lock(&self.0).ends.values_mut().for_each(|end| *end = EntryOffset::default());
+    }
+
+    pub(super) fn unwritten_bytes(&self) -> u64 {
+        lock(&self.0).unwritten.values().map(|run| run.len() as u64).sum()
+    }
+
+    pub(super) fn read(&self, mut disk: impl Disk, number: u64, range: Range<usize>) -> Option<Bytes> {
+        if let Some(run) = lock(&self.0).unwritten.get(&number) {
+            return Some(run.slice(range));
+        }
+        let mut bytes = vec![0; range.len()];
+        disk.open(&file_name(number)).ok()?.read_at(range.start as u64, &mut bytes).ok()?;
+        Some(bytes.into())
+    }
+
+    /// Writes the new runs, and removes those whose pages all lie before `first`. After an error,
+    /// runs stay in memory until the next call.
+    pub(super) fn write(&self, disk: &mut impl Disk, first: EntryOffset) {
+        let written = self.remove_before(disk, first).and_then(|()| self.write_new(disk));
+        let was_failing = std::mem::replace(&mut lock(&self.0).is_failing, written.is_err());
+        if !was_failing && let Err(error) = written {
+            warn!(%error, "can't write the index of its history; reads at old revisions may have to wait until it can");
+        }
+    }
+
+    fn remove_before(&self, disk: &mut impl Disk, first: EntryOffset) -> Result<()> {
+        let obsolete: Vec<u64> =
+            lock(&self.0).ends.iter().filter(|(_, end)| **end <= first).map(|(number, _)| *number).collect();
+        for number in obsolete {
+            lock(&self.0).unwritten.remove(&number);
+            if_exists(disk.remove(&file_name(number)))?;
+            lock(&self.0).ends.remove(&number);
+        }
+        Ok(())
+    }
+
+    fn write_new(&self, disk: &mut impl Disk) -> Result<()> {
+        let unwritten = lock(&self.0).unwritten.clone();
+        for (number, run) in unwritten {
+            disk.create(&file_name(number))?.write_at(0, &mut [IoSlice::new(&run)])?;
+            lock(&self.0).unwritten.remove(&number);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,304 @@
+//! The index from key to changes, which lets readers of the history skip other keys (D14, D18).
+//!
+//! It is a size-tiered LSM tree. Each closed page becomes a sorted [run], and small runs that
+//! are adjacent in the history are merged. The oldest runs move to the history store, which bounds
+//! the memory (I14).
+//!
+//! The index is derived data, and may have gaps: after a restart or a backfill, where a run was
+//! corrupt, and where writes arrived faster than [`Pacer`] allows. A reader fills the gaps that it
+//! meets, one slice per request, and all later readers benefit.
+
+mod changes;
+mod entry;
+mod run;
+mod values;
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use synod_protocol::Revision;
+use synod_protocol::message::KeyRange;
+use synod_protocol::metamorphic::Cap;
+
+use super::holes::overlaps;
+use super::{EntryOffset, History, HistoryReadError, HistoryStore, Page, PageHeader, SeekTarget};
+pub(super) use entry::RawEntry;
+pub use entry::ValueLocation;
+pub(super) use run::{Cursor, Run};
+pub use values::ValueReader;
+
+/// The number of runs that one merge combines.
+const FAN_IN: Cap<usize> = Cap::size(8, 2..=4);
+/// A run of this many bytes isn't merged again, so that no merge takes long.
+const FULL_RUN_BYTES: Cap<u64> = Cap::size(256 << 10, 200..=3_000);
+/// Bytes of runs that stay in memory.
+const RESIDENT_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=4_000);
+/// Watches scan this many of the newest pages, which is as quick as using the index.
+const RECENT_PAGES: Cap<usize> = Cap::size(32, 0..=32);
+/// The cost of indexing or reporting one change, expressed as bytes read.
+const CHANGE_COST_BYTES: u64 = 256;
+/// Any request may fill this many bytes of a gap, since a retry would cost more.
+const MIN_SLICE_BYTES: Cap<u64> = Cap::size(64 << 10, 0..=3_000);
+/// A slice grows up to this many bytes to complete one revision, so that a watch gets some events.
+const REVISION_SLICE_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=6_000);
+/// Changes per second that are indexed as they are written. They take about 1 % of a core.
+const EAGER_CHANGES_PER_S: u64 = 20_000;
+/// The number of changes by which a burst may exceed that rate.
+const EAGER_BURST_CHANGES: Cap<u64> = Cap::size(100_000, 0..=30);
+/// Checksumming this many bytes of values costs as much as indexing one change.
+const BYTES_PER_CHANGE: u64 = 4 << 10;
+
+/// The index of one history. Readers extend it through a shared reference.
+#[derive(Debug, Default)]
+pub(super) struct Index(Mutex<IndexState>);
+
+#[derive(Debug, Default)]
+struct IndexState {
+    /// Disjoint, and in the order of the history.
+    runs: VecDeque<Arc<Run>>,
+    /// Where the runs in memory begin, in the order in which they were built.
+    resident: VecDeque<EntryOffset>,
+    resident_bytes: u64,
+    pacer: Pacer,
+    /// The pages from which values were read last.
+    cached_pages: VecDeque<Page>,
+}
+
+/// A leaky bucket that keeps the index from slowing down writes.
+#[derive(Debug, Default)]
+struct Pacer {
+    /// Changes that haven't drained yet.
+    level: u64,
+    time_us: u64,
+    is_paused: bool,
+}
+
+impl Pacer {
+    /// Decides whether to index this page now.
+    fn admit(&mut self, page: &PageHeader) -> bool {
+        let elapsed_us = page.to.time_us.saturating_sub(self.time_us);
+        self.time_us = page.to.time_us;
+        self.level = self.level.saturating_sub(elapsed_us.saturating_mul(EAGER_CHANGES_PER_S) / 1_000_000);
+
+        // Two thresholds keep the gaps few, since runs can't be merged across a gap.
+        let burst = EAGER_BURST_CHANGES.get();
+        self.is_paused = self.level > if self.is_paused { burst / 2 } else { burst };
+        if self.is_paused {
+            self.charge(page, page.to.revision.0.saturating_sub(page.from.revision.0));
+            self.level = self.level.min(burst);
+        }
+        !self.is_paused
+    }
+
+    fn charge(&mut self, page: &PageHeader, changes: u64) {
+        self.level += changes + page.bytes.min(2 * entry::MAX_CHECKED_BYTES.get()) / BYTES_PER_CHANGE;
+    }
+}
+
+/// A copy of a history builds its own index.
+impl Clone for Index {
+    fn clone(&self) -> Index {
+        Index::default()
+    }
+}
+
+impl Index {
+    fn lock(&self) -> MutexGuard<'_, IndexState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Indexes the newest page while it is still in memory, unless that would slow down writes.
+    pub(super) fn on_page(&self, page: &Page, store: &dyn HistoryStore) {
+        let mut state = self.lock();
+        if page.head.from.spot < page.head.to.spot
+            && !store.is_index_backlogged()
+            && state.pacer.admit(&page.head)
+        {
+            let changes = state.add(SeekTarget::At(page.head.from.spot), page, Some(store));
+            state.pacer.charge(&page.head, changes);
+        }
+    }
+
+    /// Drops the runs whose pages all lie before `first`.
+    pub(super) fn trim(&self, first: EntryOffset) {
+        let mut state = self.lock();
+        while state.runs.front().is_some_and(|run| run.to.spot <= first) {
+            state.remove(0);
+        }
+    }
+}
+
+impl IndexState {
+    /// The place of the first run that ends after `start`.
+    fn place_of(&self, start: SeekTarget) -> usize {
+        self.runs.partition_point(|run| start.is_at_or_after(run.to))
+    }
+
+    fn run_at(&self, start: SeekTarget) -> Option<&Arc<Run>> {
+        self.runs.get(self.place_of(start)).filter(|run| start.is_at_or_after(run.from))
+    }
+
+    fn remove(&mut self, place: usize) -> Arc<Run> {
+        let run = self.runs.remove(place).expect("the caller has found this run");
+        if run.is_resident() {
+            self.resident.retain(|from| *from != run.from.spot);
+            self.resident_bytes -= run.bytes;
+        }
+        run
+    }
+
+    fn insert(&mut self, place: usize, run: Run) {
+        if run.is_resident() {
+            self.resident.push_back(run.from.spot);
+            self.resident_bytes += run.bytes;
+        }
+        self.runs.insert(place, Arc::new(run));
+    }
+
+    /// Indexes the page of `start`, which lies in a gap. Returns the number of its changes.
+    fn add(&mut self, start: SeekTarget, page: &Page, store: Option<&dyn HistoryStore>) -> u64 {
+        // A backfilled page may reach beyond the gap, because learners cut pages differently.
+        let mut place = self.place_of(start);
+        let PageHeader { from, to, .. } = page.head;
+        let gap_from = place.checked_sub(1).map(|earlier| self.runs[earlier].to);
+        let gap_to = self.runs.get(place).map(|later| later.from);
+        let from = gap_from.filter(|gap| gap.spot > from.spot).unwrap_or(from);
+        let to = gap_to.filter(|gap| gap.spot < to.spot).unwrap_or(to);
+
+        let run = Run::of_page(page, from, to);
+        let changes = run.changes;
+        self.insert(place, run);
+
+        while let Some(first) = self.mergeable_around(place) {
+            let parts = Vec::from_iter((0..FAN_IN.get()).map(|_| self.remove(first)));
+            self.insert(first, Run::merge(&parts));
+            place = first;
+        }
+
+        while self.resident_bytes > RESIDENT_BYTES.get() {
+            let oldest = self.place_of(SeekTarget::At(self.resident[0]));
+            let Some(spilled) = store.and_then(|store| self.runs[oldest].spill(store)) else { break };
+            self.remove(oldest);
+            self.insert(oldest, spilled);
+        }
+        changes
+    }
+
+    /// The first of enough small, adjacent runs for a merge that includes the run at `place`.
+    fn mergeable_around(&self, place: usize) -> Option<usize> {
+        let tier = self.runs[place].tier;
+        let is_small = |run: &Run| run.is_resident() && run.tier <= tier && run.bytes < FULL_RUN_BYTES.get();
+        let joins_next = |place: &usize| {
+            let run = &self.runs[*place];
+            let next = self.runs.get(place + 1).filter(|next| next.from.spot == run.to.spot);
+            is_small(run) && next.is_some_and(|next| is_small(next))
+        };
+
+        let others = FAN_IN.get() - 1;
+        let first = place - (0..place).rev().take(others).take_while(joins_next).count();
+        (first..first + others).all(|place| joins_next(&place)).then_some(first)
+    }
+}
+
+/// Reads a history through its index.
+#[derive(Clone, Copy, Debug)]
+pub struct IndexReader<'a> {
+    pub(super) history: &'a History,
+}
+
+/// The part of the index that one request can use.
+pub(super) struct Coverage {
+    /// The runs that may have changes of the wanted keys, oldest first.
+    pub(super) runs: Vec<Arc<Run>>,
+    /// If a gap remains: the last revision that lies completely before it.
+    pub(super) gap_after: Option<Revision>,
+}
+
+impl<'a> IndexReader<'a> {
+    /// Whether the changes after a revision are so few that a watch scans them.
+    pub fn is_recent(self, after: Revision) -> bool {
+        self.is_within_pages(after, RECENT_PAGES.get())
+    }
+
+    /// Whether the changes after a revision are too many to scan, and are all indexed.
+    pub fn covers(self, after: Revision) -> bool {
+        if self.is_recent(after) {
+            return false;
+        }
+
+        let state = self.history.index.lock();
+        let mut start = SeekTarget::After(after);
+        while let Some(run) = state.run_at(start) {
+            start = SeekTarget::At(run.to.spot);
+        }
+        start.is_at_or_after(self.history.stored_end())
+    }
+
+    /// Returns a reader for the values to which the index refers.
+    pub fn values(self) -> ValueReader<'a> {
+        ValueReader::new(self.history)
+    }
+
+    /// Whether at most `count` stored pages have changes after a revision, and those are in memory.
+    pub(super) fn is_within_pages(self, after: Revision, count: usize) -> bool {
+        let pages = &self.history.pages;
+        let first = pages.get(pages.len().saturating_sub(count));
+        first.map_or(self.history.stored_end(), |first| first.page.head.from).revision <= after
+    }
+
+    /// Finds the runs for the changes of `keys` after a revision. Reads about `max_bytes` to fill
+    /// gaps between them.
+    pub(super) fn cover(
+        self,
+        keys: &KeyRange,
+        after: Revision,
+        max_bytes: u64,
+    ) -> Result<Coverage, HistoryReadError> {
+        let history = self.history;
+        let store = history.store.as_deref();
+        let mut state = history.index.lock();
+
+        let mut start = SeekTarget::After(after);
+        let mut reached = after;
+        let mut bytes = 0;
+        let mut gap_after = None;
+        while !start.is_at_or_after(history.stored_end()) {
+            let min_bytes = if reached > after.next() { MIN_SLICE_BYTES } else { REVISION_SLICE_BYTES };
+            if let Some(run) = state.run_at(start) {
+                start = SeekTarget::At(run.to.spot);
+                reached = run.to.revision;
+            } else if let Some(span) = history.holes.span_at(start).filter(|span| !overlaps(&span.keys, keys))
+            {
+                start = SeekTarget::At(span.to);
+            } else if bytes > max_bytes.max(min_bytes.get()) {
+                // The last revision may continue in the gap.
+                gap_after = Some(Revision(reached.0.saturating_sub(1)).max(after));
+                break;
+            } else {
+                let is_on_disk = !start.is_at_or_after(history.first_in_memory());
+                if is_on_disk && store.is_some_and(HistoryStore::is_index_backlogged) {
+                    return Err(HistoryReadError::Failed);
+                }
+                let page = history.stored_page(start)?;
+                bytes += page.head.bytes + CHANGE_COST_BYTES * state.add(start, &page, store);
+            }
+        }
+
+        let later = state.runs.range(state.place_of(SeekTarget::After(after))..);
+        let before_gap = later.take_while(|run| gap_after.is_none_or(|last| run.from.revision <= last));
+        let runs = before_gap.filter(|run| run.may_contain(keys)).cloned().collect();
+        Ok(Coverage { runs, gap_after })
+    }
+
+    /// Drops the runs on disk, because one of them can't be read. Later requests build them again.
+    fn on_unreadable(self) -> HistoryReadError {
+        self.history.index.lock().runs.retain(|run| run.is_resident());
+        if let Some(store) = &self.history.store {
+            store.clear_index();
+        }
+        HistoryReadError::Failed
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,101 @@
+//! Reads the values to which the index refers. A few values are read without their whole page.
+
+use bytes::Bytes;
+
+use super::entry::{ValueLocation, checksum};
+use crate::history::{History, HistoryEntry, HistoryReadError, PAGE_BYTES, Page, PageHeader, SeekTarget};
+
+/// After this many values of one page, the whole page is read.
+const MAX_PARTS_PER_PAGE: usize = 8;
+/// The fixed cost of one read, expressed as bytes.
+const READ_COST_BYTES: u64 = 4 << 10;
+/// The number of pages that are kept for later requests.
+const CACHED_PAGES: usize = 4;
+
+/// Reads values for one request. It is quickest if their locations are in order.
+#[derive(Debug)]
+pub struct ValueReader<'a> {
+    history: &'a History,
+    /// The last page that was read whole.
+    page: Option<Page>,
+    /// The last page of which single values were read, and their number.
+    parts: Option<(PageHeader, usize)>,
+    /// The cost of all reads so far.
+    pub(super) read_bytes: u64,
+}
+
+fn contains(page: &PageHeader, location: ValueLocation) -> bool {
+    (page.from.spot..page.to.spot).contains(&location.at)
+}
+
+/// The offset is only a hint, since a backfill may have replaced the page with one of a peer.
+fn value_in(page: &Page, location: ValueLocation) -> Option<Bytes> {
+    if location.checksum != 0
+        && let Some(value) = page.body.get(location.offset..location.offset + location.bytes)
+        && checksum(value) == location.checksum
+    {
+        return Some(page.body.slice_ref(value));
+    }
+
+    let (_, entry) = page.entries().find(|(at, _)| at.spot == location.at)?;
+    let HistoryEntry::Change(change) = entry else { return None };
+    let record = if location.is_old { change.before } else { change.after };
+    Some(page.body.slice_ref(record?.value))
+}
+
+impl<'a> ValueReader<'a> {
+    pub(super) fn new(history: &'a History) -> ValueReader<'a> {
+        ValueReader { history, page: None, parts: None, read_bytes: 0 }
+    }
+
+    /// Returns a value. It may share the memory of a whole page, so copy it to keep it.
+    pub fn read(&mut self, location: ValueLocation) -> Result<Bytes, HistoryReadError> {
+        if location.bytes == 0 {
+            return Ok(Bytes::new());
+        }
+
+        let last = self.page.take().filter(|page| contains(&page.head, location));
+        let page = if let Some(page) = last.or_else(|| self.page_in_memory(location)) {
+            page
+        } else if let Some(value) = self.read_part(location) {
+            return Ok(value);
+        } else {
+            self.read_page(location)?
+        };
+        value_in(self.page.insert(page), location).ok_or(HistoryReadError::Failed)
+    }
+
+    fn page_in_memory(&self, location: ValueLocation) -> Option<Page> {
+        if location.at >= self.history.first_in_memory().spot {
+            return self.history.stored_page(SeekTarget::At(location.at)).ok();
+        }
+        self.history.index.lock().cached_pages.iter().find(|page| contains(&page.head, location)).cloned()
+    }
+
+    /// `None` if the whole page should be read. That read also reports errors and corruption.
+    fn read_part(&mut self, location: ValueLocation) -> Option<Bytes> {
+        let count = self.parts.filter(|(page, _)| contains(page, location)).map_or(0, |(_, count)| count);
+        if location.checksum == 0 || count == MAX_PARTS_PER_PAGE {
+            return None;
+        }
+
+        let range = location.offset..location.offset + location.bytes;
+        let (page, value) = self.history.store.as_ref()?.find_part(location.at, range)?;
+        self.parts = Some((page, count + 1));
+        self.read_bytes += READ_COST_BYTES + value.len() as u64;
+        (checksum(&value) == location.checksum).then_some(value)
+    }
+
+    fn read_page(&mut self, location: ValueLocation) -> Result<Page, HistoryReadError> {
+        let page = self.history.stored_page(SeekTarget::At(location.at))?;
+        self.read_bytes += page.head.bytes;
+
+        // A page with a large value would take too much memory.
+        if page.head.bytes <= 2 * PAGE_BYTES.get() {
+            let cached = &mut self.history.index.lock().cached_pages;
+            cached.truncate(CACHED_PAGES - 1);
+            cached.push_front(page.clone());
+        }
+        Ok(page)
+    }
+}
