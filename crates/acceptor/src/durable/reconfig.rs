@@ -39,6 +39,15 @@ impl Head {
         if is_outside(&self.rosters) && rosters.now.announces(self.acceptor) {
             self.joined = rosters.now.number;
         }
+        // So does one that votes for its own admission, however many rosters it has missed.
+        let is_proposed = rosters
+            .heir
+            .as_ref()
+            .zip(self.formation.disk())
+            .is_some_and(|((_, next), disk)| next.is_member((self.acceptor, disk)));
+        if is_outside(rosters) && is_proposed {
+            self.joined = rosters.now.number;
+        }
         self.rosters = rosters.clone();
         self.positions.retain_members(rosters);
     }

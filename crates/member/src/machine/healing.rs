@@ -83,20 +83,24 @@ impl Healing {
             Some(HaltCause::Damaged) => Step::SetAside(Label::Corrupt, listed),
             // A new disk that waits through several other changes considers itself removed (M10).
             Some(_) if is_begun => Step::SetAside(Label::Unused, listed),
+            // The cluster may have admitted that disk after it had stopped.
+            Some(_) if finding.replaces.is_some() => {
+                self.after_delay(now, listed, Step::SetAside(Label::Unused, listed))
+            }
             Some(_) => Step::GiveUp("the cluster has removed this disk".into()),
             None if is_begun => Step::Replace,
             None if finding.disk == OwnDisk::Empty && finding.corrupt == Some(listed) => Step::Replace,
             // If it has joined, the disk that it was meant to replace is gone from the roster. The
             // one that is there doesn't answer either, and gets the same time to return.
-            None => self.after_delay(now, listed),
+            None => self.after_delay(now, listed, Step::Replace),
         }
     }
 
-    fn after_delay(&mut self, now: Duration, listed: DiskId) -> Step {
+    fn after_delay(&mut self, now: Duration, listed: DiskId, step: Step) -> Step {
         self.missing.take_if(|(disk, _)| *disk != listed);
         let (_, since) = *self.missing.get_or_insert((listed, now));
 
         let left = self.delay.saturating_sub(now - since);
-        if left.is_zero() { Step::Replace } else { Step::Wait(Wait::HealDelay(left)) }
+        if left.is_zero() { step } else { Step::Wait(Wait::HealDelay(left)) }
     }
 }

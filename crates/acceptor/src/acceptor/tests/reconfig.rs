@@ -132,6 +132,20 @@ fn m10_a_removed_disk_ends_itself_and_one_that_is_to_join_does_not() {
 }
 
 #[test]
+fn m10_a_new_disk_that_votes_for_its_admission_keeps_running_however_many_rosters_it_has_missed() {
+    for (proposed, ends) in [(DISK.0, false), (13, true)] {
+        let mut joins = World::empty();
+        let without = |number| Rosters::formed(roster(number, &[(1, 12), (3, 33)]));
+        let cluster = first().cluster(5, &Limits::default());
+        joins.form(FormStep::Join { disk: DISK, cluster, rosters: without(3).into() });
+
+        let next = Some((ballot(5, 1), roster(7, &[(1, proposed), (3, 33)]).into()));
+        let request = ToAcceptor::Rosters(Box::new(Rosters { heir: next, ..without(6) }));
+        assert_eq!(joins.batch([(P1, request)]).halt.is_some(), ends, "M10: disk {proposed} is proposed");
+    }
+}
+
+#[test]
 fn m10_an_announced_acceptor_waits_through_any_rosters() {
     let mut joins = World::empty();
     let rosters = Rosters::formed(roster(3, &[(3, 33)])).into();
