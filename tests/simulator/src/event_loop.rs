@@ -345,7 +345,14 @@ impl<T: Tracer> World<T> {
         node.longest_trip_ms = node.longest_trip_ms.max(process.network.round_trips().quorum_ms);
         node.longest_disk_delay_ms =
             node.longest_disk_delay_ms.max(process.network.disk_delay().as_millis() as u64);
-        process.commands().try_for_each(|order| self.obey(index, order, at))?;
+        for order in Vec::from_iter(process.commands()) {
+            if let synod_process::HostCommand::Open { node, .. } = order
+                && !matches!(node, NodeId::Client(_))
+            {
+                process.role.allow_quiescence(node, self.plan.allows_quiescence());
+            }
+            self.obey(index, order, at)?;
+        }
         for (to, control) in process.controls().unwrap_or_default() {
             self.send_control(id, to, control);
         }

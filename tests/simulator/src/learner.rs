@@ -98,6 +98,9 @@ impl Role for Learner {
         on_transfer(peer: NodeId, is_under_way: bool);
         end_of_batch();
     }
+    fn allow_quiescence(&mut self, peer: NodeId, is_allowed: bool) {
+        self.stored.role().allow_quiescence(peer, is_allowed);
+    }
     fn on_times(&mut self, times: Timeouts) {
         self.stored.role().on_times(times);
     }

@@ -286,6 +286,12 @@ impl Plan {
         self.seed.is_multiple_of(20) && self.lasting.is_none() && !self.faults.is_empty()
     }
 
+    /// Whether roles repeat unchanged messages seldom. The other runs model connections to older
+    /// releases. They include the first seeds, on which most planted bugs rely.
+    pub(crate) fn allows_quiescence(&self) -> bool {
+        self.seed > 300 && (1..=4).contains(&(self.seed % 7))
+    }
+
     /// The disks that turn slow for good, in words, if there are any.
     pub fn slow_disks(&self) -> Option<String> {
         self.hosts.slow_disks.as_ref().map(SlowDisks::to_string)
