@@ -90,7 +90,7 @@ impl<R: Role, P: Persist<R::Record, Error = Infallible>> Running<R, P> {
 
 /// Any process but a client.
 pub(crate) enum Actor {
-    Acceptor(Running<Acceptor, Disk>),
+    Acceptor(Box<Running<Acceptor, Disk>>),
     Proposer(Box<Running<Proposer, NothingToPersist>>),
     Learner(Box<Running<Learner, NothingToPersist>>),
     Coordinator(Running<Coordinator, Disk>),
@@ -113,7 +113,7 @@ macro_rules! each {
 impl Actor {
     pub(crate) fn acceptor(role: Acceptor, disk: Disk, cluster: ClusterId) -> (Actor, Sent) {
         let (running, sent) = Running::start(role, disk, cluster);
-        (Actor::Acceptor(running), sent)
+        (Actor::Acceptor(Box::new(running)), sent)
     }
 
     pub(crate) fn proposer(role: Proposer, cluster: ClusterId) -> (Actor, Sent) {
