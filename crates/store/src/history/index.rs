@@ -45,6 +45,9 @@ const REVISION_SLICE_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=6_000);
 const EAGER_CHANGES_PER_S: u64 = 20_000;
 /// The number of changes by which a burst may exceed that rate.
 const EAGER_BURST_CHANGES: Cap<u64> = Cap::size(100_000, 0..=30);
+/// More small writes than this per slot show that the cluster is saturated, however slow its
+/// machines are. Such writes are so cheap that the index would add much to their cost.
+const SATURATED_BATCH: u64 = 16;
 /// Checksumming this many bytes of values costs as much as indexing one change.
 const BYTES_PER_CHANGE: u64 = 4 << 10;
 
@@ -80,11 +83,17 @@ impl Pacer {
         self.time_us = page.to.time_us;
         self.level = self.level.saturating_sub(elapsed_us.saturating_mul(EAGER_CHANGES_PER_S) / 1_000_000);
 
-        // Two thresholds keep the gaps few, since runs can't be merged across a gap.
         let burst = EAGER_BURST_CHANGES.get();
+        let revisions = page.to.revision.0.saturating_sub(page.from.revision.0);
+        let slots = page.to.spot.0.0 - page.from.spot.0.0 + 1;
+        if revisions > SATURATED_BATCH * slots.max(4) {
+            self.level = burst + 1;
+        }
+
+        // Two thresholds keep the gaps few, since runs can't be merged across a gap.
         self.is_paused = self.level > if self.is_paused { burst / 2 } else { burst };
         if self.is_paused {
-            self.charge(page, page.to.revision.0.saturating_sub(page.from.revision.0));
+            self.charge(page, revisions);
             self.level = self.level.min(burst);
         }
         !self.is_paused

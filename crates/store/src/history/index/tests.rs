@@ -126,7 +126,7 @@ impl HistoryStore for RunSink {
 }
 
 /// A history of 400,000 changes, which are this many microseconds apart.
-fn history_at_intervals(interval_us: u64) -> History {
+fn history_at_intervals(interval_us: u64, per_slot: u64) -> History {
     let mut history = Model::with_revisions(0).history;
     history.attach_store(Arc::new(RunSink), Default::default());
     for revision in (1..=400_000).map(Revision) {
@@ -139,14 +139,16 @@ fn history_at_intervals(interval_us: u64) -> History {
             after: None,
             leases: [None; 2],
         }));
-        history.end_slot();
+        if revision.0.is_multiple_of(per_slot) {
+            history.end_slot();
+        }
     }
     history
 }
 
 #[test]
 fn i14_the_index_keeps_within_its_memory() {
-    let history = history_at_intervals(100);
+    let history = history_at_intervals(100, 8);
     assert!(history.index().covers(Revision::ZERO));
 
     let state = history.index.lock();
@@ -156,9 +158,10 @@ fn i14_the_index_keeps_within_its_memory() {
 
 #[test]
 fn a_flood_of_writes_pays_only_for_the_index_of_its_beginning() {
-    let history = history_at_intervals(5);
+    let history = history_at_intervals(5, 1);
     let indexed: u64 = history.index.lock().runs.iter().map(|run| run.changes).sum();
     assert!((100_000..120_000).contains(&indexed), "{indexed} changes are indexed");
+    assert!(history_at_intervals(100, 64).index.lock().runs.is_empty(), "large batches show saturation");
 }
 
 #[test]
