@@ -5,7 +5,7 @@ use synod_protocol::command::{BatchBuilder, BatchHeader, BatchVersion, Call, Com
 use synod_protocol::message::{KeyRange, WatchCursor};
 use synod_protocol::metamorphic::SmallCaps;
 use synod_protocol::txn::{Action, Txn};
-use synod_store::history::UndoScans;
+use synod_store::history::{HistoryStore, UndoScans};
 use synod_store::{ApplyObserver, MemoryStorage, StateMachine, TxnResults};
 
 use super::*;
@@ -304,4 +304,17 @@ fn each_old_value_of_a_large_transaction_is_read_once() {
     let undo = |number| pair.check_list(&KeyRange::one(key(number)), Revision(120), 1 << 20).unwrap();
     let bytes = bytes_read(|| (0..120).for_each(undo));
     assert!((5_000_000..7_000_000).contains(&bytes), "{bytes} bytes were read for 6 MB of values");
+}
+
+#[test]
+fn d18_a_watch_catches_up_while_the_index_cannot_be_written() {
+    let mut pair = Pair::new("backlogged-index");
+    (0..300).for_each(|round| pair.txn([Action::put(key(round % 10), vec![1; 10_000])]));
+    pair.settle();
+    pair.learner.restart();
+
+    // As on a full disk, the writer never takes this run.
+    pair.learner.files.put_index(vec![0; 64 << 20].into(), (Slot(u64::MAX), 0));
+    assert!(pair.learner.files.is_index_backlogged());
+    assert_eq!(pair.check_watch(&KeyRange::range(key(3), key(6)), Revision(5), 1 << 20, 7), Ok(()));
 }

@@ -27,7 +27,10 @@ impl IndexReader<'_> {
         visit: &mut Visitor<'_>,
     ) -> Result<Revision, HistoryReadError> {
         let history = self.history;
-        if self.is_recent(after.revision) {
+
+        // On a full disk the index can't grow, but a scan still gets on.
+        let is_backlogged = history.store.as_ref().is_some_and(|store| store.is_index_backlogged());
+        if self.is_recent(after.revision) || is_backlogged && !self.covers(after.revision) {
             return history.changes_of(&mut keys.clone(), after, max_bytes, &mut |time_us, change, _| {
                 visit(time_us, change)
             });
