@@ -345,8 +345,8 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
 }
 
 /// The consistency with which a transaction is served by reads, if it has only ranges. As in etcd,
-/// it is serializable if all of them are. Otherwise the log is quicker, unless there are few ranges
-/// and one of them wants only a part of its keys or values.
+/// it is serializable if all of them are. Otherwise the log is quicker, unless a range wants only a
+/// part of its keys or values.
 fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
     let (mut is_serializable, mut is_partial) = (None, false);
     for range in ranges(request) {
@@ -354,12 +354,7 @@ fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
         is_serializable = Some(range.serializable && is_serializable != Some(false));
         is_partial |= !range.range_end.is_empty() && (range.count_only || range.keys_only || range.limit > 0);
     }
-    let are_few = request.success.len().max(request.failure.len()) <= MAX_CONCURRENT_READS;
-    if is_serializable? {
-        Some(Consistency::Stale)
-    } else {
-        (is_partial && are_few).then_some(Consistency::Linearizable)
-    }
+    if is_serializable? { Some(Consistency::Stale) } else { is_partial.then_some(Consistency::Linearizable) }
 }
 
 /// All operations, including those of nested transactions, in the order in which they are planned.
