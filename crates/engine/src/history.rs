@@ -463,6 +463,11 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         self.index_files.unwritten_bytes() > self.max_pending_bytes / 2
     }
 
+    fn is_index_stuck(&self) -> bool {
+        self.is_index_backlogged()
+            && (self.index_files.is_failing() || lock(&self.file_set).backpressure.is_disk_full())
+    }
+
     fn clear_index(&self) {
         self.index_files.clear();
     }

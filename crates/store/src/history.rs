@@ -156,6 +156,12 @@ pub trait HistoryStore: Debug + Send + Sync {
         false
     }
 
+    /// Whether that backlog will last, because the disk refuses writes.
+    #[doc(hidden)]
+    fn is_index_stuck(&self) -> bool {
+        false
+    }
+
     /// Forgets all runs.
     #[doc(hidden)]
     fn clear_index(&self) {}

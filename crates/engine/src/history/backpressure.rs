@@ -48,6 +48,10 @@ impl Backpressure {
         self.is_disk_full = is_disk_full;
     }
 
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.is_disk_full
+    }
+
     /// A pending page was dropped. Returns whether it is the first since the last write.
     pub(super) fn on_dropped(&mut self) -> bool {
         !std::mem::replace(&mut self.is_dropping, true)

@@ -49,6 +49,10 @@ impl IndexFiles {
         lock(&self.0).ends.values_mut().for_each(|end| *end = EntryOffset::default());
     }
 
+    pub(super) fn is_failing(&self) -> bool {
+        lock(&self.0).is_failing
+    }
+
     pub(super) fn unwritten_bytes(&self) -> u64 {
         lock(&self.0).unwritten.values().map(|run| run.len() as u64).sum()
     }
@@ -68,7 +72,7 @@ impl IndexFiles {
         let written = self.remove_before(disk, first).and_then(|()| self.write_new(disk));
         let was_failing = std::mem::replace(&mut lock(&self.0).is_failing, written.is_err());
         if !was_failing && let Err(error) = written {
-            warn!(%error, "can't write the index of its history; reads at old revisions may have to wait until it can");
+            warn!(%error, "can't write the index of its history; reads at old revisions may be slow until it can");
         }
     }
 

@@ -64,7 +64,7 @@ impl HistoryThread {
                 && let Some(written) = written.upgrade()
             {
                 if let Err(error) = written.write(now_s()) {
-                    warn!(%error, "can't write its history: keeps the latest changes in memory, and tries again. Until it succeeds, reads at old revisions may be refused as busy");
+                    warn!(%error, "can't write its history: keeps the latest changes in memory, and tries again");
                     while Arc::strong_count(&written) > 1 && written.write(now_s()).is_err() {
                         std::thread::sleep(RETRY_PAUSE);
                     }

@@ -70,7 +70,10 @@ impl IndexReader<'_> {
             return Ok(Some(ChangedKeys::default()));
         }
         history.check_no_pending_deletes(keys, revision)?;
-        if self.is_within_pages(revision, SCANNED_PAGES.get()) {
+
+        // On a full disk the index can't grow, but retention keeps the history short.
+        let is_stuck = history.store.as_ref().is_some_and(|store| store.is_index_stuck());
+        if self.is_within_pages(revision, SCANNED_PAGES.get()) || is_stuck && !self.covers(revision) {
             return self.undo_scanned(request, SeekTarget::After(revision), ChangedKeys::default()).map(Some);
         }
 
@@ -147,7 +150,7 @@ impl IndexReader<'_> {
         Ok(ChangedKeys { records: records.into_iter().collect(), next })
     }
 
-    /// Adds the keys that have first changed from `start` on. Those changes are in memory.
+    /// Adds the keys that have first changed from `start` on, without the index.
     fn undo_scanned(
         self,
         UndoRequest { keys, revision, want, max_bytes, .. }: UndoRequest<'_>,

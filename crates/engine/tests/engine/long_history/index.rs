@@ -307,7 +307,7 @@ fn each_old_value_of_a_large_transaction_is_read_once() {
 }
 
 #[test]
-fn d18_a_watch_catches_up_while_the_index_cannot_be_written() {
+fn d14_d18_lists_and_watches_are_served_while_the_index_cannot_be_written() {
     let mut pair = Pair::new("backlogged-index");
     (0..300).for_each(|round| pair.txn([Action::put(key(round % 10), vec![1; 10_000])]));
     pair.settle();
@@ -317,4 +317,11 @@ fn d18_a_watch_catches_up_while_the_index_cannot_be_written() {
     pair.learner.files.put_index(vec![0; 64 << 20].into(), (Slot(u64::MAX), 0));
     assert!(pair.learner.files.is_index_backlogged());
     assert_eq!(pair.check_watch(&KeyRange::range(key(3), key(6)), Revision(5), 1 << 20, 7), Ok(()));
+
+    // A list waits for a writer that is only slow, but not for one that fails.
+    let list = || pair.check_list(&KeyRange::all(), Revision(5), 1 << 20);
+    assert_eq!(list(), Err(HistoryReadError::Failed));
+    fs::create_dir(pair.learner.disk.0.0.join("index-1")).unwrap();
+    pair.learner.files.write(1).unwrap();
+    assert_eq!(list(), Ok(()));
 }
