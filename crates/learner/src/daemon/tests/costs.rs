@@ -238,9 +238,9 @@ fn ten_times_the_unrelated_data_does_not_multiply_the_work_of_any_request() {
     for [small, large] in [[1, 10].map(in_memory), [1, 10].map(on_disk)] {
         assert!(large.iter().any(|(_, [records, bytes])| *records > 0 && *bytes > 5_000));
         for ((name, small), (_, large)) in small.iter().zip(large) {
-            // A block of a table may or may not be cached.
+            // A count may or may not scan its ten keys, and a block may or may not be cached.
             assert!(
-                large[0] <= small[0] && large[1] < 2 * small[1] + 50_000,
+                large[0] <= small[0] + 10 && large[1] < 2 * small[1] + 50_000,
                 "{small:?} -> {large:?}: {name}"
             );
         }
