@@ -61,6 +61,21 @@ fn a_batched_catch_up_reads_each_page_of_the_history_once() {
 }
 
 #[test]
+fn a_batched_catch_up_decodes_each_recent_change_once() {
+    let mut driver = Driver::new();
+    let session = driver.open(1);
+    put_next(&mut driver, session, 1, "a");
+
+    let received = ask(&mut driver, (1..=20).map(|id| watch(id, KeyRange::all(), cursor(0))));
+    let mut copies = Vec::from_iter(received.iter().map(|(_, result)| match result {
+        QueryResult::Changes { events, .. } => events[0].key.as_ptr(),
+        other => panic!("{other:?}"),
+    }));
+    copies.dedup();
+    assert_eq!((received.len(), copies.len()), (20, 1), "the watches share one scan");
+}
+
+#[test]
 fn d18_each_watch_of_a_batched_catch_up_gets_its_changes_once_from_any_cursor() {
     for seed in 0..30 {
         let mut random = Random::new(seed);

@@ -106,6 +106,25 @@ fn d14_the_index_shows_each_revision_as_it_was_while_writes_go_on() {
     assert!(model.history.index.lock().runs.len() < 40, "the runs of 190 pages are merged");
 }
 
+#[test]
+fn d14_a_read_waits_until_the_index_has_reached_a_late_change() {
+    let mut model = Model::with_revisions(1_000);
+    let late =
+        Change { revision: Revision(1_000), key: b"late", before: None, after: None, leases: [None; 2] };
+    model.history.append(HistoryEntry::Change(late));
+    model.history.close_page(0);
+
+    let request = UndoRequest {
+        keys: &KeyRange::all(),
+        revision: Revision::ZERO,
+        want: QueryKind::Keys,
+        limit: u64::MAX,
+        max_bytes: SLICE_BYTES,
+    };
+    let changed = (0..100).find_map(|_| model.history.index().undo(request).unwrap()).unwrap();
+    assert!(changed.records.contains_key(late.key), "D14: a change behind a gap is missing");
+}
+
 /// Takes runs, but no pages.
 #[derive(Debug)]
 struct RunSink;
