@@ -107,11 +107,11 @@ pub fn add_metrics(page: &mut MetricsPage) {
     let suppressed =
         SlowLog::get().map_or(0, |log| log.limit.lock().unwrap_or_else(PoisonError::into_inner).suppressed);
     page.counter(
-        "synod_slow_requests_suppressed_total",
+        "process_slow_requests_suppressed_total",
         "Slow requests that the rate limit kept out of the log",
     )
     .value(suppressed as f64);
-    page.counter("synod_log_lines_dropped_total", "Lines dropped because the log was blocked or too slow")
+    page.counter("process_log_lines_dropped_total", "Lines dropped because the log was blocked or too slow")
         .value(log::stderr_queue().map_or(0, LineQueue::dropped) as f64);
 }
 
