@@ -5,8 +5,14 @@ use bytes::Bytes;
 use prost::Message;
 use synod_client::KeyRange;
 pub(super) use synod_gateway::api::etcdserverpb::request_op::Request as Op;
-use synod_gateway::api::etcdserverpb::*;
-use synod_gateway::api::v3lockpb::*;
+use synod_gateway::api::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleAddResponse, AuthUserAddRequest, AuthUserAddResponse, CompactionRequest,
+    CompactionResponse, DefragmentRequest, DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    TxnResponse, WatchCreateRequest,
+};
+use synod_gateway::api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use synod_gateway::etcd_client::EtcdClient;
 
 /// A request with one response.

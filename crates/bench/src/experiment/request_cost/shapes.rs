@@ -8,7 +8,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use synod_gateway::api::authpb::UserAddOptions;
 use synod_gateway::api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
-use synod_gateway::api::etcdserverpb::*;
+use synod_gateway::api::etcdserverpb::{
+    AuthRoleAddRequest, AuthUserAddRequest, CompactionRequest, Compare, DefragmentRequest,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
+    RangeRequest, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse, compare,
+};
 use synod_gateway::api::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Streaming;
 
