@@ -193,8 +193,11 @@ impl<'a> Replay<'a> {
         };
 
         let operations = plan.branch(succeeded);
-        let mut steps = self.read_leading_ranges(operations).await?;
-        let mut pending = Vec::from_iter(operations[steps.len()..].iter().rev());
+        let is_read =
+            |operation: &&Operation| matches!(operation, Operation::Range(..) | Operation::Historical(_));
+        let (leading, rest) = operations.split_at(operations.iter().take_while(is_read).count());
+        let mut steps = self.read_leading_ranges(leading).await?;
+        let mut pending = Vec::from_iter(rest.iter().rev());
         let whole = RangeRequest::default();
         while let Some(operation) = pending.pop() {
             match operation {
@@ -239,7 +242,7 @@ impl<'a> Replay<'a> {
     /// Reads the ranges that precede all other operations. No write affects them, so they can be
     /// read concurrently.
     async fn read_leading_ranges(&mut self, operations: &[Operation]) -> Result<Vec<Executed>, EtcdError> {
-        let ranges = Vec::from_iter(operations.iter().map_while(|operation| match operation {
+        let ranges = Vec::from_iter(operations.iter().filter_map(|operation| match operation {
             Operation::Range(range, _) => Some(self.pinned(range.clone())),
             _ => None,
         }));
