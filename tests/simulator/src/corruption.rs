@@ -93,7 +93,8 @@ impl<T: Tracer> World<T> {
         }
 
         // From here on, audits and restarts must be able to read the journal again.
-        if self.nodes[index].is_rotten && votes.unrepaired(role).is_empty() {
+        if self.nodes[index].is_rotten && !self.nodes[index].has_old_disk && votes.unrepaired(role).is_empty()
+        {
             self.nodes[index].is_rotten = false;
             self.coverage.note_repair(Repair::Completed);
             self.story.note(self.now, || format!("the journal of {id} is intact again"));

@@ -127,7 +127,9 @@ impl<T: Tracer> World<T> {
             persisted.map_err(|error| Violation { rule: "disk", what: error.to_string() })?;
         }
         self.ledger.on_recovered(id, &durable, &mut self.coverage)?;
-        if std::mem::take(&mut self.nodes[index].is_rotten) {
+        // A start with the replaced disk says nothing about the corruption of the new one.
+        let is_other_disk = self.nodes[index].has_old_disk && self.plan.corrupts_journals();
+        if !is_other_disk && std::mem::take(&mut self.nodes[index].is_rotten) {
             self.see(Happening::RotHarmless);
         }
         let mut role = Acceptor::new(config, durable);

@@ -36,8 +36,8 @@ pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
     }
     let random = &mut Random::new(world.plan.seed, stream::SLOW_CHECKS);
 
-    // Connections come back, and priorities have their effect.
-    world.run(world.now + call_us(world), |_| false)?;
+    // Connections come back, priorities have their effect, and crashed clients lose their sessions.
+    world.run(world.now + call_us(world) + world.sessions_us(), |_| false)?;
     world.await_preferred_leader()?;
     serve(world, &clients(world), 3 * world.timeout_us())?;
 
