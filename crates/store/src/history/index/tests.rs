@@ -115,7 +115,7 @@ fn d14_a_read_waits_until_the_index_has_reached_a_late_change() {
     model.history.close_page(0);
 
     let request = UndoRequest {
-        keys: &KeyRange::all(),
+        keys: &KeyRange::prefix("late"),
         revision: Revision::ZERO,
         want: QueryKind::Keys,
         limit: u64::MAX,
