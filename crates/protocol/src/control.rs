@@ -198,6 +198,9 @@ pub enum Control {
     /// turn, so the client should neither resend them nor fail over.
     #[doc(hidden)]
     Queued(Vec<u64>),
+    /// A client reports a slow write to its learner, for the slow request log.
+    #[doc(hidden)]
+    SlowWrite(Box<crate::request_log::SlowWrite>),
 }
 
 /// How far a learner is with giving back disk space.
@@ -284,6 +287,7 @@ impl Control {
             Control::AskVersions
             | Control::OldValues(_)
             | Control::Select(..)
+            | Control::SlowWrite(_)
             | Control::Versions(_)
             | Control::AskDivergence
             | Control::Divergence(_)
@@ -321,6 +325,7 @@ impl Control {
                 | Control::SerializableReads
                 | Control::OldValues(_)
                 | Control::Select(..)
+                | Control::SlowWrite(_)
         )
     }
 }

@@ -54,6 +54,19 @@ pub struct HealthReport {
     /// 0.1.5 don't count them.
     #[doc(hidden)]
     pub expired_leases: Option<u64>,
+    /// Where it runs. Releases before 0.1.5 don't report it.
+    #[doc(hidden)]
+    pub domain: FailureDomain,
+}
+
+/// Opaque ids that are equal for roles that fail together. An id is absent if it is unknown.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FailureDomain {
+    /// The role's process.
+    pub process: Option<u128>,
+    /// The role's machine or container.
+    pub host: Option<u128>,
 }
 
 /// The file system that holds a role's data.

@@ -80,7 +80,7 @@ pub use halt::{Halt, HaltCause};
 pub use handover::Handicap;
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 #[doc(hidden)]
-pub use health::{DiskReport, FileReport, MemoryReport, RoleProblem, Trouble, TroubleKind};
+pub use health::{DiskReport, FailureDomain, FileReport, MemoryReport, RoleProblem, Trouble, TroubleKind};
 pub use health::{HealthReport, Symptom};
 #[doc(hidden)]
 pub use identity::{

@@ -1,7 +1,16 @@
-//! What the slow request log and the audit log share: their targets, and how they show keys.
+//! What the slow request log and the audit log share: their targets, and how they show writes
+//! and keys.
 
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec;
+use crate::command::Operation;
 use crate::keys::KeyRange;
 use crate::printable::is_unprintable;
+use crate::txn::{Action, FlatTxn};
 
 /// The `tracing` target of the audit log.
 pub const AUDIT_TARGET: &str = "audit";
@@ -10,6 +19,85 @@ pub const SLOW_TARGET: &str = "slow_request";
 
 /// Keys and names are shortened to this length.
 const MAX_BYTES: usize = 256;
+
+/// Clients report the writes that take at least this long.
+pub const REPORTED_AFTER: Duration = Duration::from_millis(100);
+
+/// What the slow request log shows of a native write.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SlowWrite {
+    /// Its operation.
+    pub kind: WriteKind,
+    /// Its key, or the keys of a transaction's first step. They aren't escaped.
+    pub keys: Option<KeyRange>,
+    /// How long its client has waited.
+    pub duration_ms: u64,
+}
+
+/// The operation of a [`SlowWrite`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum WriteKind {
+    Put,
+    Delete,
+    Txn,
+    Grant,
+    Renew,
+    Revoke,
+    Compact,
+    Admin,
+}
+
+impl WriteKind {
+    /// Its name in the log.
+    pub fn name(self) -> &'static str {
+        match self {
+            WriteKind::Put => "put",
+            WriteKind::Delete => "delete",
+            WriteKind::Txn => "txn",
+            WriteKind::Grant => "lease_grant",
+            WriteKind::Renew => "lease_renew",
+            WriteKind::Revoke => "lease_revoke",
+            WriteKind::Compact => "compact",
+            WriteKind::Admin => "admin",
+        }
+    }
+}
+
+impl SlowWrite {
+    /// Describes a write, without its duration. `None` if it only maintains a session.
+    pub fn of(operation: Operation<&[u8]>) -> Option<SlowWrite> {
+        let (kind, keys) = match operation {
+            Operation::KeepAlive | Operation::Close => return None,
+            Operation::Put { key, .. } => (WriteKind::Put, Some(KeyRange::one(shortened(key)))),
+            Operation::Delete { key } => (WriteKind::Delete, Some(KeyRange::one(shortened(key)))),
+            Operation::Txn { body } => (WriteKind::Txn, first_keys(body)),
+            Operation::Grant { .. } => (WriteKind::Grant, None),
+            Operation::Renew { .. } => (WriteKind::Renew, None),
+            Operation::Revoke { .. } => (WriteKind::Revoke, None),
+            Operation::Compact { .. } => (WriteKind::Compact, None),
+            _ => (WriteKind::Admin, None),
+        };
+        Some(SlowWrite { kind, keys, duration_ms: 0 })
+    }
+}
+
+/// The keys of a transaction's first step.
+fn first_keys(body: &[u8]) -> Option<KeyRange> {
+    let txn: FlatTxn<&[u8]> = codec::decode_borrowed(body)?;
+    txn.steps.iter().find_map(|step| match step {
+        Action::Put { key, .. } => Some(KeyRange::one(shortened(key))),
+        Action::Delete(keys) | Action::Read(keys) => Some(match keys.single() {
+            Some(key) => KeyRange::one(shortened(key)),
+            None => KeyRange { first: shortened(keys.first), end: keys.end.map(shortened) },
+        }),
+        Action::Txn => None,
+    })
+}
+
+/// Keeps one byte more than the log shows, so that [`loggable`] still marks the key as shortened.
+fn shortened(key: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&key[..key.len().min(MAX_BYTES + 1)])
+}
 
 /// A key or a range, escaped and shortened.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -180,6 +180,7 @@ fn controls() -> Vec<Control> {
                 unrepaired: vec!["r".into()],
             }),
             expired_leases: Some(7),
+            domain: crate::FailureDomain { process: Some(1), host: Some(2) },
         })),
         Control::Relay(
             p2,
@@ -240,6 +241,11 @@ fn controls() -> Vec<Control> {
         Control::OldValues(crate::selection::OldValues::Omitted),
         Control::Select(7, crate::selection::Selection::ALL.into()),
         Control::Queued(vec![7]),
+        Control::SlowWrite(Box::new(crate::request_log::SlowWrite {
+            kind: crate::request_log::WriteKind::Delete,
+            keys: None,
+            duration_ms: 7,
+        })),
     ]
 }
 
