@@ -13,6 +13,7 @@ mod connection;
 mod crowd;
 mod handle;
 mod hints;
+mod slow_writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,6 +42,7 @@ use crowd::DISCOVERY_INTERVAL;
 pub(crate) use handle::{DEFAULT_DEADLINE, DriverHandle, ReplyReceiver, WeakDriverHandle, lease_key};
 use handle::{ReplySender, Request, Shared};
 use hints::Hints;
+use slow_writes::SlowWrites;
 
 /// The most events that may wait for the driver.
 const MAX_QUEUED_EVENTS: Cap<usize> = Cap::size(1_024, 1..=4);
@@ -98,6 +100,7 @@ pub(crate) struct Driver {
     shared: Arc<Shared>,
     /// How many writes the driver has taken from `requests` so far.
     writes_received: u64,
+    slow_writes: SlowWrites,
     /// Where the receipts of writes go, by the session's numbers for them. Some have ended.
     receipts: BTreeMap<u64, oneshot::Sender<Receipt>>,
     /// Whether a watch was dropped since the last step.
@@ -146,6 +149,7 @@ impl Driver {
             requests,
             shared: Arc::clone(&shared),
             writes_received: 0,
+            slow_writes: SlowWrites::default(),
             receipts: BTreeMap::new(),
             has_dropped_watches: false,
             progress_requests: BTreeSet::new(),
@@ -209,6 +213,10 @@ impl Driver {
     fn on_request(&mut self, request: Request, now: Duration) {
         match request {
             Request::Write(reply_to, operation, deadline) => {
+                // A gateway times the requests of its callers itself.
+                if !self.is_gateway {
+                    self.slow_writes.on_write(self.session.next_write(), now);
+                }
                 self.writes_received += 1;
                 self.session.call(reply_to, operation, now + deadline);
             }
@@ -272,7 +280,10 @@ impl Driver {
                 self.session.set_refusal(None);
                 self.session.on_link_up(node, now);
             }
-            Event::Message(message) => self.session.on_message(node, message, now),
+            Event::Message(message) => {
+                self.slow_writes.find_overdue(&self.session, now);
+                self.session.on_message(node, message, now);
+            }
             Event::Receipt(receipt) => self.on_receipt(*receipt),
             Event::Queued(ids) => self.session.on_queued(node, &ids, now),
             Event::TryPeer => self.session.on_try_peer(node),
@@ -399,8 +410,12 @@ impl Driver {
         if !self.progress_requests.is_empty() {
             self.session.request_progress(&std::mem::take(&mut self.progress_requests));
         }
+        self.slow_writes.find_overdue(&self.session, now);
         loop {
             self.session.step(now);
+            if !self.slow_writes.is_empty() {
+                self.report_slow_writes(now);
+            }
             for effect in self.session.take_effects() {
                 match effect {
                     Effect::Dial(node) => self.dial(node),
@@ -416,6 +431,19 @@ impl Driver {
                 return self.shared.write_credit.grant(self.writes_received, self.session.write_credit());
             }
             broken.into_iter().for_each(|(node, why)| self.on_down(node, DownReason::Other(why), now));
+        }
+    }
+
+    #[cold]
+    fn report_slow_writes(&mut self, now: Duration) {
+        self.slow_writes.find_ended(&self.session, now);
+
+        let learner = self.session.attached_learner().and_then(|it| self.connections.get_mut(&it.into()));
+        let Some(Connection { outbox: Some(outbox), hints, .. }) = learner else { return };
+        for report in self.slow_writes.take_reports() {
+            if hints.is_supported() {
+                outbox.push_control(&Control::SlowWrite(report.into()));
+            }
         }
     }
 

@@ -201,6 +201,11 @@ impl<T> Session<T> {
         self.writes.next_id()
     }
 
+    /// The operation of the write with this number, unless that has ended.
+    pub(crate) fn open_write(&self, number: u64) -> Option<Operation<&[u8]>> {
+        self.writes.operation(number)
+    }
+
     /// Asks for the revision after which a watch of these keys starts. Writes that begin later are
     /// sent only once it is known, or the watch is cancelled.
     pub(crate) fn start_watch(&mut self, reply_to: T, keys: KeyRange) {

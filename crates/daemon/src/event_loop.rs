@@ -403,6 +403,7 @@ where
                         Control::AskVersions => self.chores.push(Chore::ReportVersions(peer, credit)),
                         Control::AskClientSettings => self.chores.push(Chore::ReportSettings(peer, credit)),
                         Control::AskHealth => self.chores.push(Chore::ReportHealth(peer, credit)),
+                        Control::SlowWrite(write) => self.slow_requests.on_report(now, peer.0, &write),
                         Control::Scrub => {
                             self.scrubber.iter_mut().for_each(Scrubber::request);
                             self.chores.push(Chore::ReportHealth(peer, credit));
@@ -573,6 +574,7 @@ where
                 report.troubles = self.examine(now)?.troubles();
                 report.claimed_by = self.examiner.claimed_by(now, &self.process.network);
                 report.disk_delay_ms = self.process.network.disk_delay().as_millis() as u64;
+                report.domain = crate::failure_domain::current();
                 report.memory = self.disk.memory();
                 report.expired_leases = self.process.role.expired_leases();
                 let own = self.process.network.node;

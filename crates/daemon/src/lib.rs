@@ -33,6 +33,7 @@ mod data_dir;
 mod embedded;
 mod event_loop;
 mod failure;
+mod failure_domain;
 mod file_check;
 mod flight_recorder;
 mod gate;

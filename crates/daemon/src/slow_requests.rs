@@ -2,7 +2,9 @@
 //! so the event loop shows this module the messages that pass in and out.
 //!
 //! A read is timed from its arrival to its reply, and a list from its first page to its last. A
-//! write goes directly to the leader, so it is timed from the leader's timestamp in its slot.
+//! write goes directly to the leader, so it is timed from the leader's timestamp in its slot. If it
+//! was slow before its proposal, or never committed, its client reports it.
+//!
 //! Watches aren't timed, and so neither are waits for a lock. Gateways time their own requests.
 
 use std::any::Any;
@@ -13,14 +15,14 @@ use std::time::Duration;
 use synod_console::request_log::{Finished, SlowLog};
 use synod_link::host;
 use synod_process::{ConnectionId, HostEvent};
-use synod_protocol::command::{BatchHeader, Command, Opened, Operation, Reply, commands};
+use synod_protocol::command::{BatchHeader, Command, Opened, Reply, commands};
 use synod_protocol::message::{
     HistoryReply, HistoryRequest, KeyValue, Message, QueryKind, QueryReply, QueryResult, RangeQuery,
     ToClient, ToLearner,
 };
-use synod_protocol::request_log::LoggedKeys;
+use synod_protocol::request_log::{LoggedKeys, REPORTED_AFTER, SlowWrite};
 use synod_protocol::transport::handshake::{Greeting, Hello};
-use synod_protocol::txn::{Action, FlatTxn, StepResult};
+use synod_protocol::txn::StepResult;
 use synod_protocol::{ClientId, Control, NodeId, Slot, Value, wire};
 
 /// A client's further concurrent gets and queries aren't timed, which bounds the memory (I14).
@@ -49,6 +51,9 @@ struct Client {
     result_bytes: BTreeMap<u64, u64>,
     /// The last slot for which it has got a reply. Cached replies to retries aren't logged again.
     replied: Slot,
+    /// How many writes are logged that the client will report too, and when the last one was.
+    expected_reports: usize,
+    logged_at: Duration,
 }
 
 struct Get {
@@ -104,6 +109,22 @@ impl SlowRequests {
             && self.0.get(&id).is_some_and(|client| client.user.is_empty())
         {
             self.0.remove(&id);
+        }
+    }
+
+    pub(crate) fn on_report(&mut self, now: Duration, from: NodeId, write: &SlowWrite) {
+        let Some(client) = self.client(from) else { return };
+        let duration = Duration::from_millis(write.duration_ms);
+
+        // Lines from before this write began belong to writes that the client didn't report.
+        if now.saturating_sub(client.logged_at) > duration {
+            client.expected_reports = 0;
+        }
+
+        if client.expected_reports > 0 {
+            client.expected_reports -= 1;
+        } else {
+            client.finish_write(write, 0, duration);
         }
     }
 
@@ -173,6 +194,8 @@ impl Client {
             queries: Vec::new(),
             result_bytes: BTreeMap::new(),
             replied: Slot::ZERO,
+            expected_reports: 0,
+            logged_at: now,
         }
     }
 
@@ -264,6 +287,7 @@ impl Client {
                     }
                 }
             }
+
             ToClient::Seen(QueryReply { id, sight, .. }) => self.on_result(now, *id, sight),
             ToClient::Recalled(
                 reply @ (HistoryReply::Key { .. }
@@ -276,6 +300,7 @@ impl Client {
                     self.finish_query(index, now);
                 }
             }
+
             ToClient::Done { sequence, steps, .. } if self.result_bytes.len() < MAX_GETS => {
                 for step in steps {
                     if let StepResult::Read(found) = step {
@@ -283,10 +308,12 @@ impl Client {
                     }
                 }
             }
+
             ToClient::Opened(Opened { session: Some(session), .. }) if session.slot > self.replied => {
                 self.replied = session.slot;
                 with_age(session.slot).inspect(|(_, age)| self.finish("open_session", None, 0, *age));
             }
+
             ToClient::Replies(replies) => {
                 for replies in replies.chunk_by(|one, next| one.slot == next.slot) {
                     let slot = replies[0].slot;
@@ -295,6 +322,7 @@ impl Client {
                         && self.log.is_slow(age)
                     {
                         self.finish_writes(replies, value, age);
+                        self.logged_at = now;
                     }
                     self.replied = self.replied.max(slot);
                 }
@@ -357,7 +385,7 @@ impl Client {
 
     /// Logs the commands of a slot to which these replies belong. Both are in the same order.
     #[cold]
-    fn finish_writes(&self, replies: &[Reply], value: &Value, duration: Duration) {
+    fn finish_writes(&mut self, replies: &[Reply], value: &Value, duration: Duration) {
         let mut rest = commands(value.bytes()).flatten().filter_map(Command::unsigned);
         for reply in replies {
             let operation = rest.find_map(|(_, command)| match command {
@@ -366,14 +394,19 @@ impl Client {
                 }
                 _ => None,
             });
-            if let Some(operation) = operation
-                && let Some(name) = name_of(operation)
-            {
-                let keys = if self.log.has_keys() { keys_of(operation) } else { None };
+
+            if let Some(write) = operation.and_then(SlowWrite::of) {
                 let bytes = self.result_bytes.get(&reply.sequence).copied().unwrap_or(0);
-                self.finish(name, keys.as_ref(), bytes, duration);
+                self.finish_write(&write, bytes, duration);
+                self.expected_reports += usize::from(duration >= REPORTED_AFTER);
             }
         }
+    }
+
+    fn finish_write(&self, write: &SlowWrite, response_bytes: u64, duration: Duration) {
+        let shown = if self.log.has_keys() { write.keys.as_ref() } else { None };
+        let keys = shown.map(|keys| LoggedKeys::range(keys.borrowed()));
+        self.finish(write.kind.name(), keys.as_ref(), response_bytes, duration);
     }
 
     #[inline]
@@ -399,35 +432,4 @@ impl Client {
 
 fn bytes_of(found: &[KeyValue]) -> u64 {
     found.iter().map(|found| (found.key.len() + found.record.value.len()) as u64).sum()
-}
-
-/// `None` for the commands that only maintain a session.
-fn name_of(operation: Operation<&[u8]>) -> Option<&'static str> {
-    Some(match operation {
-        Operation::KeepAlive | Operation::Close => return None,
-        Operation::Put { .. } => "put",
-        Operation::Delete { .. } => "delete",
-        Operation::Txn { .. } => "txn",
-        Operation::Grant { .. } => "lease_grant",
-        Operation::Renew { .. } => "lease_renew",
-        Operation::Revoke { .. } => "lease_revoke",
-        Operation::Compact { .. } => "compact",
-        _ => "admin",
-    })
-}
-
-/// The key of a write, or the keys of a transaction's first step.
-fn keys_of(operation: Operation<&[u8]>) -> Option<LoggedKeys> {
-    match operation {
-        Operation::Put { key, .. } | Operation::Delete { key } => Some(LoggedKeys::one(key)),
-        Operation::Txn { body } => {
-            let txn: FlatTxn<&[u8]> = wire::decode_command(body).ok()?;
-            txn.steps.iter().find_map(|step| match step {
-                Action::Put { key, .. } => Some(LoggedKeys::one(key)),
-                Action::Delete(keys) | Action::Read(keys) => Some(LoggedKeys::range(*keys)),
-                Action::Txn => None,
-            })
-        }
-        _ => None,
-    }
 }

@@ -21,6 +21,11 @@ impl Hints {
         Hints { is_supported: peer_protocol >= MIN_PROTOCOL, old_values: OldValues::Included }
     }
 
+    /// Whether the peer understands hints, and reports of slow writes.
+    pub(super) fn is_supported(&self) -> bool {
+        self.is_supported
+    }
+
     /// Returns the hint that must be sent before `message`, and counts it as sent.
     #[inline]
     pub(super) fn announce<T>(&mut self, message: &Message, session: &Session<T>) -> Option<Control> {

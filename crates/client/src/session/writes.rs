@@ -135,6 +135,10 @@ impl<T> Writes<T> {
         self.calls.contains(id)
     }
 
+    pub(super) fn operation(&self, id: CallId) -> Option<Operation<&[u8]>> {
+        self.calls.get(id).map(|call| call.operation.borrowed())
+    }
+
     /// Ends a paused write if it exceeds these limits.
     pub(super) fn refuse_if_too_long(&mut self, id: CallId, limits: &Limits, effects: &mut Effects<T>) {
         if let Some(Err(refusal)) = self.calls.get(id).map(|call| call.operation.borrowed().check(limits))

@@ -187,3 +187,36 @@ fn a_slow_list_has_one_line_for_all_its_pages_and_a_watch_has_none() {
     assert_eq!(fields(&log, "user operation client key range_end response_bytes"), expected);
     assert!(!log.contains("secret"), "{log}");
 }
+
+#[test]
+fn a_slow_write_has_one_line_whether_or_not_it_commits() {
+    let Some(scene) = &Scene::new("incident-writes", &[]) else { return };
+    let roles = tables((1, 1, 1), |node| if node.to_string() == "p1" { "@2" } else { "@1" }.into());
+    scene.write("c.toml", &format!("name = 'c'\n{}", roles.replacen("@1", "@0", 1)));
+    let start = |role: &str, flags: &str| {
+        let mut daemon = command(&format!("synod-{role}"));
+        daemon.args(format!("--cluster c.toml --id 1 {flags}").split_whitespace()).current_dir(&scene.folder);
+        Process::start(&mut daemon, scene.folder.join(format!("{role}.log")))
+    };
+    let _acceptor = start("acceptor", "--data-dir a");
+    let learner = start("learner", "--data-dir l --log-format json --set slow_request_keys=true");
+    until("the cluster", || scene.run("synod", "--cluster c.toml admin form").0);
+
+    until("a line for a put without a leader", || {
+        assert!(!scene.run("synod", "--cluster c.toml --deadline-ms 700 put lost secret").0);
+        fields(&learner.log(), "key operation").contains(&json!(["lost", "put"]))
+    });
+
+    let mut put = command("synod");
+    put.args("--cluster c.toml --deadline-ms 60s put late secret".split(' ')).current_dir(&scene.folder);
+    let mut waiting = put.spawn().unwrap();
+    assert!(!scene.run("synod", "--cluster c.toml --deadline-ms 3s delete lost").0);
+    let _proposer = start("proposer", "");
+    assert!(waiting.wait().unwrap().success());
+    until("a line for the late put", || learner.log().contains(r#""key":"late""#));
+    learner.terminate();
+
+    let log = scene.read("learner.log");
+    assert_eq!(log.matches(r#""key":"late""#).count(), 1, "{log}");
+    assert!(!log.contains("secret"), "{log}");
+}

@@ -1,0 +1,77 @@
+//! Reports slow writes to the attached learner, for its slow request log. A learner sees a write
+//! only once it is committed, so only the client knows that one has waited for a leader or failed.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use synod_protocol::request_log::{REPORTED_AFTER, SlowWrite};
+
+use crate::session::Session;
+
+/// Writes that begin within this time share one timestamp, so that quick writes cost almost nothing.
+const RESOLUTION: Duration = Duration::from_millis(10);
+/// Further concurrent slow writes aren't reported, which bounds the memory (I14).
+const MAX_WRITES: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct SlowWrites {
+    /// The numbers of the recent writes, with the time at which each group began.
+    recent: VecDeque<(Range<u64>, Duration)>,
+    overdue: Vec<Overdue>,
+    /// The reports that wait for a connection to a learner.
+    ended: Vec<SlowWrite>,
+}
+
+#[derive(Debug)]
+struct Overdue {
+    number: u64,
+    began: Duration,
+    report: SlowWrite,
+}
+
+impl SlowWrites {
+    #[inline]
+    pub(super) fn on_write(&mut self, number: u64, now: Duration) {
+        match self.recent.back_mut() {
+            Some((numbers, began)) if now < *began + RESOLUTION => numbers.end = number + 1,
+            _ => self.recent.push_back((number..number + 1, now)),
+        }
+    }
+
+    /// Describes the writes that have become slow. Call it before anything that can end a write,
+    /// because the session then forgets the operation.
+    #[inline]
+    pub(super) fn find_overdue<T>(&mut self, session: &Session<T>, now: Duration) {
+        while let Some((numbers, began)) = self.recent.front().filter(|it| it.1 + REPORTED_AFTER <= now) {
+            let room = MAX_WRITES - self.overdue.len() - self.ended.len();
+            let open = numbers.clone().filter_map(|number| {
+                let report = SlowWrite::of(session.open_write(number)?)?;
+                Some(Overdue { number, began: *began, report })
+            });
+            self.overdue.extend(open.take(room));
+            self.recent.pop_front();
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.overdue.is_empty() && self.ended.is_empty()
+    }
+
+    /// Completes the reports of the overdue writes that have ended.
+    pub(super) fn find_ended<T>(&mut self, session: &Session<T>, now: Duration) {
+        self.overdue.retain(|write| {
+            let is_open = session.open_write(write.number).is_some();
+            if !is_open {
+                let duration_ms = (now - write.began).as_millis() as u64;
+                self.ended.push(SlowWrite { duration_ms, ..write.report.clone() });
+            }
+            is_open
+        });
+    }
+
+    pub(super) fn take_reports(&mut self) -> Vec<SlowWrite> {
+        std::mem::take(&mut self.ended)
+    }
+}
