@@ -6,6 +6,7 @@
 mod member_problems;
 mod outages;
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
@@ -29,7 +30,7 @@ pub struct Assessment {
     pub spare: Spare,
     /// The running processes of which any one may fail.
     pub may_fail: Vec<String>,
-    /// The running hosts of which any one may fail.
+    /// The running hosts of which any one may fail, each under all its names.
     pub hosts_may_fail: Vec<String>,
     /// The working members on each side of a partition, beginning with the side that has most
     /// acceptors. It is empty without a partition.
@@ -76,13 +77,14 @@ impl Assessment {
         problems.sort_by_key(|problem| (problem.impact, problem.kind));
 
         let members = facts.members();
-        let hosts = hosts(&facts.cluster);
+        let hosts = hosts(&facts.cluster, &facts.reports);
+        let distinct_hosts = BTreeSet::from_iter(hosts.values());
         let alone = |node| Nodes::from([node]);
         let spare = Spare {
             acceptors: topology.tolerance(acceptors(&members).map(alone)),
             proposers: topology.tolerance(proposers(&members).map(alone)),
             learners: topology.tolerance(learners(&members).map(alone)),
-            hosts: (!hosts.is_empty()).then(|| topology.tolerance(hosts.values().cloned())),
+            hosts: (!hosts.is_empty()).then(|| topology.tolerance(distinct_hosts.into_iter().cloned())),
         };
 
         let up = &members - &facts.down();
@@ -126,7 +128,7 @@ impl Assessment {
 /// A partition into `sides`, and the broken links that it doesn't explain.
 fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec<Problem> {
     const REMEDY: &str = "check the network and the firewalls";
-    let hosts = hosts(&facts.cluster);
+    let hosts = hosts(&facts.cluster, &facts.reports);
     let mut problems = Vec::new();
 
     if let Some((_, cut_off)) = sides.split_first() {

@@ -12,7 +12,7 @@ use synod_protocol::cluster::Protection;
 use synod_protocol::scrub::ScrubReport;
 use synod_protocol::{Cluster, HealthReport, MemoryReport, NodeId, Site, Symptom};
 
-use super::hosts::server_of;
+use super::hosts::{hosts, server_of};
 use super::problem::names;
 use super::topology::{Nodes, Topology};
 use crate::placement::{SiteTolerance, combine};
@@ -67,6 +67,9 @@ pub struct Diagnosis {
     /// The sides of a partition, whose links get no lines of their own.
     #[serde(skip)]
     sides: Vec<Vec<String>>,
+    /// The host of each member.
+    #[serde(skip)]
+    hosts: BTreeMap<String, String>,
 }
 
 impl Diagnosis {
@@ -162,7 +165,12 @@ impl Diagnosis {
             }
         }
 
+        let hosts = hosts(cluster, reports);
+        let hosts =
+            hosts.iter().flat_map(|(host, roles)| roles.iter().map(|it| (it.to_string(), host.clone())));
+
         Diagnosis {
+            hosts: hosts.collect(),
             warnings,
             sides: topology.sides().iter().map(names).collect(),
             has_plain_links: !matches!(cluster.protection, Protection::Tls(_)),
@@ -176,6 +184,17 @@ impl Diagnosis {
                 .filter_map(|(node, it)| Some((node.to_string(), it.scrub.clone()?)))
                 .collect(),
         }
+    }
+
+    /// The two sites, or else the two hosts, that a link connects.
+    fn ends(&self, finding: &Finding) -> Option<[String; 2]> {
+        if let Some(sites) = &finding.between {
+            return Some(sites.each_ref().map(Site::to_string));
+        }
+
+        let one = self.hosts.get(&finding.node)?;
+        let other = self.hosts.get(finding.peer.as_ref()?)?;
+        (one != other).then(|| [one.min(other).clone(), one.max(other).clone()])
     }
 
     fn crosses_partition(&self, finding: &Finding) -> bool {
@@ -216,15 +235,15 @@ impl Display for Diagnosis {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.sites.iter().try_for_each(|sites| writeln!(f, "sites      {sites}"))?;
 
-        // The links between two sites fail together, so they share a line.
+        // The links between two sites or hosts fail together, so they share a line.
         let mut lines: Vec<(&Finding, Vec<String>)> = Vec::new();
         // So do the roles of a server.
         let mut said = BTreeSet::new();
         for it in self.slow.iter().filter(|it| !self.crosses_partition(it) && said.insert(&it.text)) {
-            let is_alike = |first: &Finding| first.kind == it.kind && first.between == it.between;
+            let is_alike = |first: &Finding| first.kind == it.kind && self.ends(first) == self.ends(it);
             match lines
                 .iter_mut()
-                .find(|(first, _)| it.between.is_some() && is_alike(first))
+                .find(|(first, _)| self.ends(it).is_some() && is_alike(first))
                 .zip(it.peer.as_ref())
             {
                 Some(((_, others), peer)) => others.push(format!("{}-{peer}", it.node)),
@@ -232,9 +251,9 @@ impl Display for Diagnosis {
             }
         }
 
-        lines.iter().try_for_each(|(Finding { kind, text, between, .. }, others)| {
+        lines.iter().try_for_each(|(finding @ Finding { kind, text, .. }, others)| {
             write!(f, "{:<10} {text}", if *kind == "unreachable" { "cut" } else { "slow" })?;
-            match between {
+            match self.ends(finding) {
                 Some([one, other]) if !others.is_empty() => {
                     writeln!(f, "; also between {one} and {other}: {}", others.join(", "))
                 }

@@ -1,8 +1,11 @@
-//! Roles with one address are one server, and people hear of them as one.
+//! Groups members into the servers and hosts that fail together.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{Cluster, HealthReport, NodeId};
+
+use super::topology::Nodes;
 
 /// `server ADDRESS`, if `node` shares that address with other roles, and all of them are `alike`.
 pub(crate) fn server_of(cluster: &Cluster, node: NodeId, alike: impl Fn(NodeId) -> bool) -> Option<String> {
@@ -11,23 +14,44 @@ pub(crate) fn server_of(cluster: &Cluster, node: NodeId, alike: impl Fn(NodeId) 
     (roles().count() > 1 && roles().all(alike)).then(|| format!("server {address}"))
 }
 
-/// The members that fail together, by host name. On a single host these are its servers, by
-/// address. The result is empty for daemons on a single host.
-pub(super) fn hosts(cluster: &Cluster) -> BTreeMap<String, BTreeSet<NodeId>> {
-    let group = |key: fn(&str) -> &str| {
-        let mut groups = BTreeMap::<String, BTreeSet<NodeId>>::new();
-        for (node, address) in cluster.nodes() {
-            groups.entry(key(address).into()).or_default().insert(node);
-        }
-        groups
+/// The members that fail together, under each name of their host. On a single host these are its
+/// servers, under each of their addresses. The result is empty for daemons on a single host.
+pub(super) fn hosts(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport>) -> BTreeMap<String, Nodes> {
+    let process_id = |node| reports.get(&node)?.domain.process;
+    let host_id = |node| {
+        // People use different loopback addresses to try out a cluster of several hosts.
+        let address = cluster.address(node)?.parse::<SocketAddr>();
+        if address.is_ok_and(|it| it.ip().is_loopback()) { None } else { reports.get(&node)?.domain.host }
     };
 
-    let hosts = group(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
-    if hosts.len() > 1 {
+    let mut hosts = group(cluster, |address| address.rsplit_once(':').map_or(address, |(host, _)| host));
+    merge(&mut hosts, process_id);
+    merge(&mut hosts, host_id);
+    if BTreeSet::from_iter(hosts.values()).len() > 1 {
         return hosts;
     }
-    let servers = group(|address| address);
+
+    let mut servers = group(cluster, |address| address);
+    merge(&mut servers, process_id);
     if servers.values().any(|roles| roles.len() > 1) { servers } else { BTreeMap::new() }
+}
+
+/// Groups the members by a part of their addresses.
+fn group(cluster: &Cluster, name: fn(&str) -> &str) -> BTreeMap<String, Nodes> {
+    let mut groups = BTreeMap::<String, Nodes>::new();
+    for (node, address) in cluster.nodes() {
+        groups.entry(name(address).into()).or_default().insert(node);
+    }
+    groups
+}
+
+/// Replaces the groups whose members share an id with their union.
+fn merge(groups: &mut BTreeMap<String, Nodes>, id_of: impl Fn(NodeId) -> Option<u128>) {
+    for id in BTreeSet::from_iter(groups.values().flatten().filter_map(|node| id_of(*node))) {
+        let has_id = |group: &Nodes| group.iter().any(|node| id_of(*node) == Some(id));
+        let union = Nodes::from_iter(groups.values().filter(|group| has_id(group)).flatten().copied());
+        groups.values_mut().filter(|group| has_id(group)).for_each(|group| group.clone_from(&union));
+    }
 }
 
 /// The names of these `nodes`. A server all of whose roles are `down` is named once, as a whole.

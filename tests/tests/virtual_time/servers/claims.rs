@@ -158,8 +158,9 @@ async fn mood(file: &synod_protocol::Cluster) -> Severity {
 fn dispensable(fleet: &Fleet, seen: &Overview) -> Vec<Vec<usize>> {
     let assessment = &seen.assessment;
     let host_of = |node: &NodeId| fleet.file.address(*node).unwrap().split(':').next().unwrap().to_string();
-    let is_named =
-        |index: &usize| assessment.hosts_may_fail.contains(&host_of(&fleet.processes[*index].roles[0]));
+    let is_named = |index: &usize| {
+        fleet.processes[*index].roles.iter().any(|role| assessment.hosts_may_fail.contains(&host_of(role)))
+    };
 
     let mut sets = Vec::new();
     if fleet.layout == Layout::Daemons {
@@ -171,11 +172,8 @@ fn dispensable(fleet: &Fleet, seen: &Overview) -> Vec<Vec<usize>> {
         sets.push(some(running(fleet, "p"), assessment.spare.proposers));
         sets.push(some(running(fleet, "l"), seen.status.learners.more_failures));
     }
-    // The assessment takes two names for two hosts.
-    if fleet.layout != Layout::TwoNames {
-        sets.push(some(fleet.indices().filter(is_named), 1));
-        sets.push(some(running(fleet, ""), assessment.spare.hosts.unwrap()));
-    }
+    sets.push(some(fleet.indices().filter(is_named), 1));
+    sets.push(some(running(fleet, ""), assessment.spare.hosts.unwrap()));
     sets.retain(|set| !set.is_empty());
     sets
 }

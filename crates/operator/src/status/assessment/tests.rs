@@ -138,3 +138,34 @@ fn a_corrupt_copy_serves_but_is_no_redundancy() {
     assert_eq!((found.writes, defects(&found)), (true, vec![ProblemKind::Corruption]));
     assert_eq!(found.spare, Spare { acceptors: 0, proposers: 2, learners: 1, hosts: Some(0) });
 }
+
+#[test]
+fn names_of_one_host_or_process_fail_together() {
+    let changes: [fn(&mut HealthReport); 2] =
+        [|it| it.domain.host = Some(1), |it| it.domain.process = Some(1)];
+    for change in changes {
+        let found = assess("a1 l2", change);
+        assert_eq!((found.spare.hosts, found.hosts_may_fail), (Some(0), vec!["h3".into()]));
+        assert_eq!(assess("a1 l1", change).spare.hosts, Some(1));
+    }
+
+    let on_one_host = assess("a1 a2 a3", changes[0]);
+    assert_eq!(on_one_host.hosts_may_fail, ["h1:1", "h2:1", "h3:1"]);
+}
+
+#[test]
+fn the_broken_links_between_two_hosts_share_a_line() {
+    let address = |node: NodeId| format!("h{}:{}", &node.to_string()[1..], node.to_string().as_bytes()[0]);
+    let tables = synod_protocol::cluster::tables((3, 3, 3), address);
+    let mut facts = servers(3);
+    facts.cluster = Cluster::parse(&format!("name = 'x'\n{tables}"), &[]).unwrap();
+    for link in ["p2 a3", "p3 a2", "l2 l3"].map(nodes) {
+        facts.reports.get_mut(&link[0]).unwrap().symptoms.push(Symptom::Unreachable(link[1]));
+    }
+
+    let topology = facts.topology(&facts.tabulate());
+    assert_eq!(
+        crate::status::Diagnosis::new(&facts.cluster, &facts.reports, &[], &topology).to_string(),
+        "cut        link p2-a3: both run, but don't reach each other; also between h2 and h3: p3-a2, l2-l3\n"
+    );
+}
