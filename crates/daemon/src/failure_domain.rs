@@ -4,6 +4,7 @@
 use std::fs;
 use std::sync::LazyLock;
 
+use synod_console::host_check::own_name;
 use synod_link::host::{self, Host};
 use synod_protocol::{FailureDomain, wire};
 
@@ -18,10 +19,13 @@ pub(crate) fn current() -> FailureDomain {
     *REAL
 }
 
-/// A hash of the running kernel and the network namespace, so that a container or pod counts as a
-/// host. `/etc/machine-id` wouldn't do, since cloned images share it. Only Linux has these files.
+/// A hash of the machine and the network namespace, so that a container or pod counts as a host.
+/// Only Linux has these files.
 fn host_id() -> Option<u128> {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    // The sandbox of our systemd units hides the boot id. Cloned images may share a machine id, so
+    // the host name is added to that.
+    let machine = fs::read_to_string("/proc/sys/kernel/random/boot_id")
+        .or_else(|_| fs::read_to_string("/etc/machine-id").map(|id| id + &own_name()));
     let network = fs::read_link("/proc/self/ns/net").ok()?;
-    Some(wire::hash_of(&(boot, network.to_str()?)))
+    Some(wire::hash_of(&(machine.ok()?, network.to_str()?)))
 }

@@ -191,7 +191,8 @@ impl Display for Assessment {
             let nodes = self.unknown.join(", ");
             writeln!(
                 f,
-                "unknown    {nodes}: an older release doesn't report whether its files allow a restart"
+                "unknown    {nodes}: an older release doesn't report whether its files allow a restart, or whether \
+                 its host has other names"
             )?;
         }
         Ok(())
