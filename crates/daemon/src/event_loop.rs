@@ -387,7 +387,7 @@ where
                     *event
                 }
                 Input::Greeted(connection, from, greeting, other) => {
-                    self.slow_requests.on_greeted(now, connection, from, &greeting);
+                    self.slow_requests.on_greeted(now, connection, from, &greeting, other.protocol());
                     if let Some(introduction) = other.introduction() {
                         self.process.network.on_introduction(connection, introduction);
                         self.examiner.on_introduction(now, introduction);
@@ -403,7 +403,7 @@ where
                         Control::AskVersions => self.chores.push(Chore::ReportVersions(peer, credit)),
                         Control::AskClientSettings => self.chores.push(Chore::ReportSettings(peer, credit)),
                         Control::AskHealth => self.chores.push(Chore::ReportHealth(peer, credit)),
-                        Control::SlowWrite(write) => self.slow_requests.on_report(now, peer.0, &write),
+                        Control::SlowWrite(write) => self.slow_requests.on_report(peer.0, &write),
                         Control::Scrub => {
                             self.scrubber.iter_mut().for_each(Scrubber::request);
                             self.chores.push(Chore::ReportHealth(peer, credit));

@@ -2,13 +2,13 @@
 //! so the event loop shows this module the messages that pass in and out.
 //!
 //! A read is timed from its arrival to its reply, and a list from its first page to its last. A
-//! write goes directly to the leader, so it is timed from the leader's timestamp in its slot. If it
-//! was slow before its proposal, or never committed, its client reports it.
+//! write goes directly to the leader, so its client reports it if it was slow. A write that its
+//! client doesn't report is timed from the leader's timestamp in its slot.
 //!
 //! Watches aren't timed, and so neither are waits for a lock. Gateways time their own requests.
 
 use std::any::Any;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -30,6 +30,8 @@ const MAX_GETS: usize = 256;
 const MAX_QUERIES: usize = 32;
 /// A request without any message for this long counts as abandoned.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The first protocol version whose clients report their slow writes.
+const REPORTING_PROTOCOL: u32 = 19;
 /// Stands for the id of a history request, which has none.
 const HISTORY_ID: u64 = u64::MAX;
 
@@ -51,9 +53,10 @@ struct Client {
     result_bytes: BTreeMap<u64, u64>,
     /// The last slot for which it has got a reply. Cached replies to retries aren't logged again.
     replied: Slot,
-    /// How many writes are logged that the client will report too, and when the last one was.
-    expected_reports: usize,
-    logged_at: Duration,
+    /// Whether it reports its slow writes.
+    is_reporting: bool,
+    /// Its latest slow transactions with the sizes of their results, which its reports lack.
+    unreported: VecDeque<(SlowWrite, u64)>,
 }
 
 struct Get {
@@ -83,13 +86,16 @@ impl SlowRequests {
         connection: ConnectionId,
         from: Option<SocketAddr>,
         greeting: &Greeting,
+        protocol: u32,
     ) {
         // A server's connections to itself have no port.
         if let Greeting::Hello(Hello { from: NodeId::Client(id), to: NodeId::Learner(_), .. }) = greeting
             && let Some(from) = from.filter(|from| from.port() != 0)
             && let Some(log) = SlowLog::get()
         {
-            self.0.insert(*id, Client::new(log, now, connection, from.ip()).into());
+            let mut client = Client::new(log, now, connection, from.ip());
+            client.is_reporting = protocol >= REPORTING_PROTOCOL;
+            self.0.insert(*id, client.into());
         }
     }
 
@@ -112,20 +118,12 @@ impl SlowRequests {
         }
     }
 
-    pub(crate) fn on_report(&mut self, now: Duration, from: NodeId, write: &SlowWrite) {
+    pub(crate) fn on_report(&mut self, from: NodeId, write: &SlowWrite) {
         let Some(client) = self.client(from) else { return };
-        let duration = Duration::from_millis(write.duration_ms);
-
-        // Lines from before this write began belong to writes that the client didn't report.
-        if now.saturating_sub(client.logged_at) > duration {
-            client.expected_reports = 0;
-        }
-
-        if client.expected_reports > 0 {
-            client.expected_reports -= 1;
-        } else {
-            client.finish_write(write, 0, duration);
-        }
+        let index =
+            client.unreported.iter().position(|(it, _)| it.kind == write.kind && it.keys == write.keys);
+        let bytes = index.and_then(|index| client.unreported.remove(index)).map_or(0, |(_, bytes)| bytes);
+        client.finish_write(write, bytes, Duration::from_millis(write.duration_ms));
     }
 
     #[inline]
@@ -194,8 +192,8 @@ impl Client {
             queries: Vec::new(),
             result_bytes: BTreeMap::new(),
             replied: Slot::ZERO,
-            expected_reports: 0,
-            logged_at: now,
+            is_reporting: false,
+            unreported: VecDeque::new(),
         }
     }
 
@@ -322,7 +320,6 @@ impl Client {
                         && self.log.is_slow(age)
                     {
                         self.finish_writes(replies, value, age);
-                        self.logged_at = now;
                     }
                     self.replied = self.replied.max(slot);
                 }
@@ -387,7 +384,9 @@ impl Client {
     #[cold]
     fn finish_writes(&mut self, replies: &[Reply], value: &Value, duration: Duration) {
         let mut rest = commands(value.bytes()).flatten().filter_map(Command::unsigned);
-        for reply in replies {
+        // A slot may contain several copies of a retried write.
+        let mut seen = BTreeSet::new();
+        for reply in replies.iter().filter(|reply| seen.insert(reply.sequence)) {
             let operation = rest.find_map(|(_, command)| match command {
                 Command::Call(call) if call.session == reply.session && call.sequence == reply.sequence => {
                     Some(call.operation)
@@ -395,10 +394,13 @@ impl Client {
                 _ => None,
             });
 
-            if let Some(write) = operation.and_then(SlowWrite::of) {
-                let bytes = self.result_bytes.get(&reply.sequence).copied().unwrap_or(0);
+            let Some(write) = operation.and_then(SlowWrite::of) else { continue };
+            let bytes = self.result_bytes.get(&reply.sequence).copied().unwrap_or(0);
+            if !self.is_reporting || duration < REPORTED_AFTER {
                 self.finish_write(&write, bytes, duration);
-                self.expected_reports += usize::from(duration >= REPORTED_AFTER);
+            } else if bytes > 0 {
+                self.unreported.truncate(MAX_QUERIES);
+                self.unreported.push_front((write, bytes));
             }
         }
     }

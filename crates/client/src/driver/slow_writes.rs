@@ -9,10 +9,10 @@ use synod_protocol::request_log::{REPORTED_AFTER, SlowWrite};
 
 use crate::session::Session;
 
-/// Writes that begin within this time share one timestamp, so that quick writes cost almost nothing.
+/// Writes that begin within this time share one timestamp, which keeps quick writes cheap.
 const RESOLUTION: Duration = Duration::from_millis(10);
 /// Further concurrent slow writes aren't reported, which bounds the memory (I14).
-const MAX_WRITES: usize = 64;
+const MAX_WRITES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct SlowWrites {
