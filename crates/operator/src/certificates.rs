@@ -129,11 +129,22 @@ pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<
 /// gateway by its host.
 fn gateway_names(cluster: &Cluster) -> Vec<String> {
     let hosts = cluster.gateways.iter().filter_map(|address| Some(address.rsplit_once(':')?.0));
-    let hosts = hosts.chain(["localhost", "127.0.0.1"]).map(|host| {
+    let hosts = hosts.chain(["localhost", "127.0.0.1"]).flat_map(|host| {
         let host = host.trim_matches(['[', ']', '.']);
-        host.parse::<IpAddr>().map_or_else(|_| host.into(), |address| address.to_string())
+        host.parse::<IpAddr>()
+            .map_or_else(|_| with_service_aliases(host), |address| vec![address.to_string()])
     });
     [GATEWAY, METRICS].map(|holder| certified_name(holder, &cluster.name)).into_iter().chain(hosts).collect()
+}
+
+/// A host name, and if it is that of a Kubernetes Service, the other names that pods use for it.
+fn with_service_aliases(host: &str) -> Vec<String> {
+    let mut names = vec![host.to_string()];
+    if let [service, namespace, "svc", ..] = Vec::from_iter(host.split('.'))[..] {
+        let qualified = ["", ".svc", ".svc.cluster.local"].map(|end| format!("{service}.{namespace}{end}"));
+        names.extend(qualified.into_iter().chain([service.into()]).filter(|alias| alias != host));
+    }
+    names
 }
 
 /// The hosts in the directory's certificate for gateways that the cluster file doesn't list. Empty
@@ -371,4 +382,7 @@ fn a_renewal_keeps_the_gateway_hosts_of_its_own_cluster() {
     assert!(renew("own", &["a.example:1", "b.example:1", "10.0.0.2:1", "[fd00:0::3]:1"]).is_empty());
     assert_eq!(renew("own", &["a.example:1"]), ["10.0.0.2", "b.example", "fd00::3"]);
     assert!(renew("other", &[]).is_empty());
+
+    assert!(renew("other", &["etcd.db.svc:1"]).is_empty());
+    assert_eq!(renew("other", &[]), ["etcd", "etcd.db", "etcd.db.svc", "etcd.db.svc.cluster.local"]);
 }

@@ -256,8 +256,9 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
     }
 }
 
-/// Waits at most `timeout` until none of `nodes` refuses connections: they may have just been
-/// started. `report` is called once for each process that is waited for.
+/// Waits at most `timeout` until all `nodes` accept connections. They may have just been started,
+/// and DNS may still cache a missing name or an old address for them.
+/// `report` is called once for each process that is waited for.
 pub(crate) async fn wait_until_listening(
     cluster: &ScopedCluster,
     nodes: impl IntoIterator<Item = NodeId>,
@@ -270,7 +271,10 @@ pub(crate) async fn wait_until_listening(
         let mut all_listen = true;
         for (node, reply) in replies {
             if let Err(RpcError::Link(LinkError::Io(error))) = reply
-                && error.kind() == ErrorKind::ConnectionRefused
+                && matches!(
+                    error.kind(),
+                    ErrorKind::ConnectionRefused | ErrorKind::NotFound | ErrorKind::HostUnreachable
+                )
             {
                 all_listen = false;
                 if Instant::now() < deadline && reported.insert(node) {
