@@ -14,7 +14,8 @@ use synod_gateway::settings::Settings;
 use synod_gateway::{ListenConfig, Server, like_etcd};
 use synod_link::check_gateway_credentials;
 use synod_operator::restore::FirstCopy;
-use synod_protocol::ClusterVersion;
+use synod_protocol::cluster::Protection;
+use synod_protocol::{Cluster, ClusterVersion};
 
 /// Where clients connect if the cluster file names no gateway.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2379";
@@ -29,6 +30,9 @@ struct Flags {
     /// address of this host]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
+    /// Also serve probes and metrics at this address, over plain HTTP and without authentication
+    #[arg(long, value_name = "HOST:PORT")]
+    listen_metrics: Option<String>,
     #[command(flatten)]
     settings: Settings,
     /// Stop when standard input ends, so that this process doesn't outlive its supervisor
@@ -178,15 +182,16 @@ async fn run(flags: Flags) -> Result<()> {
     }
     check_gateway_credentials(&cluster)?;
 
-    let server = Server::bind_in_memory_limit(
-        &cluster,
-        vec![ListenConfig::new(&cluster, &listen)],
-        flags.settings,
-        settings.memory_bytes,
-    )
-    .await;
-    let server =
-        server.with_context(|| format!("cannot listen at {listen}: choose another address with --listen"))?;
+    let mut ports = vec![ListenConfig::new(&cluster, &listen)];
+    let mut failure = format!("cannot listen at {listen}: choose another address with --listen");
+    if let Some(address) = flags.listen_metrics {
+        failure = format!("cannot listen at {listen} or {address}: change --listen or --listen-metrics");
+        let cluster = Cluster { protection: Protection::Insecure, gateway_tls: None, ..cluster.clone() };
+        ports.push(ListenConfig { address, cluster, only_health: true });
+    }
+
+    let server = Server::bind_in_memory_limit(&cluster, ports, flags.settings, settings.memory_bytes).await;
+    let server = server.context(failure)?;
 
     log::announce(server.invitation());
     synod_console::ready();

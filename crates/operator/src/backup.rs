@@ -37,14 +37,15 @@ use crate::source::{Source, describe_lag};
 use crate::waiter::Waiter;
 #[doc(hidden)]
 pub use gateway_facts::GatewayFacts;
-#[doc(hidden)]
-pub use reader::Unpacked;
 pub use reader::{ReadError, Reader, Verified, verify};
+#[doc(hidden)]
+pub use reader::{Unpacked, spool};
 use snapshot_transfer::{ChunkReply, SnapshotTransfer};
 #[doc(hidden)]
 pub use state_at_slot::{StateAtSlot, StateFetch, StateFetchError};
 pub use target::Target;
-pub(crate) use target::sync_directory;
+#[doc(hidden)]
+pub use target::sync_directory;
 
 /// How many snapshots are tried before a backup gives up.
 const MAX_ATTEMPTS: u32 = 5;

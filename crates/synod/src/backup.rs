@@ -1,9 +1,10 @@
 //! `synod backup`, `restore` and `verify-backup`, and reading a backup for `get` and `list`.
 
 pub(crate) mod archive;
+mod series;
 
 use std::fs::File;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Seek};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -24,6 +25,7 @@ use crate::exit::{Exit, Usage};
 use crate::input::recovery_target;
 use crate::invocation::Invocation;
 use crate::output::Format;
+use series::Series;
 
 /// Stands for standard input or output.
 const STDIO: &str = "-";
@@ -41,6 +43,10 @@ pub(crate) struct Backup {
     /// Replace the file if there is one; never a device, pipe, directory or link
     #[arg(long)]
     force: bool,
+    /// Treat FILE as a directory: write a backup with a new name into it, verify it, and then
+    /// delete all but the newest N
+    #[arg(long, value_name = "N", conflicts_with = "force", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
     /// Back up the newest state of all learners that answer, and say how old it is: needs no
     /// quorum, and may lack the latest writes
     #[arg(long)]
@@ -59,7 +65,7 @@ pub(crate) struct Backup {
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
     /// The backup or snapshot of etcd, which may be packed with gzip; an archive's directory; or -
-    /// for standard input if that is a file
+    /// for standard input. A pipe is first copied to TMPDIR
     file: PathBuf,
     /// The recovery target in an archive: a revision, or a time such as '2026-12-24 09:30' in this
     /// host's time zone. By default, the archive's end. etcd's clients see each revision one
@@ -91,8 +97,9 @@ pub(crate) struct VerifyBackup {
 
 impl Backup {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let Backup { file, force, stale, output } = self;
+        let Backup { mut file, force, keep, stale, output } = self;
         let made = if file == Path::new(STDIO) {
+            ensure!(keep.is_none(), Usage("--keep needs a directory instead of -; nothing was done".into()));
             ensure!(
                 output != Format::Json,
                 Usage(
@@ -105,11 +112,15 @@ impl Backup {
                 "a backup is no text for a terminal: send it on, or name a file; nothing was done"
             );
             make(invocation, Target::stream(Output)?, stale).await?
+        } else if let Some(keep) = keep {
+            let series = Series::open(&file)?;
+            let made = make_file(invocation, Target::file(&series.unverified(), false)?, stale).await?;
+            file = series.finish(keep as usize)?;
+            made
         } else {
-            let target = Target::file(&file, force)?;
-            let made = Shutdown::listen()?.run_until_requested(make(invocation, target, stale)).await;
-            made.context("stopped as asked; no backup was made")??
+            make_file(invocation, Target::file(&file, force)?, stale).await?
         };
+
         output.receipt(&object(&file, &made));
         let BackupInfo { summary, bytes, checksum } = made;
         eprintln!(
@@ -148,6 +159,12 @@ pub(crate) async fn describe_age(invocation: &Invocation, slot: Slot) -> String 
         "as of slot {slot}, written {:#} ago, at {time}",
         SignedDuration::from_secs(age.as_secs().cast_signed())
     )
+}
+
+/// Like [`make`], but removes the partial file if a signal arrives.
+async fn make_file(invocation: &Invocation, target: Target, stale: bool) -> anyhow::Result<BackupInfo> {
+    let made = Shutdown::listen()?.run_until_requested(make(invocation, target, stale)).await;
+    made.context("stopped as asked; no backup was made")?
 }
 
 async fn make(invocation: &Invocation, target: Target, stale: bool) -> anyhow::Result<BackupInfo> {
@@ -232,7 +249,13 @@ pub(crate) fn read(
 
 impl Restore {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let ((file, replay), name) = (open_at(&self.file, self.at)?, name(&self.file, "standard input"));
+        let name = name(&self.file, "standard input");
+        let (mut file, replay) = open_at(&self.file, self.at)?;
+        // A backup is verified before it is sent, and a pipe can't be read twice.
+        if file.stream_position().is_err() {
+            file = backup::spool(file).with_context(|| format!("{name} wasn't restored"))?;
+        }
+
         let mut wanted = LoadOptions::default();
         wanted.settings = invocation.file.is_some().then(|| invocation.settings.clone());
         wanted.reported_predecessors = synod_recovery::read_predecessors(&self.file);

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod explain;
+pub(crate) mod ready;
 mod recover;
 mod sites;
 pub(crate) mod status;

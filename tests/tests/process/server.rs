@@ -6,6 +6,7 @@ mod callers;
 mod certificates;
 mod chains;
 mod check_config;
+mod containers;
 mod flags;
 mod http;
 mod incidents;

@@ -119,14 +119,15 @@ pub struct Reader<R> {
     longest_value: u64,
 }
 
-/// Copies a snapshot of etcd into a file without a name, since it isn't read in order.
-fn spool(input: impl Read) -> io::Result<File> {
+/// Copies a stream into a file without a name, so that it can be read twice or out of order.
+#[doc(hidden)]
+pub fn spool(input: impl Read) -> io::Result<File> {
     let no_space = |error: io::Error| {
         let folder = std::env::temp_dir();
         let advice = "set TMPDIR to a directory with space, or unpack it into a file";
         io::Error::new(
             error.kind(),
-            format!("a packed or piped snapshot is copied to {}: {error}; {advice}", folder.display()),
+            format!("packed or piped input is copied to {}: {error}; {advice}", folder.display()),
         )
     };
     let mut file = tempfile::tempfile().map_err(no_space)?;

@@ -1,4 +1,4 @@
-//! The commands that need no cluster: `verify-backup`, `completions` and `man`.
+//! The commands that need no cluster file: `verify-backup`, `ready`, `completions` and `man`.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -10,11 +10,13 @@ use synod_console::Output;
 
 use super::Arguments;
 use crate::backup::VerifyBackup;
+use crate::cluster::ready::Ready;
 use crate::exit::Exit;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Tool {
     VerifyBackup(VerifyBackup),
+    Ready(Ready),
     /// Print a shell completion script
     Completions {
         /// The shell
@@ -31,6 +33,7 @@ impl Tool {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         match self {
             Tool::VerifyBackup(verify) => return verify.run(),
+            Tool::Ready(ready) => return ready.run(),
             Tool::Completions { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Arguments::with_examples(), "synod", &mut script);

@@ -1,0 +1,76 @@
+//! What a container without a shell needs: probes, piped restores and rotating backups.
+
+use std::process::Stdio;
+
+use synod_protocol::cluster::tables;
+use synod_tests::command;
+
+use super::scene::Scene;
+use super::{Process, until};
+
+fn synod(scene: &Scene, line: &str) -> (bool, String) {
+    scene.run("synod", &format!("--cluster c.toml --deadline-ms 60s {line}"))
+}
+
+fn start(scene: &Scene, program: &str, flags: &str) -> Process {
+    if !scene.folder.join("c.toml").exists() {
+        scene.write("c.toml", &format!("name = 'c'\ntls = 'keys'\n{}", tables((1, 1, 1), |_| "@0".into())));
+        assert!(synod(scene, "admin certificates keys").0);
+    }
+
+    let mut process = command(program);
+    process.args(scene.expand(&format!("--cluster c.toml {flags}")).split(' ')).current_dir(&scene.folder);
+    Process::start(&mut process, scene.folder.join(program))
+}
+
+#[test]
+fn probes_need_no_certificate_and_fail_without_a_cluster() {
+    let Some(scene) = &Scene::new("container-probes", &["curl"]) else { return };
+    let server = start(scene, "synod-server", "--data-dir data");
+    let _gateway = start(scene, "synod-gateway", "--listen @1 --listen-metrics @2");
+    until("a refusal", || scene.run("synod", "ready @0").1.contains("isn't ready"));
+
+    assert!(synod(scene, "admin form").0);
+    until("both probes", || scene.run("synod", "ready @0").0 && scene.run("synod", "ready @2").0);
+    let put = scene.curl(r#"-i http://@2/v3/kv/put -d {"key":"YQ=="}"#).1;
+    assert!(put.contains("404"), "{put}");
+
+    server.terminate();
+    assert!(!scene.run("synod", "ready @0").0);
+    until("a cut-off gateway", || scene.run("synod", "ready @2").1.contains("isn't ready"));
+}
+
+#[test]
+fn rotation_deletes_only_superseded_backups_and_a_pipe_restores_the_latest() {
+    let Some(scene) = &Scene::new("container-backups", &[]) else { return };
+    let server = start(scene, "synod-server", "--data-dir data --new-cluster");
+    std::fs::create_dir(scene.folder.join("b")).unwrap();
+    for name in ["synod-20200101T000000Z-r99.backup", "synod-mine-r0.backup", ".synod-unverified.1.partial"] {
+        scene.write(&format!("b/{name}"), "");
+    }
+
+    for value in 1..=3 {
+        assert!(synod(scene, &format!("put key v{value}")).0);
+        let (is_done, output) = synod(scene, "backup --keep 2 b");
+        assert!(is_done, "{output}");
+    }
+    server.terminate();
+    assert!(!scene.run("synod", "--cluster c.toml --deadline-ms 100 backup --keep 1 b").0);
+
+    let files = std::fs::read_dir(scene.folder.join("b")).unwrap().map(|file| file.unwrap().file_name());
+    let mut ends =
+        Vec::from_iter(files.map(|name| name.to_str().unwrap().rsplit('-').next().unwrap().to_string()));
+    ends.sort();
+    assert_eq!(ends, ["latest.backup", "lock", "r0.backup", "r2.backup", "r3.backup", "r99.backup"]);
+
+    let _server = start(scene, "synod-server", "--data-dir new");
+    let backup = std::fs::read(scene.folder.join("b/latest.backup")).unwrap();
+    for length in [backup.len() - 1, backup.len()] {
+        let mut restore = command("synod");
+        restore.args("--cluster c.toml --deadline-ms 60s restore -".split(' ')).current_dir(&scene.folder);
+        let mut restore = restore.stdin(Stdio::piped()).spawn().unwrap();
+        std::io::Write::write_all(&mut restore.stdin.take().unwrap(), &backup[..length]).unwrap();
+        assert_eq!(restore.wait().unwrap().success(), length == backup.len());
+    }
+    assert!(synod(scene, "get key").1.contains("v3"));
+}
