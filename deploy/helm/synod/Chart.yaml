@@ -1,0 +1,8 @@
+apiVersion: v2
+name: synod
+description: A linearizable key-value store that is replicated by Paxos and serves the etcd API
+type: application
+version: 0.1.5
+appVersion: 0.1.5
+# Pods take their member IDs from the pod-index label.
+kubeVersion: ">=1.28.0-0"

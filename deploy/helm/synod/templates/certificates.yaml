@@ -1,0 +1,62 @@
+{{- /*
+The CA and the certificates, with the names of docs/security.md. An existing Secret keeps its content.
+Where `lookup` doesn't work, as in `helm template`, being immutable keeps a new CA from splitting a running cluster.
+*/}}
+{{- define "synod.secret" }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ .name }}
+  labels: {{- include "synod.labels" .root | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+immutable: true
+data: {{- (lookup "v1" "Secret" .root.Release.Namespace .name).data | default .data | toYaml | nindent 2 }}
+{{- end }}
+
+{{- /* A certificate with its key, in Base64. */}}
+{{- define "synod.issue" }}
+{{- $pair := genSignedCertWithKey (first .names | trunc 64) (.addresses | default list) .names 3650 .ca (genPrivateKey "ecdsa") }}
+{{- print $pair.Cert $pair.Key | b64enc }}
+{{- end }}
+
+{{- if .Values.tls.existingSecret }}
+{{- if .Values.tls.users }}
+{{- fail "tls.users needs the chart's own CA; with tls.existingSecret, use `synod admin certificates --user`" }}
+{{- end }}
+{{- else }}
+{{- $name := include "synod.name" . }}
+{{- $suffix := printf ".%s.synod.internal" $name }}
+{{- $metrics := print "metrics" $suffix }}
+
+{{- $ca := genCAWithKey (print "Synod " $name) 3650 (genPrivateKey "ecdsa") }}
+{{- with (lookup "v1" "Secret" .Release.Namespace (print $name "-ca")).data }}
+{{- $ca = buildCustomCert (get . "ca.pem") (get . "ca.key") }}
+{{- else }}
+{{- if lookup "v1" "Secret" .Release.Namespace (print $name "-tls") }}
+{{- fail (printf "the Secret %s-ca is missing; restore it, or add --set tls.existingSecret=%s-tls" $name $name) }}
+{{- end }}
+{{- end }}
+{{- $trusted := b64enc $ca.Cert }}
+{{- include "synod.secret" (dict "root" . "name" (print $name "-ca") "data" (dict "ca.pem" $trusted "ca.key" (b64enc $ca.Key))) }}
+
+{{- /* All five possible members get certificates, so that the cluster can grow. */}}
+{{- $files := dict "ca.pem" $trusted }}
+{{- range splitList " " "a1 a2 a3 a4 a5 p1 p2 p3 p4 p5 l1 l2 l3 l4 l5" }}
+{{- $_ := set $files (print . ".pem") (include "synod.issue" (dict "ca" $ca "names" (list (print . $suffix) $metrics))) }}
+{{- end }}
+{{- $_ := set $files "client.pem" (include "synod.issue" (dict "ca" $ca "names" (list (print "client" $suffix)))) }}
+
+{{- $hosts := list (print "gateway" $suffix) $metrics "localhost" }}
+{{- $namespace := print "." .Release.Namespace }}
+{{- range list "" $namespace (print $namespace ".svc") (print $namespace ".svc." .Values.tls.clusterDomain) }}
+{{- $hosts = concat $hosts (list (print $name .) (print "*." $name "-members" .)) }}
+{{- end }}
+{{- $_ := set $files "gateway.pem" (include "synod.issue" (dict "ca" $ca "names" $hosts "addresses" (list "127.0.0.1"))) }}
+{{- include "synod.secret" (dict "root" . "name" (print $name "-tls") "data" $files) }}
+
+{{- range concat .Values.tls.users (ternary (list "prometheus") list .Values.serviceMonitor.enabled) | uniq }}
+{{- $own := include "synod.issue" (dict "ca" $ca "names" (list (print . ".client" $suffix))) }}
+{{- include "synod.secret" (dict "root" $ "name" (print $name "-user-" .) "data" (dict "ca.pem" $trusted "client.pem" $own)) }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,38 @@
+{{- $name := include "synod.name" . }}
+{{- $domain := include "synod.domain" . }}
+{{- $members := int .Values.members }}
+{{- $ids := untilStep 1 (add1 $members | int) 1 }}
+
+{{- /* The volumes outlive a release, so a new release of the same name may be the old cluster. */}}
+{{- if or .Release.IsUpgrade (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name)) }}
+{{- $from := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "members" $members | int }}
+{{- if and (ne $from $members) (ne $from (int .Values.resizeFrom)) }}
+{{- fail (include "synod.resizeSteps" (dict "root" . "from" $from)) }}
+{{- end }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{- include "synod.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+data:
+  members: {{ $members | quote }}
+  cluster.toml: |
+    name = "{{ $name }}"
+    tls = "."
+    {{- if .Values.tls.gatewaySecret }}
+    gateway_tls = "/etc/synod-gateway"
+    {{- end }}
+    gateways = ["{{ $name }}.{{ .Release.Namespace }}.svc:2379"]
+    {{- range list "acceptors" "proposers" "learners" }}
+    {{ . }} = [
+      {{- range $ids }}
+      { id = {{ . }}, address = "{{ $name }}-{{ . }}.{{ $domain }}:7101" },
+      {{- end }}
+    ]
+    {{- end }}
+
+    # Values of 1.5 MiB, as in etcd. Limits are fixed when the cluster is formed.
+    [limits]
+    value_bytes = 1572864
