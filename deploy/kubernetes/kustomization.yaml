@@ -2,6 +2,9 @@
 # The pods of the StatefulSet share this secret, so each can read the certificates of all processes. ca.key isn't in it.
 namespace: synod
 resources: [synod.yaml]
+# Name your image here. To upgrade, change it and run `kubectl apply -k` again.
+images:
+  - {name: synod, newName: synod, newTag: 0.1.5}
 generatorOptions: {disableNameSuffixHash: true}
 secretGenerator:
   - name: synod

@@ -1,6 +1,6 @@
 # Three pods, each a host with one acceptor, one proposer and one learner: the cluster goes on while any pod is down.
 # The gateways have pods of their own, because a pod leaves its Service when any of its containers isn't ready.
-# The requests suit about 1 GB of keys and values: see "Memory and disk" in docs/install.md.
+# The resources suit about 1 GB of keys and values: see "Memory and disk" in docs/install.md.
 
 apiVersion: v1
 kind: Service
@@ -42,6 +42,8 @@ spec:
   # Pod synod-1 runs a1, p1 and l1.
   ordinals: {start: 1}
   podManagementPolicy: Parallel
+  # DNS may cache a replaced pod's old address for this long. Until then, not every peer can reach the new pod.
+  minReadySeconds: 30
   selector: {matchLabels: {app: synod}}
   template:
     metadata: {labels: {app: synod}}
@@ -63,8 +65,8 @@ spec:
           command: [synod-acceptor, --listen, "0.0.0.0:7101", --data-dir, /var/lib/synod/acceptor]
           startupProbe: {httpGet: {path: /livez, port: 7101}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7101}, timeoutSeconds: 60}
-          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7101}}
-          resources: {requests: {cpu: 250m, memory: 256Mi}}
+          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7101}, timeoutSeconds: 5}
+          resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
           image: synod:0.1.5
           env: &env
             - {name: SYNOD_CLUSTER, value: /etc/synod/cluster.toml}
@@ -73,6 +75,7 @@ spec:
           volumeMounts: &mounts
             - {name: cluster, mountPath: /etc/synod}
             - {name: data, mountPath: /var/lib/synod}
+            - {name: tmp, mountPath: /tmp}
           securityContext: &locked
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
@@ -81,8 +84,8 @@ spec:
           command: [synod-proposer, --listen, "0.0.0.0:7201"]
           startupProbe: {httpGet: {path: /livez, port: 7201}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7201}, timeoutSeconds: 60}
-          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7201}}
-          resources: {requests: {cpu: 250m, memory: 512Mi}}
+          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7201}, timeoutSeconds: 5}
+          resources: {requests: {cpu: 250m, memory: 512Mi}, limits: {memory: 1Gi}}
           image: synod:0.1.5
           env: *env
           volumeMounts: *mounts
@@ -91,8 +94,8 @@ spec:
           command: [synod-learner, --listen, "0.0.0.0:7301", --data-dir, /var/lib/synod/learner]
           startupProbe: {httpGet: {path: /livez, port: 7301}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7301}, timeoutSeconds: 60}
-          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7301}}
-          resources: {requests: {cpu: 500m, memory: 2Gi}}
+          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7301}, timeoutSeconds: 5}
+          resources: {requests: {cpu: 500m, memory: 2Gi}, limits: {memory: 4Gi}}
           image: synod:0.1.5
           env: *env
           volumeMounts: *mounts
@@ -100,6 +103,8 @@ spec:
       volumes:
         - name: cluster
           secret: {secretName: synod, defaultMode: 288} # 0440
+        # A restore from a pipe and a recovery need temporary files.
+        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -130,9 +135,10 @@ spec:
           labelSelector: {matchLabels: {app: synod-gateway}}
       containers:
         - name: gateway
-          command: [synod-gateway, --listen, "0.0.0.0:2379", --advertise-client-urls, "https://etcd.synod.svc:2379"]
-          readinessProbe: {tcpSocket: {port: 2379}}
-          resources: {requests: {cpu: 250m, memory: 256Mi}}
+          command: [synod-gateway, --listen, "0.0.0.0:2379", --listen-metrics, "0.0.0.0:2381",
+                    --advertise-client-urls, "https://etcd.synod.svc:2379"]
+          readinessProbe: {httpGet: {path: /readyz, port: 2381}, periodSeconds: 5, timeoutSeconds: 5}
+          resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
           image: synod:0.1.5
           env: [{name: SYNOD_CLUSTER, value: /etc/synod/cluster.toml}]
           volumeMounts: [{name: cluster, mountPath: /etc/synod}]
