@@ -4,6 +4,7 @@
 #   scripts/release.sh        builds the programs
 #   scripts/release.sh DIR    packs those in DIR
 set -euo pipefail
+umask 022
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root"
@@ -32,7 +33,8 @@ mkdir -p "$out"
 
 # The same commit gives the same files.
 when=$(git log -1 --format=%ct 2>/dev/null || date +%s)
-pack() { tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$when" "$@"; }
+# The files of a clone have the permissions of its umask, and unpacking would give them to /usr/local.
+pack() { tar --mode=u+w,go=rX,a-s --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$when" "$@"; }
 
 # What goes where under /usr/local.
 name=synod-$version-${host%%-*}-linux
@@ -51,11 +53,12 @@ pack -C "$out/tables" -czf "$out/$name-debug.tar.gz" "$name"
 for role in acceptor proposer learner; do
     cat deploy/systemd/{role@.service,hardened.conf} >"$tree/lib/systemd/system/synod-$role@.service"
 done
-for unit in gateway server; do
+for unit in gateway server backup; do
     cat deploy/systemd/{$unit.service,hardened.conf} >"$tree/lib/systemd/system/synod-$unit.service"
 done
+cp deploy/systemd/backup.timer "$tree/lib/systemd/system/synod-backup.timer"
 cp deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/synod.conf"
-cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes,compose} "$tree/share/synod"
+cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes,compose,helm} "$tree/share/synod"
 # A release has no source code, so links to it become plain text.
 sed -i -E 's|\[([^]]*)\]\(\.\./\.\./crates/[^)]*\)|\1|g' "$tree"/share/synod/docs/*.md
 linked=(--target "$host" "${programs[@]/#/--package=}")
@@ -89,12 +92,10 @@ blob() {
 digest_of() { sed 's/.*sha256:\([0-9a-f]*\).*/\1/' <<<"$1"; }
 architecture=${host%%-*}
 architecture=${architecture/x86_64/amd64} architecture=${architecture/aarch64/arm64}
-# Only the image has this name, which on a host would hide a real etcd. It is a hard link, so `docker cp` copies the program.
-ln "$tree/bin/synod-server" "$tree/bin/etcd"
-pack -C "$tree" --transform 's,^,usr/local/,' -cf "$image/new" bin share/synod/{LICENSE-APACHE,LICENSE-MIT,licenses}
-# The home and working directory, in which `synod-server`, `etcd` and `synod-supervisor up` keep their clusters.
-mkdir -p "$tree/home/synod"
-pack -C "$tree" --owner=65532 --group=65532 -rf "$image/new" home/synod
+scripts/image-root.sh "$tree/bin" "$tree/share/synod/licenses" "$tree/root"
+pack -C "$tree/root" -cf "$image/new" usr
+pack -C "$tree/root" --mode=1777 -rf "$image/new" tmp
+pack -C "$tree/root" --owner=65532 --group=65532 -rf "$image/new" home/synod
 layer=$(blob layer.v1.tar "$image/new")
 cat >"$image/new" <<END
 {"architecture": "$architecture", "os": "linux",

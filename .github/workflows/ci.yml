@@ -56,3 +56,23 @@ jobs:
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/check.sh test count
         env:
           SYNOD_VIRTUAL_TIMES: 2
+
+  images:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: docker compose -f deploy/compose/compose.yaml up --wait
+      - run: docker tag "$(docker compose -f deploy/compose/compose.yaml config --images s1)" from-dockerfile
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target wasm32-unknown-unknown
+      - run: scripts/release.sh
+      - run: docker load -i target/release-files/synod-*-image.tar
+      - name: Compare the layouts of both images
+        shell: bash
+        run: |
+          layout() { docker export "$(docker create "$1")" | tar tv | awk '$6 !~ /licenses\/./ { print $1, $2, $6 }'; }
+          layout from-dockerfile >target/layout
+          layout "$(docker compose -f deploy/compose/compose.yaml config --images s1)" | diff target/layout -
+      - run: helm lint --strict deploy/helm/synod --set image=synod,backup.enabled=true,serviceMonitor.enabled=true

@@ -4,6 +4,8 @@ name: synod
 
 x-server: &server
   image: synod:0.1.5
+  # Unless you have loaded the image of a release, Compose builds it from this clone.
+  pull_policy: never
   restart: unless-stopped
   environment:
     SYNOD_CLUSTER: /etc/synod/cluster.toml
@@ -11,14 +13,18 @@ x-server: &server
     SYNOD_INSECURE: "true"
     # The servers form the cluster at their first start. Remove this before a restore.
     SYNOD_NEW_CLUSTER: "true"
+    # A server whose volume was deleted fetches the data from the others.
+    SYNOD_HEAL_AFTER: 30s
+    SYNOD_LISTEN: 0.0.0.0:7101
   healthcheck:
-    test: [CMD, synod, status]
+    test: [CMD, synod, ready]
     interval: 5s
     start_period: 1m
 
 services:
   s1:
     <<: *server
+    build: {context: ../.., dockerfile: deploy/Dockerfile}
     command: [synod-server, --id, "1"]
     ports: ["127.0.0.1:2379:2379"]
     volumes: ["s1:/home/synod", "./cluster.toml:/etc/synod/cluster.toml:ro"]

@@ -1,0 +1,25 @@
+# Builds the image from a clone: docker build -f deploy/Dockerfile -t synod .
+# It has the same layout as the image of scripts/release.sh, but skips link-time optimization, which takes long.
+ARG BUILDER=rust:1.95-bookworm
+
+FROM ${BUILDER} AS build
+SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
+WORKDIR /src
+COPY . .
+# Naming the target keeps the static linking away from procedural macros, which can't use it.
+RUN --mount=type=cache,target=/usr/local/cargo/registry \
+    --mount=type=cache,target=/src/target,sharing=locked \
+    host=$(rustc --print host-tuple); \
+    packages=(--target "$host" --package=synod{,-acceptor,-gateway,-learner,-proposer,-server,-supervisor,-view}); \
+    RUSTFLAGS="-C target-feature=+crt-static" cargo build --release --locked "${packages[@]}"; \
+    bash scripts/licences.sh /licenses "${packages[@]}"; \
+    bash scripts/image-root.sh "target/$host/release" /licenses /image; \
+    strip /image/usr/local/bin/synod*; \
+    chown 65532:65532 /image/home/synod
+
+FROM scratch
+COPY --from=build /image/ /
+USER 65532:65532
+ENV PATH=/usr/local/bin HOME=/home/synod
+WORKDIR /home/synod
+CMD ["synod-server"]
