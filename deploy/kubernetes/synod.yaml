@@ -42,8 +42,6 @@ spec:
   # Pod synod-1 runs a1, p1 and l1.
   ordinals: {start: 1}
   podManagementPolicy: Parallel
-  # DNS may cache a replaced pod's old address for this long. Until then, not every peer can reach the new pod.
-  minReadySeconds: 30
   selector: {matchLabels: {app: synod}}
   template:
     metadata: {labels: {app: synod}}
@@ -65,7 +63,8 @@ spec:
           command: [synod-acceptor, --listen, "0.0.0.0:7101", --data-dir, /var/lib/synod/acceptor]
           startupProbe: {httpGet: {path: /livez, port: 7101}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7101}, timeoutSeconds: 60}
-          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7101}, timeoutSeconds: 5}
+          # The probe shows that the leader reaches a new pod. The delay lets the DNS caches of the other peers expire too.
+          readinessProbe: {httpGet: {path: "/readyz?strict", port: 7101}, timeoutSeconds: 5, initialDelaySeconds: 30}
           resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
           image: synod:0.1.5
           env: &env
