@@ -8,7 +8,7 @@
 #   scripts/guest.sh manifests    the upgrade from the last release's manifests, and a restore through kubectl
 #   scripts/guest.sh shell        runs the commands of standard input with the functions of these scripts
 # It needs root on x86-64, and Debian's qemu-system-x86, mmdebstrap and openssh-client. `chart` and `manifests` also need
-# conda-forge's kubernetes, kubernetes-helm and coredns in PATH. Without KVM, it takes an hour and needs an idle machine.
+# conda-forge's kubernetes, kubernetes-helm and coredns in PATH. Without KVM, it is very slow and needs an idle machine.
 # The guest's disk is built once, in target/guest. The logs are in target/guest/CASE.
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
