@@ -12,7 +12,7 @@ pub(crate) mod phase2;
 pub(crate) mod quorum_check;
 pub(crate) mod thrifty;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
@@ -25,9 +25,9 @@ use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
 use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, Roster, Rosters, Slot, Voter};
-use tracing::{debug, error, info};
+use tracing::{debug, error, info, warn};
 
-use crate::election::phase1::Phase1Result;
+use crate::election::phase1::{Phase1Result, Rerun};
 use crate::progress::{ProgressTracker, Update};
 use crate::reconfig::{ReconfigInput, Reconfiguration, Transition};
 use crate::subscribers::Subscribers;
@@ -414,7 +414,7 @@ impl Leader {
 
     // Healing.
 
-    /// One tick of healing. True if Phase 1 must run again: no active acceptor holds a needed
+    /// One tick of healing. True if Phase 1 must run again: no active acceptor can supply a needed
     /// value, or an acceptor has dropped slots that this ballot still has to get chosen.
     pub fn heal(&mut self, tuning: &Tuning, effects: &mut Out) -> bool {
         let active: Vec<AcceptorId> = self
@@ -447,7 +447,33 @@ impl Leader {
             }
         }
         let ticks = stalled_ticks.max(self.healing.missing_ticks());
-        ticks * tuning.times.heal_ms > tuning.times.election_timeout_ms
+        ticks * tuning.times.heal_ms > tuning.times.election_timeout_ms || self.corrupt_holders().is_some()
+    }
+
+    /// The acceptors that hold a needed slot but can't read it, if the others are a Phase-1 quorum.
+    /// That quorum intersects the one that chose the value, so its promises contain the value (S4).
+    fn corrupt_holders(&self) -> Option<&BTreeSet<AcceptorId>> {
+        let holders = self.healing.failed_holders();
+        if holders.is_empty() {
+            return None;
+        }
+
+        let mut others = Vec::from_iter(self.progress.with_rosters(|_| true));
+        others.retain(|(acceptor, _)| self.progress.is_present(*acceptor) && !holders.contains(acceptor));
+        self.rosters().is_phase1(&others).then_some(holders)
+    }
+
+    /// Logs why [`Leader::heal`] has asked for another Phase 1, and returns what that must know.
+    pub(crate) fn plan_rerun(&self) -> Rerun {
+        let floor = self.highest_floor();
+        let excluded = self.corrupt_holders().cloned().unwrap_or_default();
+        if excluded.is_empty() {
+            warn!(ballot = %self.ballot, %floor, "acceptors have dropped slots that this leader needs: runs Phase 1 again");
+        } else {
+            let corrupt = Vec::from_iter(excluded.iter().map(AcceptorId::to_string)).join(",");
+            warn!(ballot = %self.ballot, %corrupt, "the holders of a chosen value can't read it; running Phase 1 again to recover it from the other acceptors' votes");
+        }
+        Rerun { floor, excluded }
     }
 
     /// Whether the ticks of healing and reconfiguration have nothing to do.

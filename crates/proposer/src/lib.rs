@@ -50,9 +50,9 @@ use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, ClusterVersion, Control, HandoverNote, LearnerId, NodeId, Pace, Placement,
-    ProposerId, Roster, Rosters, Slot, Voter,
+    ProposerId, Roster, Rosters, Voter,
 };
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 pub use compat::*;
 pub use config::Config;
@@ -70,6 +70,7 @@ pub use truncation::reports::LearnerReports;
 use backpressure::{busy, refuse};
 use cluster_version::HeaderVersion;
 use election::Election;
+use election::phase1::Rerun;
 use handover::{Action, Handover, Situation};
 use intake::Intake;
 use phases::{Phase, is_full};
@@ -185,18 +186,18 @@ impl Proposer {
             && pre_vote.has_waited(head_start())
             && pre_vote.on_leader_silent(times, precedence(), effects)
         {
-            self.campaign(Slot::FIRST, effects);
+            self.campaign(Rerun::NONE, effects);
         }
     }
 
     // Phase 1.
 
     /// Begins Phase 1 of a new ballot. `floor` is the highest floor that acceptors have reported.
-    fn campaign(&mut self, floor: Slot, effects: &mut Out) {
+    fn campaign(&mut self, Rerun { floor, excluded }: Rerun, effects: &mut Out) {
         self.suspension = None;
         let ballot = self.election.next_ballot(&self.config);
         let times = self.config.tuning.times;
-        let phase1 = Phase1::new(ballot, &self.rosters, self.positions.clone(), floor);
+        let phase1 = Phase1::new(ballot, &self.rosters, self.positions.clone(), floor).without(excluded);
         let timers =
             [Timer::Probe, Timer::Stand, Timer::Heartbeat, Timer::Heal, Timer::Check, Timer::Thrifty];
         timers.into_iter().for_each(|timer| effects.cancel_timer(timer));
@@ -351,7 +352,7 @@ impl Proposer {
                 // The more the acceptors know to be chosen, the less the successor proposes again.
                 self.heartbeat(effects);
             }
-            (Action::Campaign, _) => self.campaign(Slot::FIRST, effects),
+            (Action::Campaign, _) => self.campaign(Rerun::NONE, effects),
             (Action::Abdicate, _) => {
                 // Its trickle would pass for a sign of life, and fill the link for nothing.
                 self.rosters().acceptors().into_iter().for_each(|acceptor| effects.hang_up(acceptor));
@@ -456,10 +457,9 @@ impl Proposer {
         let Phase::Leading(leader) = &mut self.phase else { return };
         effects.set_timer(Timer::Heal, Delay::exactly(self.config.tuning.times.heal_ms));
         if leader.heal(&self.config.tuning, effects) {
-            let floor = leader.highest_floor();
-            warn!(ballot = %leader.ballot, %floor, "acceptors have dropped slots that this leader needs: runs Phase 1 again");
+            let rerun = leader.plan_rerun();
             self.step_down(effects);
-            return self.campaign(floor, effects);
+            return self.campaign(rerun, effects);
         }
         leader.advance_reconfig(&self.reports, &self.subscribers, &self.config.tuning, effects);
     }
@@ -584,7 +584,7 @@ impl Role for Proposer {
                 self.subscribers.set_handicap(from, handicap);
             }
             (Control::Settle(slot), NodeId::Acceptor(_)) => self.phase.on_settle(slot, &self.config),
-            (Control::AskTruncation(slot), NodeId::Acceptor(_)) => self.phase.on_ask_truncation(slot),
+            (Control::AskTruncation(slot), NodeId::Acceptor(id)) => self.phase.on_ask_truncation(id, slot),
             (Control::Delayed, NodeId::Acceptor(from)) => {
                 self.handover.on_delayed(from);
                 self.quiescence.on_delayed(&self.config.tuning, effects);

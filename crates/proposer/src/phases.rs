@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use synod_protocol::message::{PhaseName, ProposerStatus, ReconfigReply, ReconfigRequest};
-use synod_protocol::{Handicap, Roster, Rosters, Slot};
+use synod_protocol::{AcceptorId, Handicap, Roster, Rosters, Slot};
 
 use crate::config::Config;
 use crate::election::Election;
@@ -30,9 +30,10 @@ impl Phase {
         }
     }
 
-    /// An acceptor needs to drop the slots up to `last`.
-    pub(crate) fn on_ask_truncation(&mut self, last: Slot) {
+    /// An acceptor needs to drop the slots up to `last`, because their segments are corrupt.
+    pub(crate) fn on_ask_truncation(&mut self, from: AcceptorId, last: Slot) {
         if let Phase::Leading(leader) = self {
+            leader.healing.on_corruption(from, last);
             leader.hurry_truncation(last);
         }
     }

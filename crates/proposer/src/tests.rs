@@ -15,6 +15,7 @@ use super::*;
 
 mod chosen_stream;
 mod cluster_version;
+mod corruption;
 mod fair_queue;
 mod flexible_quorums;
 mod grace;

@@ -4,8 +4,8 @@
 
 use synod_acceptor::Acceptor;
 use synod_process::Maintenance;
+use synod_protocol::Slot;
 use synod_protocol::message::{Message, ToAcceptor};
-use synod_protocol::{NodeId, Slot};
 
 use crate::coverage::Repair;
 use crate::node::{Input, Votes};
@@ -32,7 +32,7 @@ impl<T: Tracer> World<T> {
 
         if is_ordinary
             && is_tolerable
-            && let Some(slot) = self.pick_vote(index, role, inputs)
+            && let Some(slot) = self.pick_vote(role, inputs)
             && let Some(location) = votes.location(slot)
         {
             // Until its seal, a corrupt batch can't be told from a torn one.
@@ -53,7 +53,7 @@ impl<T: Tracer> World<T> {
         if self.random.disks.happens(20) { self.scrub(index, role, votes) } else { Ok(true) }
     }
 
-    fn pick_vote(&mut self, index: usize, role: &Acceptor, inputs: &[Input]) -> Option<Slot> {
+    fn pick_vote(&mut self, role: &Acceptor, inputs: &[Input]) -> Option<Slot> {
         let head = role.durable().head();
         let wanted = inputs.iter().find_map(|input| match input {
             Input::Message { message: Message::Acceptor(ToAcceptor::Prepare { .. }), .. } => {
@@ -66,14 +66,7 @@ impl<T: Tracer> World<T> {
         });
         let slot = wanted.unwrap_or(head.floor);
 
-        // If only this acceptor knows that the slot is chosen, an operator has to stop it.
-        let is_held_elsewhere = self.nodes.iter().any(|other| {
-            let NodeId::Acceptor(id) = other.id else { return false };
-            other.id != self.nodes[index].id
-                && self.ledger.durable(id).is_some_and(|it| it.head().held >= slot)
-        });
-        let is_hit = self.random.disks.happens(if wanted.is_some() { 200 } else { 2 });
-        (is_hit && (slot > head.held || is_held_elsewhere)).then_some(slot)
+        self.random.disks.happens(if wanted.is_some() { 200 } else { 2 }).then_some(slot)
     }
 
     fn scrub(&mut self, index: usize, role: &mut Acceptor, votes: &mut Votes) -> Result<bool, Violation> {

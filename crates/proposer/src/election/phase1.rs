@@ -38,6 +38,23 @@ pub struct Phase1 {
     promises: BTreeMap<AcceptorId, PartialPromise>,
     /// The acceptors to or from which a transfer is under way: probably a chunk of their promise.
     transfers: BTreeSet<AcceptorId>,
+    /// The acceptors whose promises don't count: see [`Rerun::excluded`].
+    excluded: BTreeSet<AcceptorId>,
+}
+
+/// What a leader that runs Phase 1 again has learned in its previous ballot.
+#[derive(Debug)]
+pub(crate) struct Rerun {
+    /// The highest floor that an acceptor has reported.
+    pub(crate) floor: Slot,
+    /// Acceptors that hold a slot which they can't read. Their held prefixes would hide the other
+    /// acceptors' votes for it. Ignoring a promise is as safe as losing it.
+    pub(crate) excluded: BTreeSet<AcceptorId>,
+}
+
+impl Rerun {
+    /// An ordinary campaign, which knows nothing from an earlier ballot.
+    pub(crate) const NONE: Rerun = Rerun { floor: Slot::FIRST, excluded: BTreeSet::new() };
 }
 
 /// What Phase 1 found.
@@ -92,7 +109,13 @@ impl Phase1 {
             known_chosen,
             promises: BTreeMap::new(),
             transfers: BTreeSet::new(),
+            excluded: BTreeSet::new(),
         }
+    }
+
+    /// Ignores the votes and held prefixes of these acceptors.
+    pub(crate) fn without(self, excluded: BTreeSet<AcceptorId>) -> Phase1 {
+        Phase1 { excluded, ..self }
     }
 
     /// The disks' positions, which are sent with each Prepare; `None` if none is known.
@@ -173,6 +196,9 @@ impl Phase1 {
         if self.positions.rolled_back_from(promise.disk).is_some() {
             self.promises.remove(&from);
             return Phase1Step::Older;
+        }
+        if self.excluded.contains(&from) {
+            return Phase1Step::Waiting;
         }
         // A held prefix is about lower ballots, so it is true whichever acceptor reports it.
         let report = Report { floor: promise.floor, held: promise.held, votes: BTreeMap::new() };

@@ -9,13 +9,15 @@
 //! This is a pure state machine.
 
 mod flow;
+mod unreadable;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use synod_protocol::message::Fetched;
 use synod_protocol::{AcceptorId, Slot, SlotRange, Value};
 
 use flow::{Batch, Flow};
+use unreadable::Unreadable;
 
 /// The timeout of a batch doubles with each retry, up to this many times.
 const MAX_DOUBLINGS: u32 = 3;
@@ -44,6 +46,7 @@ pub struct Healing {
     announced: [Slot; 2],
     /// The tick since which no active acceptor holds a needed slot.
     missing_since: Option<u64>,
+    unreadable: Unreadable,
     tick: u64,
 }
 
@@ -130,6 +133,7 @@ impl Healing {
     pub fn on_disconnect(&mut self, acceptor: AcceptorId) {
         self.in_flight.remove(&acceptor);
         self.flows.remove(&acceptor);
+        self.unreadable.on_disconnect(acceptor);
         if self.pending_fetch.is_some_and(|(_, source, _)| source == acceptor) {
             self.pending_fetch = None;
         }
@@ -152,6 +156,7 @@ impl Healing {
     /// ago.
     pub fn tick(&mut self, reachable: &[AcceptorId], input: HealingInput<'_>) -> Vec<HealingAction> {
         self.tick += 1;
+        self.unreadable.begin_tick();
         let expected = self.announced[0];
         self.announced = [self.announced[1], input.stated];
         let (mut actions, mut first_missing) = (Vec::new(), None::<Slot>);
@@ -252,11 +257,29 @@ impl Healing {
             Some((_, source, _)) => Some(source),
             None => None,
         };
+
+        if let Some((first, source, _)) = self.pending_fetch
+            && first == slot
+        {
+            self.unreadable.on_timeout(source, slot);
+            self.unreadable.on_needed(slot, &holders);
+        }
+
         // Ask the holders round-robin: next comes the one after the holder that didn't reply.
         let next = holders.iter().copied().find(|holder| tried.is_none_or(|tried| *holder > tried));
         let source = next.unwrap_or(holders[0]);
         self.pending_fetch = Some((slot, source, self.tick));
         Some(HealingAction::Fetch(source, slot, input.stated))
+    }
+
+    /// An acceptor reports that some of its votes up to `last` may be corrupt.
+    pub(crate) fn on_corruption(&mut self, acceptor: AcceptorId, last: Slot) {
+        self.unreadable.on_corruption(acceptor, last);
+    }
+
+    /// The holders of a needed slot, if the last tick has found that none of them can read it.
+    pub(super) fn failed_holders(&self) -> &BTreeSet<AcceptorId> {
+        self.unreadable.failed_holders()
     }
 
     /// Ticks for which a needed slot has been held by no reachable acceptor.

@@ -381,7 +381,7 @@ fn m5_a_candidate_stays_connected_to_the_next_roster() {
     let voted = Ballot { round: 1, proposer: ProposerId(2), life: 1 };
     let base = Rosters { heir: Some((voted, Arc::clone(&next))), ..Rosters::formed(roster(3, 1)) };
     world.proposer.on_rosters(&base, &mut Out::default());
-    world.proposer.campaign(Slot::FIRST, &mut Out::default());
+    world.proposer.campaign(Rerun::NONE, &mut Out::default());
     assert_eq!((world.proposer.rosters().heir.as_ref(), world.proposer.others()), (None, Some(&next)));
 }
 
@@ -398,7 +398,7 @@ fn a_leader_that_steps_down_keeps_dialing_the_next_roster_until_it_is_not_needed
     assert!(is_dialed(&world.proposer), "the dial ends with the ballot");
 
     let mut candidate = world.proposer.clone();
-    candidate.campaign(Slot::FIRST, &mut Out::default());
+    candidate.campaign(Rerun::NONE, &mut Out::default());
     assert!(is_dialed(&candidate));
 
     let mut outdated = world.proposer.clone();
