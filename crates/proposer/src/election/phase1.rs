@@ -38,7 +38,7 @@ pub struct Phase1 {
     promises: BTreeMap<AcceptorId, PartialPromise>,
     /// The acceptors to or from which a transfer is under way: probably a chunk of their promise.
     transfers: BTreeSet<AcceptorId>,
-    /// The acceptors whose promises don't count: see [`Rerun::excluded`].
+    /// The acceptors that get no Prepare: see [`Rerun::excluded`].
     excluded: BTreeSet<AcceptorId>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Rerun {
     /// The highest floor that an acceptor has reported.
     pub(crate) floor: Slot,
     /// Acceptors that hold a slot which they can't read. Their held prefixes would hide the other
-    /// acceptors' votes for it. Ignoring a promise is as safe as losing it.
+    /// acceptors' votes for it. Omitting a Prepare is as safe as losing it.
     pub(crate) excluded: BTreeSet<AcceptorId>,
 }
 
@@ -113,7 +113,7 @@ impl Phase1 {
         }
     }
 
-    /// Ignores the votes and held prefixes of these acceptors.
+    /// Asks these acceptors for nothing, so that their replies can't postpone the timeout either.
     pub(crate) fn without(self, excluded: BTreeSet<AcceptorId>) -> Phase1 {
         Phase1 { excluded, ..self }
     }
@@ -123,9 +123,10 @@ impl Phase1 {
         Some(self.positions.clone()).filter(|positions| !positions.is_empty())
     }
 
-    /// The slot above which the next chunk of `acceptor` begins; `None` if its promise is complete.
+    /// The slot above which the next chunk of `acceptor` begins; `None` if no more is needed.
     pub fn next_chunk_after(&self, acceptor: AcceptorId) -> Option<Slot> {
         match self.promises.get(&acceptor) {
+            None if self.excluded.contains(&acceptor) => None,
             Some(partial) if partial.complete => None,
             Some(partial) => Some(partial.covered.max(self.known_chosen)),
             None => Some(self.known_chosen),
@@ -196,9 +197,6 @@ impl Phase1 {
         if self.positions.rolled_back_from(promise.disk).is_some() {
             self.promises.remove(&from);
             return Phase1Step::Older;
-        }
-        if self.excluded.contains(&from) {
-            return Phase1Step::Waiting;
         }
         // A held prefix is about lower ballots, so it is true whichever acceptor reports it.
         let report = Report { floor: promise.floor, held: promise.held, votes: BTreeMap::new() };

@@ -26,14 +26,35 @@ fn next_campaign(world: &mut World, ballot: Ballot, running: u16) -> Option<Ball
     })
 }
 
+fn prepared(sent: &Sent) -> Vec<NodeId> {
+    let prepares = sent.iter().filter(|(_, it)| matches!(it, Message::Acceptor(ToAcceptor::Prepare { .. })));
+    prepares.map(|(to, _)| *to).collect()
+}
+
+#[test]
+fn i15_a_recovery_that_loses_its_quorum_gives_way_to_an_ordinary_election() {
+    let (mut world, first) = with_two_holders(&[1, 2]);
+    let second = next_campaign(&mut world, first, 5).unwrap();
+    for id in 3..=4 {
+        world.message(acceptor(id), promise(second, 0, &[]));
+    }
+
+    // Every reply to a Prepare restarts the timeout, so only the failed acceptor may be asked.
+    assert_eq!(prepared(&world.timer(Timer::Resend)), [acceptor(5)]);
+    world.timer(Timer::PrepareTimeout);
+    assert!(matches!(world.proposer.phase, Phase::PreVote(_)));
+}
+
 #[test]
 fn i15_a_value_that_no_holder_can_read_is_recovered_from_the_other_votes() {
     let (mut world, first) = with_two_holders(&[1, 2]);
     let second = next_campaign(&mut world, first, 5).expect("I15: the leader waits for corrupt holders");
 
-    for id in 1..=4 {
-        let sent = world.message(acceptor(id), promise(second, u64::from(id <= 2), &[]));
-        assert_eq!(accepts_in_full(&sent, acceptor(3)), [], "S4: a corrupt holder counted");
+    assert_eq!(prepared(&world.timer(Timer::Resend)), [3, 4, 5].map(acceptor));
+
+    for id in 3..=4 {
+        let sent = world.message(acceptor(id), promise(second, 0, &[]));
+        assert_eq!(accepts_in_full(&sent, acceptor(3)), [], "S4: two promises are no quorum");
     }
 
     let vote = Vote { slot: Slot(1), ballot: first, value: batch(3) };
