@@ -57,12 +57,12 @@ step() { echo "== $SECONDS s: $*"; }
 # Runs a shell command in the guest.
 guest() {
     ssh -F none -p 2222 -i ../key -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error \
-        -o ConnectTimeout=20 -o ControlMaster=auto -o ControlPath=ssh -o ControlPersist=yes root@127.0.0.1 "set -e; $*"
+        -o ConnectTimeout=120 -o ControlMaster=auto -o ControlPath=ssh -o ControlPersist=yes root@127.0.0.1 "set -e; $*"
 }
 
-# Repeats a command until it succeeds, for up to ten minutes.
+# Repeats a command until it succeeds, for up to an hour.
 eventually() {
-    local end=$((SECONDS + 600))
+    local end=$((SECONDS + 3600))
     until "$@" >attempt.log 2>&1; do
         ((SECONDS < end)) || fail "this never succeeded: $*: $(tail -n 20 attempt.log)"
         sleep 3
@@ -77,8 +77,13 @@ refuses() { ! "${@:2}" >refusal.log 2>&1 && grep -F "$1" refusal.log; }
 
 boot() {
     ip link set lo up
-    qemu-system-x86_64 -accel kvm -accel tcg -cpu Westmere -smp 2 -m 6G -display none -serial file:console.log \
-        -kernel ../kernel -initrd ../initrd -append 'root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off apparmor=0' \
+
+    # Under emulation, the guest's clock counts instructions, so the shipped timeouts hold however slow the host is.
+    # That clock falls behind. It starts a day ahead, so that certificates from the host are valid in the guest.
+    local machine=(-accel tcg -icount shift=0 -cpu Westmere -rtc "base=$(date -u -d tomorrow +%FT%T)")
+    [ ! -w /dev/kvm ] || machine=(-accel kvm -cpu host -smp 2)
+    qemu-system-x86_64 "${machine[@]}" -m 4G -display none -serial file:console.log -kernel ../kernel -initrd ../initrd \
+        -append 'root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off apparmor=0 tsc=reliable norandmaps init_on_alloc=0' \
         -drive file=../disk,format=raw,if=virtio,snapshot=on -device virtio-rng-pci \
         -nic user,model=virtio-net-pci,ipv6=off,hostfwd=tcp:127.0.0.1:2222-:22,hostfwd=tcp:127.0.0.1:10250-:10250 2>qemu.log &
     eventually guest true

@@ -35,7 +35,7 @@ stop_writer() {
 
 install_chart() {
     step "one command installs three members"
-    helm install synod $chart --wait --timeout 15m --set "image=$image,tls.users={app},backup.enabled=true,backup.keep=1"
+    helm install synod $chart --wait --timeout 1h --set "image=$image,tls.users={app},backup.enabled=true,backup.keep=1"
     printf '%s\n' 'put greeting hello' 'role add app' 'role grant app read-write app/' 'user add app' 'user give app app' |
         synod_in synod-1
 }
@@ -44,7 +44,7 @@ disturb_chart() {
     step "a rolling update keeps the certificates, and fails no write"
     start_writer synod synod-user-app
     helm upgrade synod $chart --reuse-values --set image=synod:next
-    kubectl rollout status statefulset/synod --timeout 20m
+    kubectl rollout status statefulset/synod --timeout 1h
 
     step "a pod whose volume is deleted heals"
     await_health synod-1
@@ -56,12 +56,12 @@ disturb_chart() {
 restore_chart() {
     step "a new release starts from the CronJob's backup"
     kubectl create job now --from cronjob/synod-backup
-    kubectl wait job/now --for condition=Complete --timeout 10m
+    kubectl wait job/now --for condition=Complete --timeout 1h
     prints 1 guest 'ls /volumes/*/synod-*.backup | wc -l'
     refuses 'running cluster' helm upgrade synod $chart --reuse-values --set restore.claim=synod-backups
     helm uninstall synod --wait
 
-    helm install new $chart --wait --timeout 15m --set "image=$image,members=1,restore.claim=synod-backups"
+    helm install new $chart --wait --timeout 1h --set "image=$image,members=1,restore.claim=synod-backups"
     prints "$(wc -l <written)" synod_in new-synod-1 list app/ --count
 }
 
@@ -114,24 +114,24 @@ case_manifests() {
     eventually kubectl wait pod/synod-{1,2,3} --for 'jsonpath={.status.phase}=Running'
     synod_in synod-1 admin form
     await_health synod-1
-    kubectl rollout status deployment/synod-gateway --timeout 10m
+    kubectl rollout status deployment/synod-gateway --timeout 1h
 
     step "the current ones replace them, and no write fails"
     start_writer etcd synod
     cp share/synod/kubernetes/*.yaml site
     sed -i 's/newTag: [^}]*/newTag: next/' site/kustomization.yaml
     apply_manifests
-    kubectl rollout status statefulset/synod deployment/synod-gateway --timeout 20m
+    kubectl rollout status statefulset/synod deployment/synod-gateway --timeout 1h
     stop_writer synod-1
 
     step "a backup leaves and returns through kubectl"
     synod_in synod-1 backup - >saved.backup
     synod_in synod-1 admin recover --save /tmp/rescue
     kubectl delete statefulset/synod pvc/data-synod-{1,2,3}
-    kubectl wait pods -l app=synod-gateway --for condition=Ready=false --timeout 5m
+    kubectl wait pods -l app=synod-gateway --for condition=Ready=false --timeout 1h
     apply_manifests
     eventually kubectl wait pod/synod-{1,2,3} --for 'jsonpath={.status.phase}=Running'
     synod_in synod-1 restore --bump-revision 2000000000000 - <saved.backup
     prints "$(wc -l <written)" synod_in synod-2 list app/ --count
-    kubectl wait pods -l app=synod-gateway --for condition=Ready --timeout 5m
+    kubectl wait pods -l app=synod-gateway --for condition=Ready --timeout 1h
 }

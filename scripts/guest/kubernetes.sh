@@ -5,7 +5,7 @@
 export KUBECONFIG=$PWD/super-admin.conf
 
 start_control_plane() {
-    local pki=$PWD/pki program
+    local pki=$PWD/pki
     local common=(--cert-dir "$pki" --apiserver-advertise-address 10.0.2.2 --kubernetes-version "$(kubeadm version -o short | cut -d- -f1)")
     ip address add 10.0.2.2/32 dev lo
     kubeadm init phase certs all "${common[@]}" >kubeadm.log
@@ -18,9 +18,11 @@ start_control_plane() {
         --kubelet-client-certificate pki/apiserver-kubelet-client.crt --kubelet-client-key pki/apiserver-kubelet-client.key \
         --kubelet-preferred-address-types Hostname &>kube-apiserver.log &
     eventually kubectl get --raw /readyz
-    for program in kube-controller-manager kube-scheduler; do
-        $program --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0 &>$program.log &
-    done
+
+    # An emulated node's heartbeats can be far apart.
+    common=(--kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0)
+    kube-controller-manager "${common[@]}" --node-monitor-grace-period 1h &>kube-controller-manager.log &
+    kube-scheduler "${common[@]}" &>kube-scheduler.log &
 
     # Old addresses and missing names stay in the cache for 30 seconds, as in many real clusters.
     printf '. {\n kubernetes cluster.local {\n kubeconfig %s\n ttl 30\n }\n cache 30\n}\n' "$KUBECONFIG" >Corefile
