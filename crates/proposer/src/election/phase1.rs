@@ -38,7 +38,7 @@ pub struct Phase1 {
     promises: BTreeMap<AcceptorId, PartialPromise>,
     /// The acceptors to or from which a transfer is under way: probably a chunk of their promise.
     transfers: BTreeSet<AcceptorId>,
-    /// The acceptors that get no Prepare: see [`Rerun::excluded`].
+    /// The acceptors whose promises don't count: see [`Rerun::excluded`].
     excluded: BTreeSet<AcceptorId>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Rerun {
     /// The highest floor that an acceptor has reported.
     pub(crate) floor: Slot,
     /// Acceptors that hold a slot which they can't read. Their held prefixes would hide the other
-    /// acceptors' votes for it. Omitting a Prepare is as safe as losing it.
+    /// acceptors' votes for it. Ignoring a promise is as safe as losing it.
     pub(crate) excluded: BTreeSet<AcceptorId>,
 }
 
@@ -113,7 +113,7 @@ impl Phase1 {
         }
     }
 
-    /// Asks these acceptors for nothing, so that their replies can't postpone the timeout either.
+    /// Sends these acceptors only heartbeats. Their replies neither count nor postpone the timeout.
     pub(crate) fn without(self, excluded: BTreeSet<AcceptorId>) -> Phase1 {
         Phase1 { excluded, ..self }
     }
@@ -167,10 +167,17 @@ impl Phase1 {
 
     /// If the quorum is far, repeats the Prepare to the acceptors that have promised, and sets the
     /// timer that does so again. A near one would otherwise call this candidate silent before a far
-    /// one has replied, and let a rival in each time (I26).
+    /// one has replied, and let a rival in each time (I26). The same holds if acceptors are
+    /// excluded, because a rival can use their promises and finish sooner.
     pub(crate) fn heartbeat(&self, times: Timeouts, effects: &mut Out) {
-        if times.round_trip_ms + times.disk_delay_ms() < FAR_HEARTBEATS * times.heartbeat_ms {
+        let is_near = times.round_trip_ms + times.disk_delay_ms() < FAR_HEARTBEATS * times.heartbeat_ms;
+        if is_near && self.excluded.is_empty() {
             return;
+        }
+
+        for acceptor in &self.excluded {
+            // No vote lies above this slot, so the reply is small.
+            self.send_prepare(*acceptor, Slot(u64::MAX - 1), effects);
         }
         for (acceptor, partial) in self.promises.iter().filter(|(_, partial)| partial.complete) {
             self.send_prepare(*acceptor, partial.covered.max(self.known_chosen), effects);
@@ -197,6 +204,9 @@ impl Phase1 {
         if self.positions.rolled_back_from(promise.disk).is_some() {
             self.promises.remove(&from);
             return Phase1Step::Older;
+        }
+        if self.excluded.contains(&from) {
+            return Phase1Step::Waiting;
         }
         // A held prefix is about lower ballots, so it is true whichever acceptor reports it.
         let report = Report { floor: promise.floor, held: promise.held, votes: BTreeMap::new() };

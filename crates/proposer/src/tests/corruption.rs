@@ -39,8 +39,9 @@ fn i15_a_recovery_that_loses_its_quorum_gives_way_to_an_ordinary_election() {
         world.message(acceptor(id), promise(second, 0, &[]));
     }
 
-    // Every reply to a Prepare restarts the timeout, so only the failed acceptor may be asked.
-    assert_eq!(prepared(&world.timer(Timer::Resend)), [acceptor(5)]);
+    // Only a reply that is still needed restarts the timeout.
+    let Phase::Preparing(phase1) = &world.proposer.phase else { panic!("two promises are no quorum") };
+    assert_eq!(Vec::from_iter((1..=5).filter(|id| phase1.next_chunk_after(AcceptorId(*id)).is_some())), [5]);
     world.timer(Timer::PrepareTimeout);
     assert!(matches!(world.proposer.phase, Phase::PreVote(_)));
 }
@@ -52,10 +53,13 @@ fn i15_a_value_that_no_holder_can_read_is_recovered_from_the_other_votes() {
 
     assert_eq!(prepared(&world.timer(Timer::Resend)), [3, 4, 5].map(acceptor));
 
-    for id in 3..=4 {
-        let sent = world.message(acceptor(id), promise(second, 0, &[]));
-        assert_eq!(accepts_in_full(&sent, acceptor(3)), [], "S4: two promises are no quorum");
+    for id in 1..=4 {
+        let sent = world.message(acceptor(id), promise(second, u64::from(id <= 2), &[]));
+        assert_eq!(accepts_in_full(&sent, acceptor(3)), [], "S4: a corrupt holder counted");
     }
+
+    let heartbeats = prepared(&world.timer(Timer::Heartbeat));
+    assert_eq!(heartbeats, [1, 2, 3, 4].map(acceptor), "a rival can preempt a slow recovery");
 
     let vote = Vote { slot: Slot(1), ballot: first, value: batch(3) };
     let sent = world.message(acceptor(5), promise(second, 0, &[vote]));
