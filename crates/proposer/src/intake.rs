@@ -57,6 +57,7 @@ impl Intake {
 
         let queued = match self.fair_queue.admit(from, propose, count, pipeline.free_space(tuning), tuning) {
             Admission::Immediate => {
+                self.renewals.on_admitted(&propose.commands);
                 pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
             }
             Admission::Queued => {
@@ -84,6 +85,7 @@ impl Intake {
             let queued = if is_full {
                 Err(busy(tuning))
             } else {
+                self.renewals.on_admitted(&propose.commands);
                 pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
             };
 

@@ -12,6 +12,8 @@ use synod_protocol::{LeaseId, Value};
 
 /// The resend rounds that a refused caller has to try again.
 const RETRY_ROUNDS: u8 = 10;
+/// The rounds that remain once a renewal gets through. Some do, because it may be a duplicate.
+const ROUNDS_AFTER_RETRY: u8 = 2;
 /// The most leases that are remembered (I14).
 const MAX_LEASES: usize = 1 << 18;
 
@@ -42,6 +44,15 @@ impl DelayedRenewals {
     pub(crate) fn on_released(&mut self, commands: &Value) {
         if !self.is_empty() {
             self.update(commands, |delayed| delayed.queued = delayed.queued.saturating_sub(1));
+        }
+    }
+
+    /// These commands enter the pipeline. A renewal among them shortens the wait for a retry, which
+    /// on slow disks would keep an abandoned lease alive for a minute (I27).
+    #[inline]
+    pub(crate) fn on_admitted(&mut self, commands: &Value) {
+        if !self.is_empty() {
+            self.update(commands, |delayed| delayed.rounds = delayed.rounds.min(ROUNDS_AFTER_RETRY));
         }
     }
 

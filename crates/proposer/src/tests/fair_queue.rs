@@ -219,3 +219,26 @@ fn d24_on_slow_disks_a_new_leader_lets_retried_renewals_precede_expiries() {
     }
     assert_eq!(expire(&mut world), 1, "abandoned leases never expire");
 }
+
+#[test]
+fn i27_a_successful_retry_shortens_the_wait_for_a_refused_renewal() {
+    let lease = LeaseId(1.try_into().unwrap());
+    let leases = encode_lease_ids(&[lease]);
+    let rounds_until_expiry = |is_retried| {
+        let tuning = Tuning { window_slots: 9, queue_bytes: 500, ..tuning() };
+        let world = &mut proposer_with(tuning, 3).leading_with(&[]).0;
+        assert_eq!(refusals(&calls(world, NOISY, Operation::Renew { leases: &leases }, 100)).len(), 1);
+        if is_retried {
+            assert_eq!(taken(calls(world, NOISY, Operation::Renew { leases: &leases }, 1)), 1);
+        }
+
+        (1..20).find(|_| {
+            world.timer(Timer::Resend);
+            let mut batch = BatchBuilder::default();
+            batch.push(&Command::Lapse { lease, renewed: Slot(1) });
+            taken(world.message(L1, ToProposer::Propose(Propose { tag: 1, commands: batch.finish().0 }))) > 0
+        })
+    };
+    assert_eq!(rounds_until_expiry(false), Some(10), "D24: an expiry overtakes a retry");
+    assert_eq!(rounds_until_expiry(true), Some(2), "I27: an abandoned lease lives on");
+}
