@@ -6,6 +6,8 @@ FROM ${BUILDER} AS build
 SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 WORKDIR /src
 COPY . .
+# Git for Windows checks out a symbolic link as a text file.
+RUN ln -sf ../../deploy/local.toml crates/supervisor/local.toml
 # Naming the target keeps the static linking away from procedural macros, which can't use it.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target,sharing=locked \
