@@ -61,4 +61,5 @@ restore:
   claim: ""
   file: latest.backup
   # Revisions to skip, so that clients of the old cluster never see one twice.
+  # If clients have used an earlier restore of the same backup, double it.
   bumpRevision: 2000000000000

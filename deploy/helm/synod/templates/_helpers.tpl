@@ -27,6 +27,10 @@ app.kubernetes.io/component: server
 {{ .Values.tls.existingSecret | default (print (include "synod.name" .) "-tls") | quote }}
 {{- end }}
 
+{{- define "synod.restoredFrom" -}}
+{{ .Values.restore.claim }}/{{ .Values.restore.file }}
+{{- end }}
+
 {{/* The specification of a claim, from a `storage` value. */}}
 {{- define "synod.claim" -}}
 accessModes: [ReadWriteOnce]

@@ -13,7 +13,7 @@ kubectl exec -n {{ .root.Release.Namespace }} {{ $name }}-1 -- synod admin chang
 {{/* Why a new number of members is refused. Pods alone don't change the quorum. */}}
 {{- define "synod.resizeSteps" -}}
 {{- $to := int .root.Values.members -}}
-this cluster has {{ .from }} members, and a value alone can't change that. Nothing was changed.
+this release is set to {{ .from }} members, and a value alone can't change the membership. Nothing was changed.
 To keep its size, add --set members={{ .from }}. To change it to {{ $to }}:
 {{- if gt $to .from }}
   1. Repeat this command without --wait, and add --set resizeFrom={{ .from }}
@@ -22,5 +22,6 @@ To keep its size, add --set members={{ .from }}. To change it to {{ $to }}:
   1. {{ include "synod.resizeCommand" . }}
   2. When the removed servers have exited, repeat this command, and add --set resizeFrom={{ .from }}
   3. Delete the PersistentVolumeClaims of the removed pods.
+If those pods were never admitted, skip step 1, and don't wait in step 2.
 {{- end }}
 {{- end }}

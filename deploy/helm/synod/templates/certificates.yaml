@@ -22,7 +22,7 @@ data: {{- (lookup "v1" "Secret" .root.Release.Namespace .name).data | default .d
 
 {{- if .Values.tls.existingSecret }}
 {{- if .Values.tls.users }}
-{{- fail "tls.users needs the chart's own CA; with tls.existingSecret, use `synod admin certificates --user`" }}
+{{- fail "tls.users needs the chart's own CA; with tls.existingSecret, add --set-json 'tls.users=[]', and use `synod admin certificates --user`" }}
 {{- end }}
 {{- else }}
 {{- $name := include "synod.name" . }}

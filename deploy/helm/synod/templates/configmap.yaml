@@ -10,6 +10,10 @@
 {{- fail (include "synod.resizeSteps" (dict "root" . "from" $from)) }}
 {{- end }}
 {{- end }}
+{{- /* Helm would remember such a value, and let a later change of `members` through. */}}
+{{- if eq $members (int .Values.resizeFrom) }}
+{{- fail "resizeFrom must differ from members; unless you are resizing the cluster, add --set resizeFrom=0" }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -15,7 +15,7 @@ metadata:
 spec:
   backoffLimit: 10
   template: {{- $pod | nindent 4 }}
-{{- else if has "--new-cluster" (first $running.spec.template.spec.containers).command }}
+{{- else if ne (dig "metadata" "annotations" "synod/restored-from" "" $running) (include "synod.restoredFrom" .) }}
 {{- fail "a backup can't be restored into a running cluster; use restore.claim with `helm install` and a new release name" }}
 {{- end }}
 {{- end }}

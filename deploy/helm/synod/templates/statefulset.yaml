@@ -5,6 +5,9 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "synod.labels" . | nindent 4 }}
+  {{- if .Values.restore.claim }}
+  annotations: {synod/restored-from: {{ include "synod.restoredFrom" . | quote }}}
+  {{- end }}
 spec:
   serviceName: {{ $name }}-members
   replicas: {{ .Values.members }}
