@@ -6,10 +6,11 @@ mod series;
 use std::fs::File;
 use std::io::{IsTerminal, Seek};
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
@@ -250,10 +251,15 @@ pub(crate) fn read(
 impl Restore {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let name = name(&self.file, "standard input");
+        series::check_latest(&self.file)?;
+
         let (mut file, replay) = open_at(&self.file, self.at)?;
         // A backup is verified before it is sent, and a pipe can't be read twice.
         if file.stream_position().is_err() {
             file = backup::spool(file).with_context(|| format!("{name} wasn't restored"))?;
+        }
+        if self.file == Path::new(STDIO) && matches!(file.read_at(&mut [0], 0), Ok(0)) {
+            bail!("standard input is empty; `kubectl exec` and `docker exec` pass it on only with -i");
         }
 
         let mut wanted = LoadOptions::default();

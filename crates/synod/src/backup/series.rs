@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use synod_console::eprintln;
@@ -35,7 +35,7 @@ impl Series {
             .with_context(|| format!("cannot lock {shown}; wait for the backup that is using it"))?;
 
         let series = Series { directory: directory.into(), _lock: lock };
-        for name in series.names()?.iter().filter(|name| name.starts_with(UNVERIFIED)) {
+        for name in file_names(directory)?.iter().filter(|name| name.starts_with(UNVERIFIED)) {
             series.remove(name)?;
         }
         Ok(series)
@@ -79,31 +79,55 @@ impl Series {
     }
 
     fn prune(&self, newest: &str, newest_revision: u64, keep: usize) -> anyhow::Result<()> {
-        let others = self.names()?.into_iter().filter(|name| name != newest);
+        let others = file_names(&self.directory)?.into_iter().filter(|name| name != newest);
         let mut others = Vec::from_iter(others.filter_map(|name| Some((parse_name(&name)?, name))));
         others.sort();
 
-        for ((_, revision), name) in others.iter().rev().skip(keep - 1) {
+        for (age, ((_, revision), name)) in (1..).zip(others.iter().rev()) {
             // A cluster that has lost its data must not rotate out the backups that still have it.
             if *revision > newest_revision {
                 eprintln!(
                     "warning: keeping {name}, which is ahead of the cluster; delete it if you don't need it"
                 );
-            } else {
+            } else if age >= keep {
                 self.remove(name)?;
             }
         }
         Ok(())
     }
 
-    fn names(&self) -> io::Result<Vec<String>> {
-        fs::read_dir(&self.directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into())).collect()
-    }
-
     fn remove(&self, name: &str) -> anyhow::Result<()> {
         let path = self.directory.join(name);
         fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))
     }
+}
+
+/// Fails if `path` is the link to the newest backup, and an older backup has a higher revision.
+///
+/// The cluster then either lost its data or was rolled back on purpose. Only the user knows which.
+pub(super) fn check_latest(path: &Path) -> anyhow::Result<()> {
+    if !path.ends_with(LATEST) {
+        return Ok(());
+    }
+    let Ok(newest) = fs::read_link(path) else { return Ok(()) };
+    let newest = newest.to_string_lossy();
+    let Some((time, revision)) = parse_name(&newest) else { return Ok(()) };
+
+    // A directory that can't be listed must not prevent a restore.
+    let names = file_names(&path.with_file_name(".")).unwrap_or_default();
+    let backups = names.iter().filter_map(|name| Some((parse_name(name)?, name)));
+    let ahead = backups.filter(|((made, reached), _)| *made <= time && *reached > revision);
+    if let Some((_, older)) = ahead.max() {
+        bail!(
+            "{LATEST} leads to {newest}, but the older {older} has a higher revision, so the cluster may \
+             have lost its data between them. Name the file that you want to restore; nothing was done"
+        );
+    }
+    Ok(())
+}
+
+fn file_names(directory: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into())).collect()
 }
 
 /// The time and the revision of a backup. `None` for other files, which are never deleted.

@@ -74,3 +74,27 @@ fn rotation_deletes_only_superseded_backups_and_a_pipe_restores_the_latest() {
     }
     assert!(synod(scene, "get key").1.contains("v3"));
 }
+
+#[test]
+fn the_latest_backup_of_a_wiped_cluster_is_restored_only_by_name() {
+    let Some(scene) = &Scene::new("container-wiped", &[]) else { return };
+    let server = start(scene, "synod-server", "--data-dir data --new-cluster");
+    assert!(synod(scene, "put key precious").0);
+    assert!(synod(scene, "backup --keep 7 b").0);
+    let good = std::fs::read_link(scene.folder.join("b/latest.backup")).unwrap().display().to_string();
+    server.terminate();
+
+    let server = start(scene, "synod-server", "--data-dir wiped --new-cluster");
+    let (is_done, output) = synod(scene, "backup --keep 7 b");
+    assert!(is_done && output.contains("ahead of the cluster"), "{output}");
+    let (is_done, output) = synod(scene, "restore b/latest.backup");
+    assert!(!is_done && output.contains(&good), "{output}");
+    assert!(synod(scene, &format!("restore b/{good}")).0);
+
+    // The link works again once the restored cluster has been backed up.
+    assert!(synod(scene, "backup --keep 7 b").0);
+    server.terminate();
+    let _server = start(scene, "synod-server", "--data-dir new");
+    assert!(synod(scene, "restore b/latest.backup").0);
+    assert!(synod(scene, "get key").1.contains("precious"));
+}
