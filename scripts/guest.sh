@@ -75,12 +75,14 @@ prints() { diff <(echo "$1") - <<<"$("${@:2}")"; }
 # Fails unless the command after $1 fails with a message that contains $1.
 refuses() { ! "${@:2}" >refusal.log 2>&1 && grep -F "$1" refusal.log; }
 
+# The emulated clock falls behind. Call this before the host issues a certificate, so that it is valid in the guest.
+advance_clock() { guest "date -s @$(date -d '30 seconds' +%s)" >/dev/null; }
+
 boot() {
     ip link set lo up
 
     # Under emulation, the guest's clock counts instructions, so the shipped timeouts hold however slow the host is.
-    # That clock falls behind. It starts a day ahead, so that certificates from the host are valid in the guest.
-    local machine=(-accel tcg -icount shift=0 -cpu Westmere -rtc "base=$(date -u -d tomorrow +%FT%T)")
+    local machine=(-accel tcg -icount shift=0 -cpu Westmere)
     [ ! -w /dev/kvm ] || machine=(-accel kvm -cpu host -smp 2)
     qemu-system-x86_64 "${machine[@]}" -m 4G -display none -serial file:console.log -kernel ../kernel -initrd ../initrd \
         -append 'root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off apparmor=0 tsc=reliable norandmaps init_on_alloc=0' \

@@ -83,7 +83,7 @@ case_compose() {
     eventually prints hello guest etcdctl --endpoints 127.0.0.1:22379 get greeting --print-value-only
 
     step "the image runs the supervisor's demo"
-    guest "$compose down; docker run --rm $image synod-supervisor demo"
+    guest "$compose down; docker run --rm $image synod-supervisor demo --seconds 5 --clients 1"
 }
 
 case_memory() {

@@ -35,6 +35,7 @@ stop_writer() {
 
 install_chart() {
     step "one command installs three members"
+    advance_clock
     helm install synod $chart --wait --timeout 1h --set "image=$image,tls.users={app},backup.enabled=true,backup.keep=1"
     printf '%s\n' 'put greeting hello' 'role add app' 'role grant app read-write app/' 'user add app' 'user give app app' |
         synod_in synod-1
@@ -61,7 +62,13 @@ restore_chart() {
     refuses 'running cluster' helm upgrade synod $chart --reuse-values --set restore.claim=synod-backups
     helm uninstall synod --wait
 
-    helm install new $chart --wait --timeout 1h --set "image=$image,members=1,restore.claim=synod-backups"
+    # Five members must fit on the small node later.
+    advance_clock
+    helm install new $chart --wait --timeout 1h --set "image=$image,members=1,restore.claim=synod-backups" \
+        --set resources.requests.cpu=1m,resources.requests.memory=1Mi
+    refuses 'running cluster' helm upgrade new $chart --reuse-values --set restore.file=older.backup
+    helm upgrade new $chart --reuse-values --set restore.claim=
+    kubectl rollout status statefulset/new-synod --timeout 1h
     prints "$(wc -l <written)" synod_in new-synod-1 list app/ --count
 }
 
@@ -104,11 +111,11 @@ apply_manifests() {
     kubectl apply -k site
 }
 
-case_manifests() {
-    start_kubernetes ReadWriteOncePod
+upgrade_manifests() {
     step "the last release's manifests form a cluster"
     mkdir site && git -C "$root" archive 42ed17f6:deploy/kubernetes | tar x -C site
     sed -i "s/image: synod:.*/image: $image/" site/synod.yaml
+    advance_clock
     bin/synod admin certificates site/keys --cluster site/cluster.toml
     apply_manifests
     eventually kubectl wait pod/synod-{1,2,3} --for 'jsonpath={.status.phase}=Running'
@@ -123,15 +130,25 @@ case_manifests() {
     apply_manifests
     kubectl rollout status statefulset/synod deployment/synod-gateway --timeout 1h
     stop_writer synod-1
+}
 
-    step "a backup leaves and returns through kubectl"
+restore_manifests() {
+    step "without a quorum, the gateways fail their probes, and the last pod can save a recovery"
     synod_in synod-1 backup - >saved.backup
-    synod_in synod-1 admin recover --save /tmp/rescue
-    kubectl delete statefulset/synod pvc/data-synod-{1,2,3}
+    kubectl delete {pvc/data-,pod/}synod-{2,3}
     kubectl wait pods -l app=synod-gateway --for condition=Ready=false --timeout 1h
-    apply_manifests
+    synod_in synod-1 admin recover --save /tmp/rescue
+
+    step "a backup returns through kubectl"
+    kubectl delete {pvc/data-,pod/}synod-1
     eventually kubectl wait pod/synod-{1,2,3} --for 'jsonpath={.status.phase}=Running'
     synod_in synod-1 restore --bump-revision 2000000000000 - <saved.backup
     prints "$(wc -l <written)" synod_in synod-2 list app/ --count
     kubectl wait pods -l app=synod-gateway --for condition=Ready --timeout 1h
+}
+
+case_manifests() {
+    start_kubernetes ReadWriteOncePod
+    upgrade_manifests
+    restore_manifests
 }

@@ -93,6 +93,7 @@ END
 # $1 is the access mode of the volumes.
 start_kubernetes() {
     step "Kubernetes starts"
+    advance_clock
     start_control_plane
     start_node
     add_volumes "$1"
