@@ -61,5 +61,5 @@ restore:
   claim: ""
   file: latest.backup
   # Revisions to skip, so that clients of the old cluster never see one twice.
-  # If clients have used an earlier restore of the same backup, double it.
+  # If the cluster has been restored since this backup was made, use the number in the log of that restore.
   bumpRevision: 2000000000000

@@ -28,7 +28,7 @@ app.kubernetes.io/component: server
 {{- end }}
 
 {{- define "synod.restoredFrom" -}}
-{{ .Values.restore.claim }}/{{ .Values.restore.file }}
+{{ .Values.restore.claim }}/{{ .Values.restore.file }}+{{ int64 .Values.restore.bumpRevision }}
 {{- end }}
 
 {{/* The specification of a claim, from a `storage` value. */}}

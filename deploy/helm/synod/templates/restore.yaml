@@ -16,6 +16,6 @@ spec:
   backoffLimit: 10
   template: {{- $pod | nindent 4 }}
 {{- else if ne (dig "metadata" "annotations" "synod/restored-from" "" $running) (include "synod.restoredFrom" .) }}
-{{- fail "a backup can't be restored into a running cluster; use restore.claim with `helm install` and a new release name" }}
+{{- fail "a backup can't be restored into a running cluster; use restore.claim with `helm install` and a new release name. To upgrade without a restore, add --set restore.claim=" }}
 {{- end }}
 {{- end }}
