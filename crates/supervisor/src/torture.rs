@@ -171,7 +171,7 @@ async fn run_releases(
         let _formation_reports_a_timeout = tokio::time::timeout(RECOVERY_TIMEOUT, all_listen).await;
         match &targets.releases {
             Some(releases) => {
-                releases.form().await?;
+                releases.form(&targets.local.cluster).await?;
                 admin_view.mark_formed().context("cannot mark the cluster as formed")?;
             }
             None => form_cluster(&supervisor, &admin_view).await?,
@@ -188,7 +188,10 @@ async fn run_releases(
         return serving.map(|_| ExitCode::FAILURE);
     }
     let workload = Workload::start(&hosts, torture.round, seed);
-    let schedule = targets.releases.is_some().then(|| UpgradeSchedule::new(upgrade_round, torture.lasts));
+    let schedule = targets.releases.as_ref().map(|releases| {
+        let schedule = UpgradeSchedule::new(upgrade_round, torture.lasts);
+        if releases.share_version() { schedule.allow_downgrades() } else { schedule }
+    });
     let mut rounds = Rounds::new(targets, kinds, schedule, replay, workload, seed, torture.round);
     let started_at = Instant::now();
     let all_rounds = async {

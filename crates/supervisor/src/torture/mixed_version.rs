@@ -89,12 +89,19 @@ pub(super) struct UpgradeSchedule {
     upgrade_round: Option<u64>,
     /// Unless a round was named, the first round that begins after this moment is the upgrade.
     upgrade_at: Instant,
+    /// The faults that are added after the upgrade.
+    afterwards: &'static [FaultKind],
 }
 
 impl UpgradeSchedule {
     /// Without `upgrade_round`, the upgrade comes after three quarters of the time.
     pub(super) fn new(upgrade_round: Option<u64>, duration: Duration) -> UpgradeSchedule {
-        UpgradeSchedule { upgrade_round, upgrade_at: Instant::now() + duration * 3 / 4 }
+        UpgradeSchedule { upgrade_round, upgrade_at: Instant::now() + duration * 3 / 4, afterwards: UPGRADED }
+    }
+
+    /// For releases with the same cluster version: the earlier one never becomes outdated.
+    pub(super) fn allow_downgrades(self) -> UpgradeSchedule {
+        UpgradeSchedule { afterwards: MIXED, ..self }
     }
 
     /// The kinds for this round. `usual` are those of a torture with one release.
@@ -106,8 +113,8 @@ impl UpgradeSchedule {
         match self.upgrade_round.and_then(|upgrade| round.checked_sub(upgrade)) {
             None => with(MIXED),
             Some(0) => vec![UPGRADE],
-            Some(1) => vec![UPGRADED[0]],
-            Some(_) => with(UPGRADED),
+            Some(1) => vec![self.afterwards[0]],
+            Some(_) => with(self.afterwards),
         }
     }
 

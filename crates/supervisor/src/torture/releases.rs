@@ -1,6 +1,6 @@
 //! The programs of two releases, and the operations that move processes between them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::env::consts::EXE_SUFFIX;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use synod_protocol::NodeId;
+use synod_operator::rpc;
+use synod_protocol::{Cluster, ClusterVersion, NodeId};
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -108,22 +109,39 @@ pub(super) struct Releases {
     admin_file: PathBuf,
     /// The failures that faults have detected, as sentences.
     findings: Rc<RefCell<Vec<String>>>,
+    /// Whether both releases support the same cluster version. It is known after formation.
+    share_version: Rc<Cell<bool>>,
 }
 
 impl Releases {
     pub(super) fn new(bin_dirs: BinDirs, supervisor: &Supervisor, admin_file: PathBuf) -> Releases {
-        Releases { bin_dirs, supervisor: supervisor.clone(), admin_file, findings: Rc::default() }
+        Releases {
+            bin_dirs,
+            supervisor: supervisor.clone(),
+            admin_file,
+            findings: Rc::default(),
+            share_version: Rc::default(),
+        }
     }
 
     /// Forms the cluster with the earlier release's command, which leaves it at that release's
     /// cluster version.
-    pub(super) async fn form(&self) -> Result<()> {
+    pub(super) async fn form(&self, cluster: &Cluster) -> Result<()> {
+        let acceptor = *cluster.acceptors.keys().next().expect("a cluster has acceptors");
+        let report = rpc::connect(cluster, acceptor.into(), RECOVERY_TIMEOUT).await?.versions().await?;
+        self.share_version.set(report.is_some_and(|report| report.supported >= ClusterVersion::NEWEST));
+
         let (is_formed, stderr) = self.admin(Release::Earlier, "form").await?;
         ensure!(is_formed, "the earlier release's `synod admin form` has failed: {stderr}");
         // The last line is "formed: cluster ID".
         let cluster = stderr.rsplit(' ').next().unwrap_or_default().to_string();
         self.supervisor.record(&Event::Formed { cluster });
         Ok(())
+    }
+
+    /// Whether the earlier release may still take part after `synod admin upgrade`.
+    pub(super) fn share_version(&self) -> bool {
+        self.share_version.get()
     }
 
     /// Runs `synod admin STEP`. Returns whether it succeeded, and its standard error.

@@ -26,8 +26,14 @@ impl Upgrade {
         let (last, others) = self.order.split_last().expect("a cluster has processes");
         self.releases.rolling_restart(&[*last], Release::Earlier).await;
         self.releases.rolling_restart(others, Release::This).await;
-        let (is_upgraded, _) = self.admin_upgrade().await?;
-        ensure!(!is_upgraded, "`synod admin upgrade` succeeded while {last} ran the earlier release");
+
+        let (is_upgraded, stderr) = self.admin_upgrade().await?;
+        if self.releases.share_version() {
+            ensure!(is_upgraded, "`synod admin upgrade` failed although {last} supports it: {stderr}");
+        } else {
+            ensure!(!is_upgraded, "`synod admin upgrade` succeeded while {last} ran the earlier release");
+        }
+
         self.releases.rolling_restart(&[*last], Release::This).await;
         for time in ["first", "second"] {
             let (is_upgraded, stderr) = self.admin_upgrade().await?;
