@@ -51,6 +51,12 @@ impl Rescue {
         self.findings.text(false)
     }
 
+    /// The text of the report file, which also lists every affected key.
+    #[doc(hidden)]
+    pub fn full_report(&self) -> String {
+        self.findings.text(true)
+    }
+
     /// The clusters that had led to the old one.
     #[doc(hidden)]
     pub fn predecessors(&self) -> &Predecessors {
@@ -85,9 +91,9 @@ impl Rescue {
     /// state has gone on.
     pub fn save(mut self, path: &Path) -> Result<PathBuf, RecoveryError> {
         Rescue::check_destination(path)?;
-        self.check_successor()?;
         let report = report_file::path_of(path);
-        self.backup.rewind().map_err(RecoveryError::Scratch)?;
+        let full_report = self.full_report();
+        self.open_backup()?;
 
         let facts = Facts {
             checksum: self.checksum,
@@ -95,7 +101,7 @@ impl Rescue {
             predecessors: self.predecessors,
             conclusion: Some(self.findings.conclusion_to_save()),
         };
-        let text = report_file::encode(&facts, &self.findings.text(true));
+        let text = report_file::encode(&facts, &full_report);
 
         // The report comes first, so that no backup lacks it.
         create(&report, text.as_bytes()).map_err(|error| RecoveryError::File(report.clone(), error))?;
@@ -105,6 +111,17 @@ impl Rescue {
             return Err(RecoveryError::File(path.into(), error));
         }
         Ok(report)
+    }
+
+    /// The state as a backup, positioned at its first byte.
+    ///
+    /// # Errors
+    /// If a cluster that was recovered from this state has taken writes since.
+    #[doc(hidden)]
+    pub fn open_backup(&mut self) -> Result<&File, RecoveryError> {
+        self.check_successor()?;
+        self.backup.rewind().map_err(RecoveryError::Scratch)?;
+        Ok(&self.backup)
     }
 
     fn check_successor(&self) -> Result<(), RecoveryError> {

@@ -29,7 +29,7 @@ use crate::output::Format;
 use series::Series;
 
 /// Stands for standard input or output.
-const STDIO: &str = "-";
+pub(crate) const STDIO: &str = "-";
 
 /// Write the whole state of a running cluster into one file
 ///

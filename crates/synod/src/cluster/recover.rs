@@ -1,15 +1,16 @@
 //! `synod admin recover`: its flags, and the operator's confirmation.
 
-use std::io::{IsTerminal, stdin};
+use std::io::{self, IsTerminal, Write, stdin};
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
-use synod_console::eprintln;
+use synod_console::{Output, eprintln};
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, Settings};
 use synod_recovery::{ExamineOptions, Rescue};
 
+use crate::backup::STDIO;
 use crate::exit::Exit;
 use crate::invocation::{Invocation, Source};
 
@@ -27,7 +28,7 @@ pub(crate) struct Recover {
     #[arg(long, value_name = "FILE")]
     into: Option<PathBuf>,
     /// Only write the result as a backup, and the report as FILE.report. A later `recover FILE`
-    /// makes the new cluster
+    /// makes the new cluster. With -, they go to standard output and standard error
     #[arg(long, value_name = "FILE", conflicts_with = "into")]
     save: Option<PathBuf>,
     /// Leave out the writes that were perhaps never acknowledged
@@ -50,13 +51,28 @@ impl Recover {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let other = self.into.as_ref().map(|file| other_cluster(file, invocation)).transpose()?;
         let new = other.as_ref().unwrap_or(invocation);
-        self.save.as_deref().map_or(Ok(()), Rescue::check_destination)?;
+
+        let is_piped = self.save.as_deref() == Some(Path::new(STDIO));
+        if is_piped {
+            ensure!(
+                !crate::output::is_terminal(),
+                "a backup can't be written to a terminal: redirect it, or name a file; nothing was done"
+            );
+        } else if let Some(file) = &self.save {
+            Rescue::check_destination(file)?;
+        }
+
         let mut options = ExamineOptions::default();
         options.certain_only = self.certain_only;
         options.without = self.without;
         options.skipped_revisions = self.bump_revision;
         let rescue = synod_recovery::examine_with(&invocation.cluster, &self.paths, options).await?;
-        crate::output::print_report(rescue.report());
+
+        if is_piped {
+            eprintln!("{}", rescue.full_report().trim_end());
+        } else {
+            crate::output::print_report(rescue.report());
+        }
         if let Ok(Some(old)) =
             tokio::time::timeout(invocation.deadline, rescue.still_serving(&invocation.cluster)).await
         {
@@ -64,6 +80,10 @@ impl Recover {
                 "warning: cluster {old} still serves, and needs no recovery. If the recovered cluster runs at an address of one of its \
                  members, they stop, and their clients move to the recovered one. Rehearse only at other addresses."
             );
+        }
+
+        if is_piped {
+            return pipe(rescue);
         }
         if let Some(file) = &self.save {
             let report = rescue.save(file)?;
@@ -98,6 +118,18 @@ impl Recover {
         eprintln!("recovered: cluster {cluster} takes writes, from revision {revision} on");
         Ok(Exit::Ok)
     }
+}
+
+/// Writes the backup to standard output, which is the only way out of a container without a shell.
+fn pipe(mut rescue: Rescue) -> anyhow::Result<Exit> {
+    io::copy(&mut rescue.open_backup()?, &mut Output)?;
+    Output.flush()?;
+
+    eprintln!(
+        "saved the backup to standard output. Check your copy with `synod verify-backup`. Then stop the old \
+         processes, start new ones with empty data directories, and pipe it into `synod restore -`. {STAY_STOPPED}"
+    );
+    Ok(Exit::Ok)
 }
 
 /// The context of the new cluster. If its file names no certificates, the old one's are used.

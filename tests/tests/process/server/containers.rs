@@ -1,4 +1,4 @@
-//! What a container without a shell needs: probes, piped restores and rotating backups.
+//! What a container without a shell needs: probes, piped restores and recoveries, and rotating backups.
 
 use std::process::Stdio;
 
@@ -21,6 +21,14 @@ fn start(scene: &Scene, program: &str, flags: &str) -> Process {
     let mut process = command(program);
     process.args(scene.expand(&format!("--cluster c.toml {flags}")).split(' ')).current_dir(&scene.folder);
     Process::start(&mut process, scene.folder.join(program))
+}
+
+fn restore_from_pipe(scene: &Scene, backup: &[u8]) -> bool {
+    let mut restore = command("synod");
+    restore.args("--cluster c.toml --deadline-ms 60s restore -".split(' ')).current_dir(&scene.folder);
+    let mut restore = restore.stdin(Stdio::piped()).spawn().unwrap();
+    std::io::Write::write_all(&mut restore.stdin.take().unwrap(), backup).unwrap();
+    restore.wait().unwrap().success()
 }
 
 #[test]
@@ -66,11 +74,7 @@ fn rotation_deletes_only_superseded_backups_and_a_pipe_restores_the_latest() {
     let _server = start(scene, "synod-server", "--data-dir new");
     let backup = std::fs::read(scene.folder.join("b/latest.backup")).unwrap();
     for length in [backup.len() - 1, backup.len()] {
-        let mut restore = command("synod");
-        restore.args("--cluster c.toml --deadline-ms 60s restore -".split(' ')).current_dir(&scene.folder);
-        let mut restore = restore.stdin(Stdio::piped()).spawn().unwrap();
-        std::io::Write::write_all(&mut restore.stdin.take().unwrap(), &backup[..length]).unwrap();
-        assert_eq!(restore.wait().unwrap().success(), length == backup.len());
+        assert_eq!(restore_from_pipe(scene, &backup[..length]), length == backup.len());
     }
     assert!(synod(scene, "get key").1.contains("v3"));
 }
@@ -97,4 +101,28 @@ fn the_latest_backup_of_a_wiped_cluster_is_restored_only_by_name() {
     let _server = start(scene, "synod-server", "--data-dir new");
     assert!(synod(scene, "restore b/latest.backup").0);
     assert!(synod(scene, "get key").1.contains("precious"));
+}
+
+#[test]
+fn a_recovery_leaves_and_enters_through_pipes() {
+    let Some(scene) = &Scene::new("container-recovery", &[]) else { return };
+    let server = start(scene, "synod-server", "--data-dir data --new-cluster");
+    assert!(synod(scene, "put key precious").0);
+    server.terminate();
+
+    let mut recover = command("synod");
+    recover.args("--cluster c.toml admin recover --save - data".split(' ')).current_dir(&scene.folder);
+    let saved = recover.stdout(Stdio::piped()).stderr(Stdio::piped()).output().unwrap();
+    let report = String::from_utf8_lossy(&saved.stderr);
+    assert!(saved.status.success() && report.contains("certain"), "{report}");
+    assert!(!scene.folder.join("-").exists());
+
+    let _server = start(scene, "synod-server", "--data-dir new --new-cluster");
+    assert!(restore_from_pipe(scene, &saved.stdout));
+    assert!(synod(scene, "get key").1.contains("precious"));
+
+    // Fencing tokens keep increasing, although the restore had no --bump-revision.
+    let receipt = synod(scene, "put --output json key later").1;
+    let receipt: serde_json::Value = serde_json::from_str(receipt.lines().next().unwrap()).unwrap();
+    assert!(receipt["revision"].as_u64().unwrap() > 1_000_000_000_000, "{receipt}");
 }
