@@ -61,6 +61,7 @@ restore_chart() {
     prints 1 guest 'ls /volumes/*/synod-*.backup | wc -l'
     refuses 'running cluster' helm upgrade synod $chart --reuse-values --set restore.claim=synod-backups
     helm uninstall synod --wait
+    refuses 'empty volumes' helm install synod $chart --set "image=$image,restore.claim=synod-backups"
 
     # Five members must fit on the small node later.
     advance_clock
@@ -134,15 +135,15 @@ upgrade_manifests() {
 
 restore_manifests() {
     step "without a quorum, the gateways fail their probes, and the last pod can save a recovery"
-    synod_in synod-1 backup - >saved.backup
+    synod_in synod-1 backup - | bin/synod verify-backup -
     kubectl delete {pvc/data-,pod/}synod-{2,3}
     kubectl wait pods -l app=synod-gateway --for condition=Ready=false --timeout 1h
-    synod_in synod-1 admin recover --save /tmp/rescue
+    synod_in synod-1 admin recover --save - >rescue.backup
 
-    step "a backup returns through kubectl"
+    step "the recovered state returns through kubectl"
     kubectl delete {pvc/data-,pod/}synod-1
     eventually kubectl wait pod/synod-{1,2,3} --for 'jsonpath={.status.phase}=Running'
-    synod_in synod-1 restore --bump-revision 2000000000000 - <saved.backup
+    synod_in synod-1 restore - <rescue.backup
     prints "$(wc -l <written)" synod_in synod-2 list app/ --count
     kubectl wait pods -l app=synod-gateway --for condition=Ready --timeout 1h
 }
