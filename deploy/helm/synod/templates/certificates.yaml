@@ -55,7 +55,7 @@ data: {{- (lookup "v1" "Secret" .root.Release.Namespace .name).data | default .d
 {{- $_ := set $files "gateway.pem" (include "synod.issue" (dict "ca" $ca "names" $hosts "addresses" (list "127.0.0.1"))) }}
 {{- include "synod.secret" (dict "root" . "name" (print $name "-tls") "data" $files) }}
 
-{{- range concat .Values.tls.users (ternary (list "prometheus") list .Values.serviceMonitor.enabled) | uniq }}
+{{- range concat (.Values.tls.users | default list) (ternary (list "prometheus") list .Values.serviceMonitor.enabled) | uniq }}
 {{- $own := include "synod.issue" (dict "ca" $ca "names" (list (print . ".client" $suffix))) }}
 {{- include "synod.secret" (dict "root" $ "name" (print $name "-user-" .) "data" (dict "ca.pem" $trusted "client.pem" $own)) }}
 {{- end }}

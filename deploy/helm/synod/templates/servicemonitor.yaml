@@ -8,7 +8,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ $name }}
-  labels: {{ merge (include "synod.labels" . | fromYaml) .Values.serviceMonitor.labels | toJson }}
+  labels: {{ merge (include "synod.labels" . | fromYaml) (.Values.serviceMonitor.labels | default dict) | toJson }}
 spec:
   selector:
     matchLabels: {{- include "synod.selector" . | nindent 6 }}

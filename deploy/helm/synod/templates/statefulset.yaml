@@ -40,7 +40,8 @@ spec:
             - --gateway=0.0.0.0:2379
             - --name={{ $name }}-$(SYNOD_ID)
             - --advertise-client-urls=https://{{ $name }}.{{ .Release.Namespace }}.svc:2379
-            - --heal-after={{ .Values.healAfter }}
+            {{- /* YAML reads an unquoted `off` as false. */}}
+            - --heal-after={{ .Values.healAfter | default "off" }}
             {{- /* A restore forms the cluster itself, so that no client sees an empty store. */}}
             {{- if not .Values.restore.claim }}
             - --new-cluster
