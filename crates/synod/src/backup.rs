@@ -259,7 +259,7 @@ impl Restore {
             file = backup::spool(file).with_context(|| format!("{name} wasn't restored"))?;
         }
         if self.file == Path::new(STDIO) && matches!(file.read_at(&mut [0], 0), Ok(0)) {
-            bail!("standard input is empty; `kubectl exec` and `docker exec` pass it on only with -i");
+            bail!("standard input is empty; check the file, and that `kubectl exec` or `docker exec` has -i");
         }
 
         let mut wanted = LoadOptions::default();
