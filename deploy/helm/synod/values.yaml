@@ -56,10 +56,13 @@ backup:
     className: ""
     size: 20Gi
 
-# Starts a new release from a backup on this claim.
+# Starts a new release from a backup. Its pods serve no client until the restore has finished.
 restore:
+  # A Job restores this file from this claim.
   claim: ""
   file: latest.backup
+  # Instead of running a Job, wait for `kubectl exec -i POD -- synod restore -`.
+  piped: false
   # Revisions to skip, so that clients of the old cluster never see one twice.
   # If the cluster has been restored since this backup was made, use the number in the log of that restore.
   bumpRevision: 2000000000000

@@ -27,8 +27,19 @@ app.kubernetes.io/component: server
 {{ .Values.tls.existingSecret | default (print (include "synod.name" .) "-tls") | quote }}
 {{- end }}
 
+{{/* Identifies the restore that the values ask for. It is empty if they ask for none. */}}
 {{- define "synod.restoredFrom" -}}
+{{- if and .Values.restore.piped .Values.restore.claim -}}
+{{- fail "a restore has only one source; add --set restore.claim= or --set restore.piped=false" -}}
+{{- else if .Values.restore.piped -}}
+pipe
+{{- else if .Values.restore.claim -}}
 {{ .Values.restore.claim }}/{{ .Values.restore.file }}+{{ int64 .Values.restore.bumpRevision }}
+{{- end -}}
+{{- end }}
+
+{{- define "synod.withoutRestore" -}}
+--set {{ if .Values.restore.piped }}restore.piped=false{{ else }}restore.claim={{ end }}
 {{- end }}
 
 {{/* The specification of a claim, from a `storage` value. */}}

@@ -1,30 +1,37 @@
-{{- if .Values.restore.claim }}
+{{- $source := include "synod.restoredFrom" . }}
+{{- if $source }}
 {{- $name := include "synod.name" . }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $restored := dig "metadata" "annotations" "synod/restored-from" "" $running }}
 {{- $serves := dig "status" "readyReplicas" 0 $running }}
+{{- $without := include "synod.withoutRestore" . }}
 
 {{- /* Until a restored release serves, an upgrade can correct the values and try again. */}}
-{{- if and $running (or (not $restored) (and $serves (ne $restored (include "synod.restoredFrom" .)))) }}
-{{- fail "a backup can't be restored into a running cluster; use restore.claim with `helm install` and a new release name. To upgrade without a restore, add --set restore.claim=" }}
+{{- if and $running (or (not $restored) (and $serves (ne $restored $source))) }}
+{{- fail (print "a backup can't be restored into a running cluster; restore it with `helm install` and a new release name. To upgrade without a restore, add " $without) }}
 {{- end }}
 
 {{- /* On the volumes of an uninstalled release, the pods would become ready with the old data. */}}
-{{- if not $running }}
+{{- if .Release.IsInstall }}
+{{- $uninstalled := lookup "v1" "ConfigMap" .Release.Namespace $name }}
 {{- $left := list }}
 {{- range untilStep 1 6 1 }}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .) }}
-{{- /* A claim that the user has created in advance lacks the labels of the StatefulSet. */}}
-{{- if dig "metadata" "labels" "app.kubernetes.io/component" "" $claim | eq "server" }}
-{{- $left = append $left $claim.metadata.name }}
+{{- /* A claim that the user has created for this installation has neither of these traces. */}}
+{{- if and $claim (or $uninstalled (dig "metadata" "labels" "app.kubernetes.io/component" "" $claim | eq "server")) }}
+{{- $left = append $left (print "pvc/" $claim.metadata.name) }}
 {{- end }}
 {{- end }}
 {{- if $left }}
-{{- fail (printf "a restore needs empty volumes, but those of an earlier release still exist. Choose another release name, or erase that cluster with: kubectl delete -n %s pvc %s\nTo start that cluster again instead, add --set restore.claim=" .Release.Namespace (join " " $left)) }}
+{{- $objects := concat $left (ternary list (list (print "configmap/" $name)) (empty $uninstalled)) | join " " }}
+{{- fail (join "\n" (list
+  "a restore needs empty volumes, but those of an earlier release with this name still exist. Nothing was changed."
+  (print "If that release had a working cluster, choose another name, or start it again without a restore: add " $without)
+  (printf "If it was a failed restore, or you don't need its data, first run: kubectl delete -n %s %s" .Release.Namespace $objects))) }}
 {{- end }}
 {{- end }}
 
-{{- if not $serves }}
+{{- if and .Values.restore.claim (not $serves) }}
 {{- $skipped := .Values.restore.bumpRevision | int64 | toString }}
 {{- $args := list "restore" "--bump-revision" $skipped (print "/backups/" .Values.restore.file) }}
 {{- $pod := include "synod.jobPod" (dict "root" . "claim" .Values.restore.claim "readOnly" true "args" $args) }}

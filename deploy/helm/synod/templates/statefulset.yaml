@@ -5,8 +5,8 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "synod.labels" . | nindent 4 }}
-  {{- if .Values.restore.claim }}
-  annotations: {synod/restored-from: {{ include "synod.restoredFrom" . | quote }}}
+  {{- with include "synod.restoredFrom" . }}
+  annotations: {synod/restored-from: {{ quote . }}}
   {{- end }}
 spec:
   serviceName: {{ $name }}-members
@@ -43,7 +43,7 @@ spec:
             {{- /* YAML reads an unquoted `off` as false. */}}
             - --heal-after={{ .Values.healAfter | default "off" }}
             {{- /* A restore forms the cluster itself, so that no client sees an empty store. */}}
-            {{- if not .Values.restore.claim }}
+            {{- if not (include "synod.restoredFrom" .) }}
             - --new-cluster
             {{- end }}
           env:
