@@ -1,4 +1,4 @@
-//! What a container without a shell needs: probes, piped restores and recoveries, and rotating backups.
+//! What a container without a shell needs: probes, pipes for backups, and backup rotation.
 
 use std::process::Stdio;
 
