@@ -20,8 +20,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::callers::{Caller, Callers, Ends, Pids};
+use super::callers::{Caller, Callers, Pids};
 use super::partition::Partition;
+use super::sockets::Ends;
 use super::{ACCEPT_RETRY_DELAY, Guests};
 
 /// Connections that a relay sets up at once. Further callers wait in the kernel's backlog.
@@ -110,8 +111,7 @@ impl Relay {
         callers: Arc<Callers>,
     ) -> Option<()> {
         let accepted_at = Instant::now();
-        let ends =
-            Ends { caller: dialer.peer_addr().ok()?.port(), listener: dialer.local_addr().ok()?.port() };
+        let ends = Ends { caller: dialer.peer_addr().ok()?, listener: dialer.local_addr().ok()? };
         let is_cut_by = |partition: Partition| {
             let callers = &callers;
             let node = self.node;
