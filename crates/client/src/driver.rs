@@ -348,16 +348,25 @@ impl Driver {
     #[cold]
     fn on_discovered(&mut self) {
         self.discovery = None;
-        self.session.set_refusal(self.affiliation.refusal());
+        self.report_refusal();
         if let Some(why) = self.affiliation.lasting_refusal() {
             self.session.interrupt_watches(why);
         }
+    }
+
+    /// Tells the session why members that answer aren't used, so that its errors can say so.
+    fn report_refusal(&mut self) {
+        self.session.set_refusal(self.affiliation.refusal().or_else(|| self.affiliation.pending_choice()));
     }
 
     /// Takes over the affiliation's cluster and roster, and closes all connections to others.
     #[cold]
     fn follow_affiliation(&mut self, now: Duration) {
         let version = self.affiliation.version();
+        if self.cluster_id.is_none() {
+            self.report_refusal();
+        }
+
         let Some(own) = self.affiliation.own() else { return };
         self.session.set_cluster_unknown(false);
         if self.cluster_id.replace(own.id).is_some_and(|known| known != own.id) {
@@ -395,7 +404,7 @@ impl Driver {
     fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration) {
         debug!(peer = %node, %why, "connection is down");
         self.connections.remove(&node);
-        self.session.set_refusal(self.affiliation.refusal());
+        self.report_refusal();
         self.session.on_down(node, why, now);
     }
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use synod_protocol::policy::{Caller, ClientKnowledge, Ground, Reason, Verdict, judge};
-use synod_protocol::{Cluster, ClusterId, ClusterName, Introduction, Profile, Sightings};
+use synod_protocol::{Cluster, ClusterId, ClusterName, Introduction, NodeId, Profile, Sightings};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
@@ -40,6 +40,8 @@ struct State {
     known: ClientKnowledge,
     /// What the last survey has left open.
     doubt: Option<Doubt>,
+    /// The member whose answer a survey is checking at this moment.
+    surveyed: Option<NodeId>,
     /// The other cluster that was last logged for each address.
     logged: BTreeMap<String, ClusterId>,
 }
@@ -51,7 +53,7 @@ pub struct Affiliation {
     is_of_server: bool,
     name: ClusterName,
     state: Mutex<State>,
-    /// Rises whenever the cluster or its roster changes.
+    /// Rises whenever the cluster or its roster changes, or the first choice of one is delayed.
     version: AtomicU64,
     changed: Notify,
     /// When a connection has last caused a survey. It is locked during one.
@@ -67,7 +69,7 @@ impl Affiliation {
         Affiliation {
             is_of_server: false,
             name,
-            state: Mutex::new(State { known, doubt: None, logged: BTreeMap::new() }),
+            state: Mutex::new(State { known, doubt: None, surveyed: None, logged: BTreeMap::new() }),
             version: AtomicU64::new(0),
             changed: Notify::new(),
             surveyed_at: tokio::sync::Mutex::default(),
@@ -139,7 +141,7 @@ impl Affiliation {
         self.state().known.own().map(|own| own.id)
     }
 
-    /// A number that changes with [`Affiliation::own`].
+    /// A number that changes with [`Affiliation::own`]. It may also change while that is unknown.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Relaxed)
@@ -194,6 +196,29 @@ impl Affiliation {
     /// Whether this process serves just the cluster that the file describes.
     pub(crate) fn agrees_with(&self, introduction: &Introduction) -> bool {
         self.state().known.is_described_by(introduction)
+    }
+
+    /// Records whose answer a survey is checking, or that the survey has ended.
+    pub(crate) fn set_surveyed(&self, member: Option<NodeId>) {
+        let mut state = self.state();
+        state.surveyed = member;
+        if state.known.own().is_none() {
+            self.version.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Why a member that has answered isn't used yet, while a survey chooses the first cluster.
+    #[doc(hidden)]
+    pub fn pending_choice(&self) -> Option<String> {
+        let state = self.state();
+        let member = state.surveyed?;
+        state.known.own().is_none().then(|| {
+            format!(
+                "{member} has answered, but it has no quorum or doesn't match the cluster file, so the client was \
+                 still asking the other addresses which cluster is the right one; allow more time, and check with \
+                 `synod status` whether a quorum is up"
+            )
+        })
     }
 
     /// Why no cluster is chosen, though some answer.

@@ -83,7 +83,9 @@ impl Survey {
         let end = last_call(began);
         let mut surveyed_at = self.affiliation.surveyed_at().lock().await;
         if surveyed_at.is_none_or(|at| at + SURVEY_INTERVAL <= began) {
+            self.affiliation.set_surveyed(Some(met.node));
             self.run(Goal::Cluster, Some(met), Some(end)).await;
+            self.affiliation.set_surveyed(None);
             *surveyed_at = Some(Instant::now());
         }
     }

@@ -272,3 +272,34 @@ async fn an_address_that_has_answered_is_not_blamed_for_the_members_that_it_name
     assert!(error.starts_with(&format!("{seed} has answered")), "{error}");
     assert!(error.contains(&cluster.address(LearnerId(1))), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_has_answered_without_a_quorum_is_not_called_unreachable() -> Result<(), Error> {
+    let cluster = VirtualCluster::new().await;
+    cluster.client().put("k", "v").await?;
+    sleep(DEADLINE).await;
+    let reachable = NodeId::from(LearnerId(1));
+    cluster.members().filter(|member| *member != reachable).for_each(|member| cluster.isolate(member));
+    sleep(5 * DEADLINE).await;
+
+    // The deadline ends while a new client waits for the silent addresses. With the longest delay,
+    // its dial to the other learner has failed by then.
+    for (host, delay_ms, deadline_ms) in [(1, 0, 500), (2, 400, 2_000), (3, 900, 5_500)] {
+        cluster.link(ClientId(host), reachable).both_ways().delay(Duration::from_millis(delay_ms));
+        let client = cluster.client_on(ClientId(host));
+        let hurried = client.with_deadline(Duration::from_millis(deadline_ms));
+        let error = hurried.get_stale("k").await.unwrap_err().to_string();
+        assert!(
+            error.contains("l1 has answered") && error.contains("allow more time"),
+            "{delay_ms}: {error}"
+        );
+
+        // The advice works, and isn't given again once the cluster is chosen.
+        cluster.link(ClientId(host), reachable).both_ways().delay(Duration::ZERO);
+        assert_eq!(client.with_deadline(LONG).get_stale("k").await?.value.as_deref(), Some(&b"v"[..]));
+        cluster.link(ClientId(host), reachable).both_ways().cut();
+        let error = client.with_deadline(10 * DEADLINE).get_stale("k").await.unwrap_err().to_string();
+        assert!(error.contains("no learner can be reached"), "{delay_ms}: {error}");
+    }
+    Ok(())
+}
