@@ -12,6 +12,7 @@ mod guests;
 mod partition;
 mod pipe;
 mod relays;
+mod shared_reading;
 mod sockets;
 
 use std::collections::BTreeMap;

@@ -7,15 +7,11 @@ use std::fs;
 use std::sync::Arc;
 
 use synod_protocol::NodeId;
-use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::guests::Guests;
+use super::shared_reading::SharedReading;
 use super::sockets::{Ends, Sockets};
-
-/// `/proc/net/tcp` may skip a socket while others come and go, so a lookup is tried this often.
-const ATTEMPTS: usize = 3;
 
 /// Who has dialed.
 #[derive(Clone, Copy, Debug)]
@@ -29,63 +25,37 @@ pub(super) enum Caller {
 /// The id of each daemon's process.
 pub(super) type Pids = BTreeMap<NodeId, u32>;
 
-/// Looks up callers. Reading the table takes milliseconds, so all who wait share one reading.
+/// Looks up callers.
 pub(super) struct Callers {
-    pids: Box<dyn Fn() -> Pids + Send + Sync>,
+    pids: Arc<dyn Fn() -> Pids + Send + Sync>,
     guests: Guests,
-    table: Arc<Mutex<Table>>,
-}
-
-struct Table {
-    begun_at: Instant,
     /// The member that owns each socket, by inode.
-    owners: BTreeMap<u64, NodeId>,
+    owners: SharedReading<BTreeMap<u64, NodeId>>,
     sockets: Sockets,
 }
 
 impl Callers {
     pub(super) fn new(guests: Guests, pids: impl Fn() -> Pids + Send + Sync + 'static) -> Callers {
-        let table = Table { begun_at: Instant::now(), owners: BTreeMap::new(), sockets: Sockets::open() };
-        Callers { pids: Box::new(pids), guests, table: Arc::new(Mutex::new(table)) }
+        Callers { pids: Arc::new(pids), guests, owners: SharedReading::default(), sockets: Sockets::open() }
     }
 
     /// None if the caller has closed its socket.
     pub(super) async fn find(&self, ends: Ends, accepted_at: Instant) -> Option<Caller> {
-        // An older table doesn't know the connection, or knows another one with the same ports.
-        let mut stale_until = accepted_at;
-        for _ in 0..ATTEMPTS {
-            let mut table = Arc::clone(&self.table).lock_owned().await;
-            if table.begun_at <= stale_until {
-                table.begun_at = Instant::now();
-                let pids = (self.pids)();
-                let guests = self.guests.clone();
-                let read = move || {
-                    table.read(&pids, &guests);
-                    table
-                };
-                table = spawn_blocking(read).await.ok()?;
-            }
+        // The owners come first: a socket that a daemon closes in between must not pass for a
+        // client's.
+        let pids = Arc::clone(&self.pids);
+        let guests = self.guests.clone();
+        let owners = self.owners.after(accepted_at, move || read_owners(&pids(), &guests)).await?;
 
-            if let Some(inode) = table.sockets.inode(ends) {
-                return Some(table.owners.get(&inode).copied().map_or(Caller::Client, Caller::Member));
-            }
-            stale_until = table.begun_at;
-        }
-        None
+        let inode = self.sockets.inode(ends).await?;
+        Some(owners.get(&inode).copied().map_or(Caller::Client, Caller::Member))
     }
 }
 
-impl Table {
-    fn read(&mut self, pids: &Pids, guests: &Guests) {
-        let mut members = guests.members();
-        members.extend(pids.iter().map(|(node, pid)| (*pid, *node)));
-
-        // The owners come first: a socket that a daemon closes in between must not pass for a
-        // client's.
-        let owners = members.iter().flat_map(|(pid, node)| sockets_of(*pid).map(|inode| (inode, *node)));
-        self.owners = owners.collect();
-        self.sockets.refresh();
-    }
+fn read_owners(pids: &Pids, guests: &Guests) -> BTreeMap<u64, NodeId> {
+    let mut members = guests.members();
+    members.extend(pids.iter().map(|(node, pid)| (*pid, *node)));
+    members.iter().flat_map(|(pid, node)| sockets_of(*pid).map(|inode| (inode, *node))).collect()
 }
 
 /// The inodes of a process's sockets.

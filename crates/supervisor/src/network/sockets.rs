@@ -1,24 +1,30 @@
 //! Finds the inode of the socket that has dialed a TCP connection on this host.
 //!
-//! Like `ss`, it asks the kernel through sock_diag(7), and uses `/proc/net/tcp` if that isn't
-//! available. Reading the file takes tens of milliseconds, because the kernel walks its whole hash
-//! table, whereas the query for one socket takes microseconds.
+//! Like `ss`, it asks the kernel through sock_diag(7), and falls back on `/proc/net/tcp`. Reading
+//! that file takes tens of milliseconds, because the kernel walks its whole hash table, whereas the
+//! query for one socket takes microseconds.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
 
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::time::Instant;
 
-/// The values of these constants and the message layouts are those of sock_diag(7) and netlink(7).
+use super::shared_reading::SharedReading;
+
+/// The file may skip a socket while others come and go, so it is read this often.
+const ATTEMPTS: usize = 3;
+
+// The values of these constants and the message layouts are those of sock_diag(7) and netlink(7).
 const AF_NETLINK: i32 = 16;
 const NETLINK_SOCK_DIAG: i32 = 4;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
 const IPPROTO_TCP: u8 = 6;
 const TCP_ESTABLISHED: u8 = 1;
-const TCP_LISTEN: u8 = 10;
 
 /// The size of a `nlmsghdr` with an `inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
@@ -34,63 +40,56 @@ pub(super) struct Ends {
     pub(super) listener: SocketAddr,
 }
 
-/// The established sockets of this host.
-#[derive(Debug)]
-pub(super) enum Sockets {
-    /// A netlink socket, through which each connection is looked up when it is needed.
-    Kernel(Socket),
-    /// The inodes by local and remote port, as of the last [`Sockets::refresh`].
-    Table(BTreeMap<(u16, u16), u64>),
+/// The inodes of the established sockets, by local and remote port.
+type Table = BTreeMap<(u16, u16), u64>;
+
+/// The sockets of this host.
+pub(super) struct Sockets {
+    /// None if this system doesn't allow netlink sockets.
+    netlink: Option<Mutex<Socket>>,
+    table: SharedReading<Table>,
 }
 
 impl Sockets {
     pub(super) fn open() -> Sockets {
-        open_netlink().map_or(Sockets::Table(BTreeMap::new()), Sockets::Kernel)
-    }
-
-    /// Makes the connections known that were established before this call. It may block.
-    pub(super) fn refresh(&mut self) {
-        let Sockets::Table(inodes) = self else { return };
-        let files =
-            ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
-        *inodes = files.iter().flat_map(|text| text.lines()).filter_map(parse_line).collect();
+        let netlink =
+            Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, Some(Protocol::from(NETLINK_SOCK_DIAG)))
+                .and_then(|netlink| netlink.set_nonblocking(true).map(|()| netlink));
+        Sockets { netlink: netlink.ok().map(Mutex::new), table: SharedReading::default() }
     }
 
     /// The inode of the caller's socket, unless the caller has closed it.
-    pub(super) fn inode(&self, ends: Ends) -> Option<u64> {
-        match self {
-            Sockets::Kernel(netlink) => query(netlink, ends.caller, ends.listener, TCP_ESTABLISHED),
-            Sockets::Table(inodes) => inodes.get(&(ends.caller.port(), ends.listener.port())).copied(),
+    pub(super) async fn inode(&self, ends: Ends) -> Option<u64> {
+        if let Some(inode) = self.query(ends) {
+            return Some(inode);
         }
+
+        // The query also misses if the kernel lacks tcp_diag, if NAT has changed an address, or if
+        // the socket is bound to a device.
+        for _ in 0..ATTEMPTS {
+            let table = self.table.after(Instant::now(), read_table).await?;
+            if let Some(inode) = table.get(&(ends.caller.port(), ends.listener.port())) {
+                return Some(*inode);
+            }
+        }
+        None
     }
-}
 
-/// A netlink socket that answers queries about TCP sockets, if this system has one.
-fn open_netlink() -> Option<Socket> {
-    let netlink =
-        Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, Some(Protocol::from(NETLINK_SOCK_DIAG))).ok()?;
-    netlink.set_nonblocking(true).ok()?;
+    /// Asks the kernel for the established socket with exactly these addresses.
+    fn query(&self, ends: Ends) -> Option<u64> {
+        // The kernel queues its reply before the request returns.
+        let mut netlink = self.netlink.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        netlink.send(&request(ends.caller, ends.listener)).ok()?;
+        let mut buffer = [0; 512];
+        let length = netlink.read(&mut buffer).ok()?;
+        let reply = &buffer[..length];
 
-    // A kernel without the tcp_diag module gives the same error as for a closed socket, so the test
-    // asks for a socket that certainly exists.
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?;
-    query(&netlink, listener.local_addr().ok()?, (Ipv4Addr::UNSPECIFIED, 0).into(), TCP_LISTEN)?;
-    Some(netlink)
-}
-
-/// The inode of the socket with these addresses, if it is in this state.
-fn query(mut netlink: &Socket, local: SocketAddr, remote: SocketAddr, state: u8) -> Option<u64> {
-    // The kernel queues its reply before the request returns.
-    netlink.send(&request(local, remote)).ok()?;
-    let mut buffer = [0; 512];
-    let length = netlink.read(&mut buffer).ok()?;
-    let reply = &buffer[..length];
-
-    let is_socket = *reply.get(TYPE_OFFSET..)?.first_chunk()? == SOCK_DIAG_BY_FAMILY.to_ne_bytes();
-    if !is_socket || *reply.get(STATE_OFFSET)? != state {
-        return None;
+        let is_socket = *reply.get(TYPE_OFFSET..)?.first_chunk()? == SOCK_DIAG_BY_FAMILY.to_ne_bytes();
+        if !is_socket || *reply.get(STATE_OFFSET)? != TCP_ESTABLISHED {
+            return None;
+        }
+        Some(u32::from_ne_bytes(*reply.get(INODE_OFFSET..)?.first_chunk()?).into())
     }
-    Some(u32::from_ne_bytes(*reply.get(INODE_OFFSET..)?.first_chunk()?).into())
 }
 
 /// The request for the one socket with these addresses.
@@ -124,6 +123,11 @@ fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
     request
 }
 
+fn read_table() -> Table {
+    let files = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
+    files.iter().flat_map(|text| text.lines()).filter_map(parse_line).collect()
+}
+
 /// The ports and the inode in a line of `/proc/net/tcp`, if the connection is established.
 fn parse_line(line: &str) -> Option<((u16, u16), u64)> {
     let port = |address: &str| u16::from_str_radix(address.rsplit_once(':')?.1, 16).ok();
@@ -138,37 +142,44 @@ fn parse_line(line: &str) -> Option<((u16, u16), u64)> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpStream;
+    use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
     use super::*;
 
-    #[test]
-    fn both_sources_find_the_callers_socket_until_it_is_closed() {
+    #[tokio::test]
+    async fn the_callers_socket_is_found_until_it_is_closed() {
+        let sockets = Sockets::open();
+        let without_netlink = Sockets { netlink: None, ..Sockets::open() };
+
         // The last two are IPv4 connections with an IPv6 socket at one end.
-        let hosts = [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")];
-        for (bound, dialed) in hosts.into_iter().chain([("::ffff:127.0.0.1", "127.0.0.1")]) {
-            if (bound, dialed) != hosts[0] && TcpListener::bind("[::1]:0").is_err() {
-                println!("this system has no IPv6, so {dialed} isn't dialed");
-                continue;
-            }
+        let mut hosts = vec![("127.0.0.1", "127.0.0.1")];
+        if TcpListener::bind("[::1]:0").is_ok() {
+            hosts.extend([
+                ("::1", "::1"),
+                ("127.0.0.1", "::ffff:127.0.0.1"),
+                ("::ffff:127.0.0.1", "127.0.0.1"),
+            ]);
+        }
 
-            for mut sockets in [Sockets::open(), Sockets::Table(BTreeMap::new())] {
-                let listener = TcpListener::bind((bound, 0)).unwrap();
-                let caller = TcpStream::connect((dialed, listener.local_addr().unwrap().port())).unwrap();
-                let (accepted, from) = listener.accept().unwrap();
-                let ends = Ends { caller: from, listener: accepted.local_addr().unwrap() };
+        for (bound, dialed) in hosts {
+            let listener = TcpListener::bind((bound, 0)).unwrap();
+            let caller = TcpStream::connect((dialed, listener.local_addr().unwrap().port())).unwrap();
+            let (accepted, from) = listener.accept().unwrap();
+            let ends = Ends { caller: from, listener: accepted.local_addr().unwrap() };
+            let behind_nat = Ends { caller: (Ipv4Addr::new(127, 0, 0, 7), from.port()).into(), ..ends };
+            let inode = Some(rustix::fs::fstat(&caller).unwrap().st_ino);
 
-                // The file may skip a socket while those of other tests come and go.
-                let mut find = || {
-                    (0..10).find_map(|_| {
-                        sockets.refresh();
-                        sockets.inode(ends)
-                    })
-                };
-                assert_eq!(find(), Some(rustix::fs::fstat(&caller).unwrap().st_ino), "{ends:?}");
-                drop(caller);
-                assert_eq!(find(), None, "{ends:?}");
+            // Some sandboxes lack sock_diag. In CI, a missing tool is a failure.
+            if std::env::var_os("CI").is_some() {
+                assert_eq!(sockets.query(ends), inode, "{ends:?}");
             }
+            assert_eq!(sockets.inode(ends).await, inode, "{ends:?}");
+            assert_eq!(sockets.inode(behind_nat).await, inode, "{behind_nat:?}");
+            assert_eq!(without_netlink.inode(ends).await, inode, "{ends:?}");
+
+            // A shutdown takes effect even while another test's child process has the descriptor.
+            caller.shutdown(std::net::Shutdown::Both).unwrap();
+            assert_eq!(sockets.inode(ends).await, None, "{ends:?}");
         }
     }
 }
