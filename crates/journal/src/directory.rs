@@ -8,7 +8,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -92,9 +92,36 @@ impl Directory {
     }
 
     fn opened(&self, name: &str, options: &mut OpenOptions) -> io::Result<RealFile> {
-        let path = self.path.join(name);
-        let file = options.read(true).write(true).open(&path)?;
-        Ok(RealFile { file, cursor: None, direct: Direct::open(&path, &self.direct)? })
+        self.by_path(|directory| {
+            let path = directory.join(name);
+            let file = options.read(true).write(true).open(&path)?;
+            Ok(RealFile { file, cursor: None, direct: Direct::open(&path, &self.direct)? })
+        })
+    }
+
+    /// Runs an operation on the path, provided that it still leads to the locked directory. A mount
+    /// or a rename can put another one there, and whatever is written to that one would be missing
+    /// when the original returns (S2).
+    fn by_path<T>(&self, operation: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+        self.check_not_replaced()?;
+        let result = operation(&self.path);
+
+        // It may have been replaced since the first check.
+        self.check_not_replaced()?;
+        result
+    }
+
+    fn check_not_replaced(&self) -> io::Result<()> {
+        // An error proves nothing. If the path leads nowhere, the operation itself fails.
+        let (Ok(found), Ok(locked)) = (fs::metadata(&self.path), self.handle.0.metadata()) else {
+            return Ok(());
+        };
+        if (found.dev(), found.ino()) == (locked.dev(), locked.ino()) {
+            return Ok(());
+        }
+
+        let why = format!("{} was replaced by another directory while it was in use", self.path.display());
+        Err(io::Error::new(ErrorKind::NotFound, why))
     }
 }
 
@@ -203,7 +230,7 @@ impl Disk for Directory {
     type File = RealFile;
 
     fn names(&self) -> io::Result<Vec<String>> {
-        names(&self.path)
+        self.by_path(names)
     }
 
     fn open(&mut self, name: &str) -> io::Result<RealFile> {
@@ -215,11 +242,11 @@ impl Disk for Directory {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path.join(from), self.path.join(to))
+        self.by_path(|directory| fs::rename(directory.join(from), directory.join(to)))
     }
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path.join(name))
+        self.by_path(|directory| fs::remove_file(directory.join(name)))
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {
@@ -303,4 +330,37 @@ fn a_directory_is_free_again_although_a_child_has_inherited_its_descriptors() {
     drop(directory);
     Directory::open(&path).expect("the lock has outlived its owner");
     fs::remove_dir_all(path).unwrap();
+}
+
+#[test]
+fn s2_a_directory_that_has_taken_the_place_of_the_locked_one_is_not_touched() {
+    let top = std::env::current_exe().unwrap().with_file_name(format!("replaced-{}", std::process::id()));
+    let [real, link, away] = ["real", "link", "away"].map(|name| top.join(name));
+    fs::create_dir_all(&real).unwrap();
+    // A symbolic link is a legitimate way to name a directory.
+    std::os::unix::fs::symlink(&real, &link).unwrap();
+    let mut directory = Directory::open(&link).unwrap();
+    directory.create("file").unwrap();
+
+    fs::rename(&real, &away).unwrap();
+    fs::create_dir(&real).unwrap();
+    fs::write(real.join("file"), "").unwrap();
+    for result in [
+        directory.create("next").map(drop),
+        directory.open("file").map(drop),
+        directory.names().map(drop),
+        directory.rename("file", "renamed"),
+        directory.remove("file"),
+    ] {
+        assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::NotFound), "S2");
+    }
+    assert_eq!(names(&real).unwrap(), ["file"]);
+
+    fs::remove_dir_all(&real).unwrap();
+    fs::rename(&away, &real).unwrap();
+    directory.rename("file", "renamed").expect("the original is back");
+
+    let replace = |_: &Path| fs::rename(&real, &away).and_then(|()| fs::create_dir(&real));
+    assert!(directory.by_path(replace).is_err(), "S2: it was replaced during the operation");
+    fs::remove_dir_all(top).unwrap();
 }
