@@ -137,6 +137,8 @@ pub(crate) fn run(name: &str, page: &str) {
     let path = format!("{}:{}", folder.join("bin").display(), std::env::var("PATH").unwrap());
     shell.env("HOME", &folder).env_remove("XDG_DATA_HOME").env_remove("XDG_STATE_HOME");
     shell.env_remove("CARGO_INSTALL_ROOT").env("CARGO_HOME", &folder);
+    // By default, etcdctl allows 2 s for a login. Beside other tests, hashing may take longer.
+    shell.envs([("ETCDCTL_DIAL_TIMEOUT", "30s"), ("ETCDCTL_COMMAND_TIMEOUT", "30s")]);
     shell.env("PATH", path).env_remove("CARGO_TARGET_DIR").current_dir(&folder).process_group(0);
     let mut shell = shell.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
     let ended = shell.wait().unwrap();
