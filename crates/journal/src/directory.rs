@@ -111,7 +111,9 @@ impl Directory {
         result
     }
 
-    fn check_not_replaced(&self) -> io::Result<()> {
+    /// Fails if the path now leads to another directory than the locked one.
+    #[doc(hidden)]
+    pub fn check_not_replaced(&self) -> io::Result<()> {
         // An error proves nothing. If the path leads nowhere, the operation itself fails.
         let (Ok(found), Ok(locked)) = (fs::metadata(&self.path), self.handle.0.metadata()) else {
             return Ok(());
@@ -120,7 +122,10 @@ impl Directory {
             return Ok(());
         }
 
-        let why = format!("{} was replaced by another directory while it was in use", self.path.display());
+        let why = format!(
+            "{} was replaced by another directory while it was in use; put the original back and start this process again",
+            self.path.display()
+        );
         Err(io::Error::new(ErrorKind::NotFound, why))
     }
 }

@@ -118,6 +118,12 @@ impl FaultyDisk<directory::Directory> {
     pub fn is_shared(&self) -> bool {
         self.disk.is_shared()
     }
+
+    /// See [`directory::Directory::check_not_replaced`].
+    #[doc(hidden)]
+    pub fn check_not_replaced(&self) -> Result<()> {
+        self.disk.check_not_replaced()
+    }
 }
 
 impl<D: Disk> FaultyDisk<D> {

@@ -226,6 +226,11 @@ impl LsmCheckpointWriter {
         Box::new(self.integrity.clone())
     }
 
+    /// The tree writes by path, so its files would go to whichever directory is there now.
+    fn check_directory(&self) -> Result<(), String> {
+        self.directory.check_not_replaced().map_err(|error| error.to_string())
+    }
+
     /// Keeps a corrupt store that has been replaced, for diagnosis.
     fn set_aside(&self, replaced: OwnerFile) {
         let directory = self.directory.path();
@@ -271,9 +276,15 @@ impl CheckpointWriter for LsmCheckpointWriter {
         cluster: ClusterId,
         _is_replaced: bool,
     ) -> Result<CheckpointStep, String> {
+        self.check_directory()?;
         self.make_way_for(snapshot.keys().tree())?;
         let flusher = self.written.insert(Flusher::new(snapshot.keys().tree().clone()));
-        match flusher.write_checkpoint(&snapshot) {
+        let (result, number) = (flusher.write_checkpoint(&snapshot), store_number(flusher.folder()));
+
+        // The directory may have been replaced during the write. If such a checkpoint counted,
+        // acceptors would truncate a part of the log that the original directory lacks.
+        self.check_directory()?;
+        match result {
             Err(error) if error.is_no_space() => return Ok(CheckpointStep::Over(None)),
             Err(error) => {
                 // A merge may have failed first, and then has the cause.
@@ -284,7 +295,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
             }
             Ok(()) => {}
         }
-        let number = store_number(flusher.folder()).expect("a store is made in a folder with a number");
+        let number = number.expect("a store is made in a folder with a number");
         let owner = OwnerFile {
             learner: self.learner,
             cluster,
@@ -318,6 +329,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
 
     fn tidy(&mut self) -> Result<bool, String> {
         let Some(store) = &self.written else { return Ok(false) };
+        self.check_directory()?;
 
         // A merge that reads a corrupt block stops the process, so it waits as long as it can.
         if self.integrity.has_corrupt_table() && !store.tree().has_backlog() {

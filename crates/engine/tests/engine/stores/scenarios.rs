@@ -98,6 +98,34 @@ pub(crate) fn an_owner_after_a_longer_one() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
+pub(crate) fn a_copy_in_place_of_the_directory() {
+    let top = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("replaced-{}", std::process::id()));
+    let [real, link, away] = ["real", "link", "away"].map(|name| top.join(name));
+    std::fs::create_dir_all(&real).unwrap();
+    // A symbolic link is a legitimate way to name a directory.
+    std::os::unix::fs::symlink(&real, &link).unwrap();
+    let OpenedDataDir { mut machine, stores: mut writer, .. } = opened(&link);
+    let mut log = Log::new(1);
+    let (first, value) = log.slot();
+    machine.apply(first, &value);
+    assert_eq!(write_checkpoint(&mut writer, &mut machine), Some(first));
+    machine.checkpoint_done();
+
+    std::fs::rename(&real, &away).unwrap();
+    assert!(std::process::Command::new("cp").arg("-R").args([&away, &real]).status().unwrap().success());
+    let (second, value) = log.slot();
+    machine.apply(second, &value);
+    let begun = writer.begin(machine.checkpoint(), CLUSTER, false);
+    assert!(begun.is_err(), "S11: a checkpoint counts although the locked directory lacks it");
+    assert!(writer.tidy().is_err(), "tables are merged in the copy");
+
+    drop((machine, writer));
+    for folder in [&real, &away] {
+        assert_eq!(opened(folder).machine.applied(), first, "{} has changed", folder.display());
+    }
+    std::fs::remove_dir_all(&top).unwrap();
+}
+
 pub(crate) fn foreign_files() {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("foreign-{}", std::process::id()));
     let OpenedDataDir { mut machine, stores: mut writer, .. } = opened(&folder);
