@@ -214,7 +214,12 @@ impl<S: Storage> CheckpointThread<S> {
 
     fn begin(&mut self, checkpoint: Checkpoint<S::Snapshot>) -> Result<(), String> {
         self.is_writing = true;
-        if (self.submit)(Job::Checkpoint(Box::new(checkpoint))) { Ok(()) } else { Err(THREAD_ENDED.into()) }
+        if (self.submit)(Job::Checkpoint(Box::new(checkpoint))) {
+            return Ok(());
+        }
+
+        // A thread that fails between two checkpoints sends its error before it ends.
+        Err(self.done.try_iter().find_map(Result::err).unwrap_or_else(|| THREAD_ENDED.into()))
     }
 
     /// Makes a last checkpoint, if there is time for it.
