@@ -59,19 +59,30 @@ impl Series {
         let name = format!("synod-{}-r{revision}.backup", Timestamp::now().strftime(TIME_FORMAT));
         let path = self.directory.join(&name);
         fs::rename(self.unverified(), &path)?;
-        if let Err(error) = self.link_latest(&name) {
-            eprintln!("warning: {LATEST} doesn't lead to the new backup: {error}");
-        }
+        let linked = self.link_latest(&name);
         synod_operator::backup::sync_directory(&self.directory)?;
-
         self.prune(&name, revision, keep)?;
+
+        let latest = self.directory.join(LATEST);
+        match linked {
+            Ok(()) => {}
+            // A restore would take the outdated file for the newest backup, so a timer must fail.
+            Err(error) if latest.exists() => bail!(
+                "the backup {} is complete, but {} is outdated and can't be updated: {error}. Rename or delete \
+                 that file, and the next backup will create the link",
+                path.display(),
+                latest.display()
+            ),
+            // Some file systems have no symbolic links.
+            Err(error) => eprintln!("warning: {LATEST} doesn't lead to the new backup: {error}"),
+        }
         Ok(path)
     }
 
     fn link_latest(&self, name: &str) -> io::Result<()> {
         let latest = self.directory.join(LATEST);
         if latest.exists() && !latest.is_symlink() {
-            return Err(io::ErrorKind::AlreadyExists.into());
+            return Err(io::Error::other("it isn't a symbolic link"));
         }
 
         symlink(name, self.unverified())?;

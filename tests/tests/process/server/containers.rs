@@ -80,6 +80,22 @@ fn rotation_deletes_only_superseded_backups_and_a_pipe_restores_the_latest() {
 }
 
 #[test]
+fn a_backup_fails_while_an_outdated_file_has_the_name_of_the_link() {
+    let Some(scene) = &Scene::new("container-copied", &[]) else { return };
+    let _server = start(scene, "synod-server", "--data-dir data --new-cluster");
+    std::fs::create_dir(scene.folder.join("b")).unwrap();
+    scene.write("b/latest.backup", "a copy");
+
+    let (is_done, output) = synod(scene, "backup --keep 1 b");
+    assert!(!is_done && output.contains("b/latest.backup is outdated"), "{output}");
+    assert_eq!(std::fs::read_to_string(scene.folder.join("b/latest.backup")).unwrap(), "a copy");
+
+    std::fs::remove_file(scene.folder.join("b/latest.backup")).unwrap();
+    assert!(synod(scene, "backup --keep 1 b").0);
+    assert!(synod(scene, "verify-backup b/latest.backup").0);
+}
+
+#[test]
 fn the_latest_backup_of_a_wiped_cluster_is_restored_only_by_name() {
     let Some(scene) = &Scene::new("container-wiped", &[]) else { return };
     let server = start(scene, "synod-server", "--data-dir data --new-cluster");
