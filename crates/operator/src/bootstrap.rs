@@ -30,6 +30,9 @@ pub use unattended::UnattendedFormation;
 
 /// Timeout for one acceptor's reply to one step.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// A formation needs three queries: before preparing, before opening, and at the end. Each step
+/// that loses a race needs one more.
+const MAX_QUERIES: usize = 6;
 /// Timeout for processes that are still starting, or for a leader to be elected.
 pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -284,17 +287,23 @@ async fn form_on_disks(
     .await;
     let new_formation = host::random();
     let mut already = true;
-    // Query, prepare, query, open, query. If that isn't enough, somebody else is forming the
-    // cluster.
-    for _ in 0..3 {
+    let mut refused: Option<(BTreeMap<AcceptorId, Formation>, FormError)> = None;
+    for _ in 0..MAX_QUERIES {
         let states =
             send_step(cluster, |_| FormStep::Query, cluster.acceptors.keys().copied().collect(), &mut report)
                 .await?;
-        match plan(cluster, &states, new_formation)? {
+
+        // An acceptor also refuses a step if a server with `--new-cluster` or another command was
+        // faster. So a refusal is final only if no state has changed since the step was planned.
+        if let Some((_, refusal)) = refused.take().filter(|(planned_on, _)| *planned_on == states) {
+            return Err(refusal);
+        }
+
+        let outcome = match plan(cluster, &states, new_formation)? {
             Plan::Formed(cluster) => return Ok(Formed { cluster, already }),
             Plan::Prepare { formation, empty } => {
                 let step = |acceptor| FormStep::Prepare { formation, disk: disk(formation, acceptor) };
-                send_step(cluster, step, empty, &mut report).await?;
+                send_step(cluster, step, empty, &mut report).await
             }
             Plan::Open { formation, mut first, prepared } => {
                 descent.record_in(&mut first);
@@ -303,10 +312,14 @@ async fn form_on_disks(
                     set_version(cluster, settings.initial_cluster_version, &mut report).await?;
                 }
                 let step = |_| FormStep::Open { formation, first: Box::new(first.clone()) };
-                send_step(cluster, step, prepared, &mut report).await?;
+                send_step(cluster, step, prepared, &mut report).await
             }
+        };
+        match outcome {
+            Ok(_) => already = false,
+            Err(refusal @ FormError::Refused { .. }) => refused = Some((states, refusal)),
+            Err(error) => return Err(error),
         }
-        already = false;
     }
     Err(FormError::Unsettled)
 }

@@ -6,9 +6,10 @@ use synod::bootstrap::{self, FormError};
 use synod::membership::{self, Edit};
 use synod::{MoveError, UpgradeError, move_leader, upgrade};
 use synod_link::Received;
+use synod_operator::rpc;
 use synod_protocol::command::AdminCommand;
-use synod_protocol::message::ToClient;
-use synod_protocol::{AcceptorId, ClusterVersion, Control, LearnerId, NodeId, ProposerId};
+use synod_protocol::message::{FormStep, ToClient};
+use synod_protocol::{AcceptorId, ClusterVersion, Control, DiskId, LearnerId, NodeId, ProposerId};
 use synod_tests::DEADLINE;
 use tokio::time::sleep;
 
@@ -76,6 +77,33 @@ fn s12_forming_again_changes_nothing_and_fills_no_lost_disk() {
         daemons.start(AcceptorId(3));
         let refused = bootstrap::form(&daemons.cluster, DEADLINE, |_, _| {}).await;
         assert!(matches!(refused, Err(FormError::LostDisk(_))), "S12: with an empty disk: {refused:?}");
+    });
+}
+
+#[test]
+fn a_formation_that_loses_a_race_reports_the_winners_cluster() {
+    for_seeds(async || {
+        let mut daemons = Daemons::prepare("form-race", (1, 1, 1), "");
+        daemons.start(AcceptorId(1));
+
+        let form = || bootstrap::form(&daemons.cluster, DEADLINE, |_, _| {});
+        let (one, other) = tokio::join!(form(), form());
+        assert_eq!(one.unwrap().cluster, other.unwrap().cluster);
+    });
+}
+
+#[test]
+fn a_refusal_that_no_race_explains_ends_the_formation() {
+    for_seeds(async || {
+        let mut daemons = Daemons::prepare("form-refused", (3, 1, 1), "");
+        for id in [1, 2, 3].map(AcceptorId) {
+            daemons.start(id);
+            let same_disk = FormStep::Prepare { formation: 7, disk: DiskId(1) };
+            rpc::form(&daemons.cluster, id, same_disk, DEADLINE).await.unwrap();
+        }
+
+        let refused = bootstrap::form(&daemons.cluster, DEADLINE, |_, _| {}).await;
+        assert!(matches!(refused, Err(FormError::Refused { .. })), "the reason is lost: {refused:?}");
     });
 }
 
