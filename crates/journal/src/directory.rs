@@ -123,7 +123,9 @@ impl Directory {
         }
 
         let why = format!(
-            "{} was replaced by another directory while it was in use; put the original back and start this process again",
+            "{} was replaced by another directory while it was in use; put the original back before this \
+             process starts again. If it has already restarted, keep both directories, because each may \
+             have writes that the other lacks",
             self.path.display()
         );
         Err(io::Error::new(ErrorKind::NotFound, why))
