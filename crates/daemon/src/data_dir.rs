@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
-use synod_journal::directory::{LOCK, lock_file};
+use synod_journal::directory::{Ancestors, LOCK, lock_file};
 use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
 use synod_protocol::{Halt, HaltCause, NodeId};
 use tokio::time::{Duration, Instant};
@@ -35,6 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct DataDir {
     node: NodeId,
     directory: PathBuf,
+    ancestors: Ancestors,
     /// The file that is locked by this process.
     lock: PathBuf,
     /// Device and inode number of the directory, and of that file.
@@ -74,6 +75,7 @@ impl DataDir {
         write_lock_holder(&lock, node);
         Ok(DataDir {
             node,
+            ancestors: Ancestors::of(&directory),
             directory,
             lock,
             identities,
@@ -135,7 +137,9 @@ impl DataDir {
             Ok(true) => Ok(()),
             // Other errors say nothing about the directory.
             Err(error) if !is_missing(&error) => Ok(()),
-            Ok(false) | Err(_) => Err(directory_lost(&self.directory)),
+            Ok(false) | Err(_) => {
+                Err(HaltCause::DirectoryLost.because(self.ancestors.describe_loss(&self.directory)))
+            }
         }
     }
 
@@ -214,14 +218,6 @@ pub(crate) fn used_bytes(directory: &Path) -> u64 {
 
 fn identity(file: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(file).map(|metadata| (metadata.dev(), metadata.ino()))
-}
-
-fn directory_lost(directory: &Path) -> Halt {
-    HaltCause::DirectoryLost.because(format!(
-        "the data directory {} was removed, renamed or replaced while this process used it: what it writes there would be lost, so it \
-         stops: is the disk mounted? Put the directory back and start this process again",
-        directory.display()
-    ))
 }
 
 /// Makes the directory private to this user, because its files contain users' values.

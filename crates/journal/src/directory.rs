@@ -17,8 +17,11 @@ use crate::{Capacity, Disk, DiskFile, Error};
 pub mod folder;
 pub mod read_only;
 
+mod ancestors;
 mod direct;
 
+#[doc(hidden)]
+pub use ancestors::Ancestors;
 use direct::{Direct, Support};
 
 /// The file in the directory that is locked while the directory is open.
@@ -41,6 +44,7 @@ impl Drop for LockedFile {
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
+    ancestors: Ancestors,
     handle: Arc<LockedFile>,
     direct: Support,
     /// It is dropped last, so its count shows when the other handles are gone.
@@ -63,7 +67,14 @@ impl Directory {
             return Err(locked(&path));
         }
         let lock = LockedFile(lock_file(&path)?);
-        Ok(Directory { path, handle: handle.into(), direct: Support::default(), lock: lock.into() })
+        let ancestors = Ancestors::of(&path);
+        Ok(Directory {
+            path,
+            ancestors,
+            handle: handle.into(),
+            direct: Support::default(),
+            lock: lock.into(),
+        })
     }
 
     /// Another handle. The directory stays locked until all are dropped.
@@ -72,6 +83,7 @@ impl Directory {
     pub fn share(&self) -> Directory {
         Directory {
             path: self.path.clone(),
+            ancestors: self.ancestors.clone(),
             handle: Arc::clone(&self.handle),
             direct: self.direct.clone(),
             lock: Arc::clone(&self.lock),
@@ -111,24 +123,19 @@ impl Directory {
         result
     }
 
-    /// Fails if the path now leads to another directory than the locked one.
+    /// Fails if the path no longer leads to the locked directory.
     #[doc(hidden)]
     pub fn check_not_replaced(&self) -> io::Result<()> {
-        // An error proves nothing. If the path leads nowhere, the operation itself fails.
-        let (Ok(found), Ok(locked)) = (fs::metadata(&self.path), self.handle.0.metadata()) else {
-            return Ok(());
+        let is_in_place = match (fs::metadata(&self.path), self.handle.0.metadata()) {
+            (Ok(found), Ok(locked)) => (found.dev(), found.ino()) == (locked.dev(), locked.ino()),
+            // Any other error proves nothing.
+            (found, _) => !found.is_err_and(|error| error.kind() == ErrorKind::NotFound),
         };
-        if (found.dev(), found.ino()) == (locked.dev(), locked.ino()) {
+        if is_in_place {
             return Ok(());
         }
 
-        let why = format!(
-            "{} was replaced by another directory while it was in use; put the original back before this \
-             process starts again. If it has already restarted, keep both directories, because each may \
-             have writes that the other lacks",
-            self.path.display()
-        );
-        Err(io::Error::new(ErrorKind::NotFound, why))
+        Err(io::Error::new(ErrorKind::NotFound, self.ancestors.describe_loss(&self.path)))
     }
 }
 
