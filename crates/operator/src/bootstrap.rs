@@ -316,10 +316,11 @@ async fn form_on_disks(
             }
         };
         match outcome {
-            Ok(_) => already = false,
+            Ok(_) => {}
             Err(refusal @ FormError::Refused { .. }) => refused = Some((states, refusal)),
             Err(error) => return Err(error),
         }
+        already = false;
     }
     Err(FormError::Unsettled)
 }
