@@ -18,6 +18,19 @@ const LOCK: &str = ".synod-lock";
 const LATEST: &str = "latest.backup";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
+/// Opens the lock file of `directory`, and creates both if they are missing.
+fn open_lock(directory: &Path) -> anyhow::Result<File> {
+    let path = directory.join(LOCK);
+    match fs::create_dir_all(directory).and_then(|()| File::create(&path)) {
+        // A backup by another user, such as root, has created it. Only NFS needs write access to lock.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.exists() => File::open(&path)
+            .with_context(|| format!("cannot open {}; delete it while no backup is running", path.display())),
+        lock => lock.with_context(|| {
+            format!("--keep needs a writable directory, and {} isn't one", directory.display())
+        }),
+    }
+}
+
 /// A locked directory of backups that are named `synod-TIME-rREVISION.backup`.
 pub(super) struct Series {
     directory: PathBuf,
@@ -28,9 +41,7 @@ impl Series {
     /// Creates the directory if it is missing, and removes what an interrupted backup has left.
     pub(super) fn open(directory: &Path) -> anyhow::Result<Series> {
         let shown = directory.display();
-        let lock = fs::create_dir_all(directory)
-            .and_then(|()| File::create(directory.join(LOCK)))
-            .with_context(|| format!("--keep needs a writable directory, and {shown} isn't one"))?;
+        let lock = open_lock(directory)?;
         lock.try_lock()
             .with_context(|| format!("cannot lock {shown}; wait for the backup that is using it"))?;
 
