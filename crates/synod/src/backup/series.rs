@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -20,15 +20,21 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// Opens the lock file of `directory`, and creates both if they are missing.
 fn open_lock(directory: &Path) -> anyhow::Result<File> {
+    let unwritable = || format!("--keep needs a writable directory, and {} isn't one", directory.display());
+    fs::create_dir_all(directory).with_context(unwritable)?;
+
     let path = directory.join(LOCK);
-    match fs::create_dir_all(directory).and_then(|()| File::create(&path)) {
-        // A backup by another user, such as root, has created it. Only NFS needs write access to lock.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.exists() => File::open(&path)
-            .with_context(|| format!("cannot open {}; delete it while no backup is running", path.display())),
-        lock => lock.with_context(|| {
-            format!("--keep needs a writable directory, and {} isn't one", directory.display())
-        }),
-    }
+    let lock = match File::create_new(&path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            let advice = || format!("cannot open {}; delete it while no backup is running", path.display());
+            return File::options().write(true).open(&path).with_context(advice);
+        }
+        created => created.with_context(unwritable)?,
+    };
+
+    // A manual backup as root must not lock out the directory's owner. Only root can do this.
+    let _ = fchown(&lock, Some(directory.metadata()?.uid()), None);
+    Ok(lock)
 }
 
 /// A locked directory of backups that are named `synod-TIME-rREVISION.backup`.
