@@ -12,7 +12,7 @@ set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
 # Programs written for the last release must compile. It passed the same check against the one before it, so this covers both.
-released=42ed17f6
+released=78df88c6
 # Files that this commit lacks are linted.
 unlinted=15f95a26
 # Tools that this script installs outlive the clone, because some take minutes to compile. Those on PATH come first.
