@@ -120,6 +120,12 @@ impl Layout {
     pub fn has(&self, address: &str) -> bool {
         self.addresses.contains(&(hash_of(&address) as u64))
     }
+
+    /// Whether every member has one of the addresses of `other`.
+    #[doc(hidden)]
+    pub fn is_within(&self, other: &Layout) -> bool {
+        self.addresses.is_subset(&other.addresses)
+    }
 }
 
 /// What is known of a cluster.
