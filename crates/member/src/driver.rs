@@ -14,10 +14,11 @@ use crate::gateway::ClientPorts;
 use crate::healing::Healer;
 use crate::like_etcd::decision::Intent;
 use crate::like_etcd::directory::DataDirectory;
+use crate::like_etcd::home::Stage;
 use crate::like_etcd::{Member, MemberConfig};
 pub use crate::machine::Removed;
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
-use crate::wait::{Wait, Waiting};
+use crate::wait::Waiting;
 
 /// How long a founder may take to answer before a restore names it.
 const PROMPT: Duration = Duration::from_secs(1);
@@ -51,9 +52,13 @@ impl<'a> Server<'a> {
 /// With a [`synod_daemon::Failure`] if a role has ended it.
 pub fn run_from_file(plan: ServerPlan, mut stop: Stop) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
-        let server = FileServer::open(plan).await?;
-        let ended = drive(&mut Machine::new(None), Server::File(&server), &mut stop).await;
-        server.finish(ended.map(drop)).await
+        let mut server = FileServer::open(plan).await?;
+        loop {
+            match drive(&mut Machine::new(None), Server::File(&server), &mut stop).await {
+                Ok(Some(End::Reopen)) => server = server.reopen().await?,
+                ended => return server.finish(ended.map(drop)).await,
+            }
+        }
     })
 }
 
@@ -87,8 +92,8 @@ pub fn run_found_roles(
             };
 
             match ended {
+                None | Some(Ok(Some(End::Reopen))) => server.finish(Ok(())).await?,
                 Some(ended) => return server.finish(ended.map(drop)).await,
-                None => server.finish(Ok(())).await?,
             }
         }
     })
@@ -105,7 +110,7 @@ pub fn run_like_etcd(
 ) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         config.warn();
-        let directory = DataDirectory::lock(&config)?;
+        let mut directory = DataDirectory::lock(&config)?;
         let mut machine = Machine::new(Some(Intent::of(&config)));
 
         loop {
@@ -113,6 +118,12 @@ pub fn run_like_etcd(
             match drive(&mut machine, Server::Flags(&member), &mut stop).await {
                 Ok(Some(End::Loaded)) => member.finish_load().await?,
                 Ok(Some(End::Retry)) => member.finish(Ok(())).await?,
+                Ok(Some(End::Reopen)) => {
+                    member.abandon().await?;
+                    // The path may still lead to the locked directory.
+                    drop(directory);
+                    directory = DataDirectory::lock(&config)?;
+                }
                 ended => return member.finish(ended.map(drop)).await,
             }
         }
@@ -135,10 +146,7 @@ async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Re
             match action {
                 Action::Do(task) => tasks.push(perform(server, task)),
                 Action::Wait(why) => {
-                    // These waits may outlast the service manager's timeout for a start.
-                    if matches!(server, Server::Flags(_))
-                        && matches!(why, Wait::OwnAcceptor | Wait::HealDelay(_))
-                    {
+                    if matches!(server, Server::Flags(_)) && why.extends_startup() {
                         synod_console::still_starting();
                     }
                     tasks.push(perform(server, Task::Sleep(waiting.note(&why))));
@@ -174,6 +182,20 @@ async fn record(server: Server<'_>, reason: Reason) -> Reason {
 }
 
 async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
+    let is_round_of_wait = matches!(task, Task::AskSeeds(None) | Task::Survey | Task::Examine);
+    let result = run_task(server, task).await;
+
+    // A round can take seconds, so the directory is checked last, just before the machine acts.
+    if is_round_of_wait
+        && let Server::Flags(member) = server
+        && member.has_directory_changed().await
+    {
+        return Ok(Some(Event::DirectoryChanged));
+    }
+    result
+}
+
+async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
     let calls = || Calls::listen(server.composition());
     let cannot_heal = |error: anyhow::Error| Event::CannotHeal(format!("{error:#}"));
     Ok(Some(match (task, server) {
@@ -226,6 +248,10 @@ async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
             return Ok(None);
         }
         (Task::Survey, Server::Flags(member)) => Event::Surveyed(Box::pin(member.survey()).await?),
+        (Task::NoteLeftOut, Server::Flags(member)) => {
+            member.record_stage(Stage::LeftOut).await;
+            return Ok(None);
+        }
         (Task::Form, Server::Flags(member)) => Event::Blocked(Box::pin(member.founder().step()).await),
         (Task::Load, Server::Flags(member)) => Box::pin(member.load()).await.map(|()| Event::Loaded)?,
         (Task::Serve, Server::Flags(member)) => match Box::pin(member.serve()).await? {},

@@ -210,6 +210,12 @@ impl FileServer {
         Some(address.clone())
     }
 
+    /// Stops the roles, and opens their ports again for another start.
+    pub(crate) async fn reopen(self) -> Result<FileServer> {
+        self.server.finish(Ok(())).await?;
+        FileServer::open(self.plan).await
+    }
+
     pub(crate) async fn finish(self, ended: Result<()>) -> Result<()> {
         self.server.finish(ended).await
     }

@@ -26,7 +26,7 @@ use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use crate::composition::Composition;
-use directory::{AcceptorDirectory, Label};
+use directory::{AcceptorDirectory, Fingerprint, Label};
 
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 
@@ -50,6 +50,9 @@ pub(crate) struct Finding {
     pub(crate) replaces: Option<DiskId>,
     /// The disk that was last set aside because it was corrupt.
     pub(crate) corrupt: Option<DiskId>,
+    /// Whether the directory was replaced since the last look. For an acceptor that doesn't answer,
+    /// a changed file counts too.
+    pub(crate) has_changed: bool,
 }
 
 /// Does the I/O of self-replacement for one acceptor.
@@ -59,11 +62,19 @@ pub(crate) struct Healer {
     /// Where the server's configuration says that others reach the acceptor.
     addresses: Vec<String>,
     confirmation: Mutex<Option<Confirmation>>,
+    /// The acceptor's state and its directory at the last look.
+    last_look: Mutex<Option<(OwnDisk, Fingerprint)>>,
 }
 
 impl Healer {
     pub(crate) fn new(id: AcceptorId, directory: PathBuf, addresses: Vec<String>) -> Healer {
-        Healer { id, directory: AcceptorDirectory(directory), addresses, confirmation: Mutex::default() }
+        Healer {
+            id,
+            directory: AcceptorDirectory(directory),
+            addresses,
+            confirmation: Mutex::default(),
+            last_look: Mutex::default(),
+        }
     }
 
     pub(crate) fn directory(&self) -> &AcceptorDirectory {
@@ -81,8 +92,11 @@ impl Healer {
 
     /// Looks at the acceptor, and removes the marker of a finished replacement.
     pub(crate) async fn examine(&self, server: &Composition) -> Result<Finding> {
+        // An acceptor that is still loading creates and changes files.
+        server.roles().loaded().await;
         let report = server.roles().probes().report_of(self.id.into()).await;
-        let (replaces, corrupt) = self.on_disk(|it| Ok((it.marker(), it.last_corrupt()))).await?;
+        let (replaces, corrupt, fingerprint) =
+            self.on_disk(|it| Ok((it.marker(), it.last_corrupt(), it.fingerprint()))).await?;
 
         let disk = match report.as_ref().map(|report| (&report.status, &report.rosters.now)) {
             Some((Status::Acceptor(status), roster)) => match status.formation {
@@ -100,7 +114,22 @@ impl Healer {
             let _ = self.on_disk(|it| it.remove_marker()).await;
             info!("{} has replaced its disk, and votes again", self.id);
         }
-        Ok(Finding { disk, replaces, corrupt: corrupt.map(|it| it.disk) })
+
+        let has_changed = self.compare_with_last_look(disk, fingerprint);
+        Ok(Finding { disk, replaces, corrupt: corrupt.map(|it| it.disk), has_changed })
+    }
+
+    /// Returns whether the directory has changed, and remembers it for the next look.
+    fn compare_with_last_look(&self, disk: OwnDisk, now: Fingerprint) -> bool {
+        let mut last_look = self.last_look.lock().expect("no holder panics");
+        let has_changed = last_look.as_ref().is_some_and(|(last_disk, last)| {
+            // A running acceptor writes its own files, but never replaces their directory.
+            let is_still_silent = disk == OwnDisk::Silent && *last_disk == OwnDisk::Silent;
+            last.directory != now.directory || is_still_silent && last.files != now.files
+        });
+
+        *last_look = Some((disk, now));
+        has_changed
     }
 
     /// The acceptor's disk in the roster that a quorum of the others confirms.
@@ -122,6 +151,7 @@ impl Healer {
         let path = self.on_disk(move |it| it.set_aside(label, lost, now)).await?;
         warn!("{} starts with an empty directory; its old files are in {}", self.id, path.display());
 
+        *self.last_look.lock().expect("no holder panics") = None;
         server.start(self.id.into(), self.directory.0.clone());
         Ok(())
     }

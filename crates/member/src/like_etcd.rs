@@ -53,7 +53,7 @@ use crate::member_list::{Known, Report};
 use crate::syntax::is_connectable;
 use crate::wait::Wait;
 pub use config::MemberConfig;
-use decision::{Chore, Found};
+use decision::{Chore, Content, Found, Loading};
 use directory::DataDirectory;
 use home::{Home, Record, Stage, keep_etcd_out};
 use join::Seeds;
@@ -131,6 +131,22 @@ impl<'a> Member<'a> {
         }
 
         Ok(directory.observe(self.config))
+    }
+
+    /// Whether the directory no longer holds what this start was decided on. Before the roles run,
+    /// that is an empty directory.
+    pub(crate) async fn has_directory_changed(&self) -> bool {
+        if self.directory.is_replaced() {
+            return true;
+        }
+
+        match self.roles.get() {
+            Some(roles) => roles.is_record_replaced().await,
+            None => !matches!(
+                self.directory.observe(self.config),
+                Found { content: Content::Nothing, loading: Loading::Nothing }
+            ),
+        }
     }
 
     /// Probes get `why` from here on.
@@ -293,8 +309,10 @@ impl<'a> Member<'a> {
     }
 
     pub(crate) async fn record_stage(&self, stage: Stage) {
-        // A removed member's directory may be wiped already, and must not be made again.
-        if let Some(roles) = self.roles.get().filter(|roles| roles.home.path.exists())
+        // A removed member's directory may be wiped already, and must not be made again. A volume
+        // that was mounted meanwhile must keep its own record.
+        if let Some(roles) = self.roles.get()
+            && !self.has_directory_changed().await
             && let Err(error) = roles.update(|record| record.stage = stage).await
         {
             warn!("cannot record why this member stops, so its next start has to find out again: {error:#}");
@@ -312,6 +330,14 @@ impl<'a> Member<'a> {
 
         self.new_home.get().inspect(|path| self.directory.remove_if_unused(path));
         ended
+    }
+
+    /// Stops the roles without touching the directory, which isn't the one that they started in.
+    pub(crate) async fn abandon(self) -> Result<()> {
+        match self.roles.into_inner() {
+            Some(roles) => roles.server.finish(Ok(())).await,
+            None => Ok(()),
+        }
     }
 
     /// Stops the roles, and marks their home as loaded.

@@ -19,13 +19,18 @@
 //! since its operator has said which roles it runs.
 //!
 //! With `heal_after`, a voter passes through `Healing` before `Serving`. A member that has lost its
-//! whole directory first waits in `Joining`, and then gets a new home with its old identity.
+//! whole directory first waits in `Joining` or `Forming`, where it would otherwise exit. It then
+//! gets a new home with its old identity.
+//!
+//! A volume may be mounted while a server waits in one of these three states. Each round therefore
+//! checks the directory, and the server begins again if that has changed.
 //!
 //! The driver runs all [`Action`]s side by side, and each yields at most one [`Event`]. An event
 //! that a state doesn't expect answers an action of an earlier state, and is dropped.
 
 mod healing;
 mod reason;
+mod rejoin;
 
 use std::time::Duration;
 
@@ -34,12 +39,12 @@ use synod_operator::membership::Obstacle;
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::Formation;
 use synod_protocol::{DiskId, HaltCause, NodeId};
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::composition::{Claim, Founding, Twin};
 use crate::healing::Finding;
 use crate::healing::directory::Label;
-use crate::like_etcd::decision::{Chore, Decision, Found, Intent, Refusal, Rejoin, decide};
+use crate::like_etcd::decision::{Chore, Decision, Found, Intent, Refusal, decide};
 use crate::like_etcd::home::Home;
 use crate::like_etcd::load::Source;
 use crate::like_etcd::{Origin, Started};
@@ -49,6 +54,7 @@ use healing::{Healing, Step};
 pub(crate) use reason::Reason;
 pub use reason::Removed;
 use reason::{Loss, Others};
+use rejoin::Rejoin;
 
 /// How long a sole voter waits for its own acceptor, whose roster is compared with a caller's.
 const ACCEPTOR_WAIT: Duration = Duration::from_secs(5);
@@ -61,6 +67,8 @@ pub(crate) enum Event {
     /// No role runs: this is the start, or a restart.
     Begin,
     Found(Found),
+    /// The data directory was mounted, replaced or restored since the server read it.
+    DirectoryChanged,
     /// The member at this address of `--initial-cluster` has reported its cluster.
     Seed(String, Report),
     /// An attempt has come no further than this.
@@ -112,6 +120,8 @@ pub(crate) enum Task {
     /// Names the founders that don't answer promptly.
     CallRoll,
     Survey,
+    /// Records that the cluster was formed without this member's directory.
+    NoteLeftOut,
     Form,
     Load,
     Serve,
@@ -146,6 +156,8 @@ pub(crate) enum End {
     Loaded,
     /// The server begins again, to force a new cluster or to rejoin its own.
     Retry,
+    /// The server begins again with the directory that is now at its path.
+    Reopen,
     Stop(Box<Reason>),
 }
 
@@ -186,15 +198,26 @@ pub(crate) struct Machine {
     roles: Started,
     /// The end of the acceptor, while it is undecided what follows from that.
     acceptor_stop: Option<RoleStop>,
+    rejoin: Rejoin,
 }
 
 fn tasks<const N: usize>(tasks: [Task; N]) -> Vec<Action> {
     tasks.map(Action::Do).into()
 }
 
+fn warn_of_no_healing(why: &str) {
+    warn!("this member doesn't replace its disk, although heal_after is set: {why}");
+}
+
 impl Machine {
     pub(crate) fn new(intent: Option<Intent>) -> Machine {
-        Machine { state: State::Ended, intent, roles: Started::default(), acceptor_stop: None }
+        Machine {
+            state: State::Ended,
+            intent,
+            roles: Started::default(),
+            acceptor_stop: None,
+            rejoin: Rejoin::default(),
+        }
     }
 
     pub(crate) fn deployment(&self) -> Deployment {
@@ -213,6 +236,7 @@ impl Machine {
             (Ended, Event::Begin) if has_flags => self.enter(Observing, Task::Observe(None)),
             (Ended, Event::Begin) => self.enter(Starting, Task::Start(None)),
             (Observing, Event::Found(found)) => self.on_found(found),
+            (Joining(_) | Forming(_) | Healing(_), Event::DirectoryChanged) => self.reopen(),
 
             (Joining(_), Event::Seed(seed, report)) => self.on_seed_of_joiner(now, seed, report),
             (Joining(_), Event::Timer) => tasks([Task::AskSeeds(None)]),
@@ -225,6 +249,9 @@ impl Machine {
             (Forming(_), Event::Surveyed(founding)) => self.on_surveyed(now, founding),
             (Forming(forming), Event::Claimed(claim)) => {
                 forming.listens_until = now + self.roles.listening_time.unwrap_or_default();
+                if claim.has_other_members && self.intent.as_ref().is_some_and(|it| it.heal_after.is_some()) {
+                    self.rejoin.note_other_members();
+                }
                 forming.claim = Some(claim);
                 tasks([Task::AwaitClaim])
             }
@@ -304,22 +331,22 @@ impl Machine {
     /// A member without data may join only as one that is announced, and has never voted (S12).
     fn on_seed_of_joiner(&mut self, now: Duration, seed: String, report: Report) -> Vec<Action> {
         let wanted = self.intent().entry();
-        let State::Joining(listed_since) = &mut self.state else { unreachable!("the caller has matched it") };
         let listed = report.known.list.at(&wanted.peer_urls).max_by_key(|member| member.is_admitted).cloned();
-
-        match listed {
-            Some(own) if self.intent.as_ref().is_some_and(|it| it.may_rejoin_as(&own, &report.known)) => {
-                if !report.has_quorum {
-                    return vec![Action::Wait(Wait::NoQuorumToHeal(Deployment::LikeEtcd))];
-                }
-                let waited = now - *listed_since.get_or_insert(now);
-                self.rejoin(waited, Origin::Announced { seed, number: own.number, known: report.known })
+        if let Some(own) = listed.as_ref().filter(|own| self.intent().may_rejoin_as(own, &report)) {
+            if let Some(why) = self.wait_for_volume(now, &report) {
+                return vec![Action::Wait(why)];
             }
+            let origin = Origin::Announced { seed, number: own.number, known: report.known };
+            return tasks([Task::Start(Some(origin))]);
+        }
+
+        let State::Joining(listed_since) = &mut self.state else { unreachable!("the caller has matched it") };
+        match listed {
             Some(own)
                 if own.is_admitted
                     && (report.has_quorum || now > *listed_since.get_or_insert(now) + QUORUM_WAIT) =>
             {
-                self.stop(Reason::LostVote(Loss::Empty, own, Others::of(&report)))
+                self.stop_without_vote(Loss::Empty, own, &report, Others::of(&report))
             }
             // A minority may be a stale part of the cluster, so it proves nothing.
             _ if !report.has_quorum => vec![Action::Wait(Wait::SeedsWithoutQuorum)],
@@ -332,24 +359,34 @@ impl Machine {
         }
     }
 
-    /// A voter without a home writes no record until `heal_after` has passed.
-    fn rejoin(&mut self, waited: Duration, origin: Origin) -> Vec<Action> {
-        if self.intent().rejoin == Rejoin::Due {
-            return tasks([Task::Start(Some(origin))]);
-        }
+    /// Why a voter without data may not take a new disk yet. `None` once `heal_after` has passed.
+    fn wait_for_volume(&mut self, now: Duration, report: &Report) -> Option<Wait> {
+        let intent = self.intent.as_mut().expect("only a member in etcd mode rejoins");
+        let delay = if intent.has_waited { Duration::ZERO } else { intent.heal_after.unwrap_or_default() };
 
-        let left = self.intent().heal_after.unwrap_or_default().saturating_sub(waited);
-        if !left.is_zero() {
-            return vec![Action::Wait(Wait::HealDelay(left))];
-        }
-
-        // Its volume may have been mounted meanwhile, so it reads the directory again.
-        self.retry(Rejoin::Due)
+        let wait = self.rejoin.wait(now, delay, report);
+        intent.has_waited |= wait.is_none();
+        wait
     }
 
-    fn retry(&mut self, rejoin: Rejoin) -> Vec<Action> {
-        self.intent.as_mut().expect("only a member rejoins").rejoin = rejoin;
-        self.end(End::Retry)
+    /// Exits because the directory lacks the votes of `own`. Says why `heal_after` doesn't help.
+    fn stop_without_vote(&mut self, loss: Loss, own: Entry, report: &Report, others: Others) -> Vec<Action> {
+        if self.intent().heal_after.is_some()
+            && let Some(why) = self.intent().obstacle_to_rejoining(&own, report)
+        {
+            warn_of_no_healing(why);
+        }
+        self.stop(Reason::LostVote(loss, own, others))
+    }
+
+    /// Begins again, as a service manager would after an exit.
+    fn reopen(&mut self) -> Vec<Action> {
+        info!("the data directory has changed, so this server reads it again");
+        self.rejoin.reset_delay();
+        if let Some(intent) = &mut self.intent {
+            intent.has_waited = false;
+        }
+        self.end(End::Reopen)
     }
 
     /// The home was made for another URL. That is a move, unless a quorum expects another member
@@ -406,23 +443,55 @@ impl Machine {
         match founding {
             // A disk with a history takes no part in a formation.
             _ if self.acceptor_stop.is_some() && self.roles.heal_after.is_some() => self.heal_or_serve(),
+            Founding::Untouched if self.rejoin.forbids_formation() && !self.roles.is_load => {
+                self.refuse_formation()
+            }
             Founding::Untouched => self.consent(now),
             Founding::Begun => tasks([Task::Form]),
             Founding::Done if self.roles.is_load => self.enter(State::Loading, Task::Load),
             Founding::Done => self.heal_or_serve(),
             Founding::Without(_) if self.roles.is_load => self.stop(Reason::LoadOvertaken),
-            Founding::Without(report) => {
-                let listed = report.known.list.at(&self.own().peer_urls).next().cloned();
-                if listed.as_ref().is_some_and(|own| self.intent().may_rejoin_as(own, &report.known)) {
-                    return self.retry(Rejoin::Waiting);
-                }
+            Founding::Without(report) => self.on_left_out(now, &report),
+        }
+    }
 
-                self.stop(match listed {
-                    Some(own) if own.is_admitted => Reason::LostVote(Loss::LeftOut, own, Others::of(&report)),
-                    Some(_) => Reason::AnnouncedFounder,
-                    None => Reason::UnlistedFounder,
-                })
+    /// The other members already run a cluster, and this founder's disk isn't part of it.
+    fn on_left_out(&mut self, now: Duration, report: &Report) -> Vec<Action> {
+        let own = match report.known.list.at(&self.own().peer_urls).next().cloned() {
+            Some(own) if own.is_admitted => own,
+            Some(_) => return self.stop(Reason::AnnouncedFounder),
+            None => return self.stop(Reason::UnlistedFounder),
+        };
+        if !self.intent().may_rejoin_as(&own, report) {
+            return self.stop_without_vote(Loss::LeftOut, own, report, Others::of(report));
+        }
+
+        let home = self.roles.home.as_ref().expect("only a member in etcd mode is left out");
+        self.rejoin.note_voters(report, &home.record.known.list);
+
+        // It waits as a founder, with its empty acceptor running. If an operator wipes all other
+        // members too, they need its answer to form a new cluster.
+        match self.wait_for_volume(now, report) {
+            Some(why) => vec![Action::Do(Task::NoteLeftOut), Action::Wait(why)],
+            None => {
+                self.rejoin.reset_delay();
+                self.end(End::Retry)
             }
+        }
+    }
+
+    /// Waits instead of forming a cluster, because members outside `--initial-cluster` may have one.
+    fn refuse_formation(&mut self) -> Vec<Action> {
+        let State::Forming(forming) = &mut self.state else { unreachable!("the caller has matched it") };
+
+        // A sole founder knows no member that it could ask, so waiting can't help it.
+        let is_sole_voter = self.roles.home.as_ref().is_some_and(|home| home.record.is_sole_voter());
+        match forming.claim.take() {
+            Some(claim) if is_sole_voter => {
+                warn_of_no_healing("--initial-cluster lists no other member");
+                self.stop(Reason::LostVote(Loss::Claimed(claim), self.own(), Others::NotAsked))
+            }
+            _ => vec![Action::Wait(Wait::OtherMembers)],
         }
     }
 
@@ -446,7 +515,7 @@ impl Machine {
 
     fn heal_or_serve(&mut self) -> Vec<Action> {
         let Some(delay) = self.roles.heal_after else { return self.serve() };
-        let has_waited = self.intent.as_ref().is_some_and(|intent| intent.rejoin == Rejoin::Due);
+        let has_waited = self.intent.as_ref().is_some_and(|intent| intent.has_waited);
         let delay = if has_waited { Duration::ZERO } else { delay };
         self.enter(State::Healing(Healing::new(delay)), Task::Examine)
     }
@@ -458,13 +527,14 @@ impl Machine {
             Step::Replace => tasks([Task::Replace]),
             Step::Wait(why) => vec![Action::Wait(why)],
             Step::Serve => self.serve(),
+            Step::Reopen => self.reopen(),
             Step::GiveUp(why) => self.give_up_healing(why),
         }
     }
 
     /// Continues as a server without `heal_after` would.
     fn give_up_healing(&mut self, why: String) -> Vec<Action> {
-        warn!("this member doesn't replace its disk, although heal_after is set: {why}");
+        warn_of_no_healing(&why);
         self.state = State::Serving;
 
         match (self.acceptor_stop.take(), &self.intent) {
@@ -519,6 +589,7 @@ impl Machine {
             }
 
             // Any other cause, such as a rollback or a foreign directory, needs an operator.
+            warn_of_no_healing("its acceptor has stopped, but is neither empty nor corrupt");
             self.state = State::Serving;
         }
 
@@ -584,7 +655,10 @@ impl Machine {
             intent.has_lost_vote = true;
             return self.end(End::Retry);
         }
-        self.stop(Reason::LostVote(loss, self.own(), others))
+
+        let known = home.record.known.clone();
+        let report = Report { known, ..Report::default() };
+        self.stop_without_vote(loss, self.own(), &report, others)
     }
 
     fn intent(&self) -> &Intent {

@@ -33,6 +33,13 @@ pub(crate) enum Wait {
     Formation,
     #[error("{}. Give it its own directory back, or {}", .0, Remedy::Replace(None).worded(*.1))]
     Claimed(String, Deployment),
+    #[error(
+        "this data directory is empty, but the member belongs to a cluster that has members outside --initial-cluster, so it \
+         forms no new cluster. Check that its volume is mounted. If the volume is lost, add a running member to \
+         --initial-cluster, and restart this member. To form a new, empty cluster instead, stop all old members, and restart \
+         this member"
+    )]
+    OtherMembers,
     #[error("the members of --initial-cluster don't tell their cluster: {0}")]
     SilentSeeds(String),
     #[error("the members of --initial-cluster don't tell their cluster: no quorum answers")]
@@ -65,6 +72,14 @@ pub(crate) enum Wait {
     NoQuorumToHeal(Deployment),
 }
 
+impl Wait {
+    /// Whether the service manager is asked to wait beyond its timeout for a start. Its restart
+    /// would begin `heal_after` again, and erase what the member has learned about its cluster.
+    pub(crate) fn extends_startup(&self) -> bool {
+        matches!(self, Wait::OwnAcceptor | Wait::HealDelay(_) | Wait::OtherMembers | Wait::NoQuorumToHeal(_))
+    }
+}
+
 /// A wait for other servers, which may start much later.
 pub(crate) struct Waiting {
     began: Instant,
@@ -86,7 +101,7 @@ impl Waiting {
 
         match why {
             Wait::HealDelay(left) => HEAL_POLL.min(*left),
-            Wait::Unformed | Wait::Obstacle(_) | Wait::NoQuorumToHeal(_) => HEAL_POLL,
+            Wait::Unformed | Wait::OtherMembers | Wait::Obstacle(_) | Wait::NoQuorumToHeal(_) => HEAL_POLL,
             _ => (waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(500)),
         }
     }

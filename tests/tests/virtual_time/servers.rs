@@ -24,6 +24,7 @@ mod restored;
 mod self_replacement;
 mod slowness;
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +33,7 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
+use synod_daemon::Failure;
 use synod_gateway::composition::Stop;
 use synod_link::Socket;
 use synod_link::host::{self, Host};
@@ -43,6 +45,7 @@ struct Running {
     stop: Option<oneshot::Sender<()>>,
     /// Its error, or an empty text, once it has ended.
     end: watch::Receiver<Option<String>>,
+    exit_code: Arc<OnceLock<u8>>,
 }
 
 impl Running {
@@ -50,8 +53,13 @@ impl Running {
         let (stop, stopped) = oneshot::channel();
         let (ended, end) = watch::channel(None);
         let run = run(stopped.map(drop).boxed());
-        let process =
-            host.spawn(async { run.await.err().map(|error| format!("{error:#}")).unwrap_or_default() });
+        let exit_code = Arc::new(OnceLock::new());
+        let code = Arc::clone(&exit_code);
+        let process = host.spawn(async move {
+            let Err(error) = run.await else { return String::new() };
+            code.get_or_init(|| error.downcast_ref().map_or(1, Failure::exit_code));
+            format!("{error:#}")
+        });
         let host = host.clone();
         host::spawn(async move {
             if let Ok(text) = process.await {
@@ -60,7 +68,12 @@ impl Running {
                 ended.send_replace(Some(text));
             }
         });
-        Running { stop: Some(stop), end }
+        Running { stop: Some(stop), end, exit_code }
+    }
+
+    /// The code with which it has failed, if it has.
+    fn exit_code(&self) -> Option<u8> {
+        self.exit_code.get().copied()
     }
 
     async fn ended(&mut self) -> String {

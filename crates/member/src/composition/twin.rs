@@ -12,7 +12,7 @@ use futures::future::join_all;
 use synod_link::Affiliation;
 use synod_protocol::policy::{Caller, Reason, Verdict, judge};
 use synod_protocol::transport::handshake::Hello;
-use synod_protocol::{AcceptorId, Cluster, Introduction, NodeId, Profile, Sightings};
+use synod_protocol::{AcceptorId, Cluster, Introduction, Layout, NodeId, Profile, Sightings};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -37,6 +37,8 @@ pub(crate) fn listening_time(cluster: &Cluster) -> Duration {
 pub(crate) struct Claim {
     pub(crate) from: NodeId,
     pub(crate) caller: Profile,
+    /// Whether that cluster may have members that this server's configuration doesn't list.
+    pub(crate) has_other_members: bool,
 }
 
 /// This server's `own` cluster is a twin of the caller's, which has its quorum.
@@ -76,13 +78,15 @@ impl Calls<'_> {
             let (hello, introduction) = self.next().await;
             // An older release tells neither its name nor its roster, so it always objects.
             let is_listed = introduction.as_ref().is_none_or(|it| it.lists_receiver);
+            let own_layout = Layout::of(self.server.own_cluster().nodes());
+            let has_other_members = introduction.as_ref().is_none_or(|it| !it.layout.is_within(&own_layout));
             let caller =
                 introduction.and_then(|it| it.profile()).or(hello.standing.cluster.map(Profile::new));
             let Some(caller) = caller else { continue };
 
             let founder = Caller::Founder { name: self.affiliation.name(), caller: &caller, is_listed };
             if judge(founder, &Sightings::default()) != Verdict::Stay {
-                return Claim { from: hello.from, caller };
+                return Claim { from: hello.from, caller, has_other_members };
             }
         }
     }

@@ -6,7 +6,10 @@
 //! | `a1.corrupt-TIME-DISK` | The corrupt directory of that disk. `TIME` is in Unix seconds. |
 //! | `a1.unused-TIME-DISK` | A replacement for that disk which other changes have overtaken. |
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -34,6 +37,15 @@ pub(crate) struct CorruptCopy {
     time: Duration,
 }
 
+/// Identifies a directory and the versions of its files, so that a change can be detected.
+#[derive(Debug)]
+pub(super) struct Fingerprint {
+    /// The directory's device and inode, if it exists.
+    pub(super) directory: Option<(u64, u64)>,
+    /// The time at which each file was last written or replaced, in seconds and nanoseconds.
+    pub(super) files: BTreeMap<OsString, (i64, i64)>,
+}
+
 /// The configured path of an acceptor's directory.
 #[derive(Clone, Debug)]
 pub(crate) struct AcceptorDirectory(pub(crate) PathBuf);
@@ -43,6 +55,19 @@ fn parse_disk(text: &str) -> Option<DiskId> {
 }
 
 impl AcceptorDirectory {
+    pub(super) fn fingerprint(&self) -> Fingerprint {
+        // `cp -a` preserves the modification time, but not the change time.
+        let changed_at = |entry: fs::DirEntry| {
+            let metadata = entry.metadata().ok()?;
+            Some((entry.file_name(), (metadata.ctime(), metadata.ctime_nsec())))
+        };
+
+        Fingerprint {
+            directory: fs::metadata(&self.0).ok().map(|it| (it.dev(), it.ino())),
+            files: fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(changed_at).collect(),
+        }
+    }
+
     pub(super) fn marker(&self) -> Option<DiskId> {
         parse_disk(&fs::read_to_string(self.0.join(MARKER)).ok()?)
     }

@@ -12,7 +12,7 @@ use super::config::MemberConfig;
 use super::etcd_member::RestoredMember;
 use super::home::{Home, Record, Stage};
 use super::plan;
-use crate::member_list::{Entry, Known};
+use crate::member_list::{Entry, Report};
 
 /// The source in the record of a forced start.
 pub(crate) const OWN_STATE: &str = "own state";
@@ -58,18 +58,9 @@ pub(crate) struct Intent {
     /// Whether this start has found already that the acceptor can't vote.
     pub(crate) has_lost_vote: bool,
     pub(crate) heal_after: Option<Duration>,
-    pub(crate) rejoin: Rejoin,
-}
-
-/// How far a voter without a home is on its way back into its cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Rejoin {
-    #[default]
-    NotBegun,
-    /// It has found its cluster running, so it joins whatever its flags say.
-    Waiting,
-    /// `heal_after` has passed too.
-    Due,
+    /// Whether the member has waited `heal_after` for its volume. It then joins its cluster again,
+    /// even if its flags ask for a new one.
+    pub(crate) has_waited: bool,
 }
 
 impl Intent {
@@ -83,13 +74,26 @@ impl Intent {
             formation: Record::of_flags(config).ok().map(|record| record.formation),
             has_lost_vote: false,
             heal_after: config.heal_after,
-            rejoin: Rejoin::NotBegun,
+            has_waited: false,
         }
     }
 
     /// Whether a member without data may become `own`, the entry at its URL, with a new disk.
-    pub(crate) fn may_rejoin_as(&self, own: &Entry, known: &Known) -> bool {
-        self.heal_after.is_some() && own.name == self.name && known.can_replace_disk_of(own)
+    pub(crate) fn may_rejoin_as(&self, own: &Entry, report: &Report) -> bool {
+        self.heal_after.is_some() && self.obstacle_to_rejoining(own, report).is_none()
+    }
+
+    /// Why the reported cluster can't give `own` a new disk for this process, however long it waits.
+    pub(crate) fn obstacle_to_rejoining(&self, own: &Entry, report: &Report) -> Option<&'static str> {
+        if own.name != self.name {
+            Some("the member at its peer URL has another name")
+        } else if report.is_running_elsewhere {
+            Some("another process runs as this member at its peer URL")
+        } else if !report.known.can_replace_disk_of(own) {
+            Some("that needs cluster version 6, and at least two other voters")
+        } else {
+            None
+        }
     }
 
     /// The member that the flags describe.
@@ -125,7 +129,7 @@ impl Intent {
     fn outdates(&self, home: &Home) -> bool {
         let record = &home.record;
         let is_same = self.formation == Some(record.formation) && self.value_bytes == record.value_bytes;
-        let is_left_out = self.joins && record.stage == Stage::LeftOut || self.rejoin != Rejoin::NotBegun;
+        let is_left_out = self.joins && record.stage == Stage::LeftOut || self.has_waited;
         !home.is_formed() && (!is_same || is_left_out)
     }
 
@@ -203,9 +207,7 @@ pub(crate) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
         (Loading::Begun(_) | Loading::WithoutRecord, _) => Decision::Tidy(Chore::AbandonLoad),
         (Loading::Nothing, Content::Restored(restored)) => Decision::Load(restored, None),
         (Loading::Nothing, Content::HidesLegacy) => Decision::Tidy(Chore::AbandonFormation),
-        (Loading::Nothing, Content::Nothing) if intent.joins || intent.rejoin != Rejoin::NotBegun => {
-            Decision::Join
-        }
+        (Loading::Nothing, Content::Nothing) if intent.joins || intent.has_waited => Decision::Join,
         (Loading::Nothing, Content::Nothing) => Decision::Form,
         (Loading::Nothing, Content::Home(home)) => {
             match (home.record.stage, intent.mistaken_for(&home.record)) {

@@ -7,6 +7,8 @@
 //! | `member.etcd`, `member.replaced`, ... | what was set aside; later ones have a number too |
 
 use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -45,7 +47,7 @@ pub(crate) const RESCUE_FILE: &str = "recovered";
 /// A data directory that no other member uses.
 pub(crate) struct DataDirectory {
     path: PathBuf,
-    _lock: LockedFile,
+    lock: LockedFile,
 }
 
 /// The names of the roles' directories in `path`.
@@ -76,12 +78,21 @@ impl DataDirectory {
         let path = config.data_dir.clone();
         make_directory(&path)?;
         let lock = local_cluster::claim(&path).with_context(|| format!("cannot open {}", path.display()))?;
-        let _lock = lock
+        let lock = lock
             .map(LockedFile)
             .with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
 
         refuse_native_data(&path)?;
-        Ok(DataDirectory { path, _lock })
+        Ok(DataDirectory { path, lock })
+    }
+
+    /// Whether the path no longer leads to the locked directory, for example after a mount.
+    pub(crate) fn is_replaced(&self) -> bool {
+        match (fs::metadata(&self.path), self.lock.0.metadata()) {
+            (Ok(found), Ok(locked)) => (found.dev(), found.ino()) != (locked.dev(), locked.ino()),
+            // Any other error proves nothing.
+            (found, _) => found.is_err_and(|error| error.kind() == ErrorKind::NotFound),
+        }
     }
 
     pub(crate) fn member(&self) -> PathBuf {

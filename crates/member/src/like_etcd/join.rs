@@ -9,8 +9,9 @@ use futures::future::select_ok;
 use synod_link::{LinkError, host, with_timeout};
 use synod_operator::ScopedCluster;
 use synod_protocol::cluster::is_loopback;
+use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{ClientId, Cluster};
+use synod_protocol::{AcceptorId, ClientId, Cluster};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::certificates::PeerSecurity;
@@ -31,6 +32,7 @@ pub(super) const NO_SEEDS: &str =
 pub(super) struct Seeds {
     file: Cluster,
     members: Vec<Entry>,
+    own_urls: Vec<String>,
 }
 
 impl Seeds {
@@ -45,7 +47,7 @@ impl Seeds {
         let (file, _) = home.cluster(config, &security)?;
         security.install(&file)?;
         synod_link::certificate_expiry(&file, ClientId(0).into())?;
-        Ok(Seeds { file, members })
+        Ok(Seeds { file, members, own_urls: config.peer_urls.clone() })
     }
 
     /// The same for a member that joins, whose certificates the others must be able to take.
@@ -60,7 +62,7 @@ impl Seeds {
     pub(super) async fn ask(&self, expected: impl Fn(&MemberList) -> bool) -> Result<(String, Report), Wait> {
         let reply = first_report(&self.file, &self.members, expected).await;
         let (seed, reported) = reply.map_err(|why| Wait::SilentSeeds(format!("{why:#}")))?;
-        Ok((seed, settle(&self.file, &reported, TIMEOUT).await))
+        Ok((seed, settle(&self.file, &reported, &self.own_urls, TIMEOUT).await))
     }
 
     /// The largest value of the cluster at `seed`, for the member at `url`.
@@ -88,7 +90,7 @@ impl Seeds {
 pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
     let Record { known, number, .. } = home.record.clone();
     if !home.record.own().is_admitted
-        && let Ok(Seeds { file, members }) = Seeds::of(config, &home.path)
+        && let Ok(Seeds { file, members, .. }) = Seeds::of(config, &home.path)
         && let Ok((_, reported)) =
             first_report(&file, &members, |list| list.cluster_id == known.list.cluster_id).await
     {
@@ -116,14 +118,34 @@ pub(super) async fn first_report(
     Ok(timeout(TIMEOUT, select_ok(asked)).await.context("none answers")??.0)
 }
 
-/// The newest list of a cluster, and whether a quorum has confirmed it.
-pub(super) async fn settle(file: &Cluster, reported: &Members, limit: Duration) -> Report {
+/// The newest list of a cluster, for the member without data that has `own_urls`. It waits for a
+/// quorum's confirmation at most for `limit`.
+pub(super) async fn settle(
+    file: &Cluster,
+    reported: &Members,
+    own_urls: &[String],
+    limit: Duration,
+) -> Report {
     let members = ScopedCluster::any(file).with_rosters(&reported.rosters, None);
     let registry = Registry::new(members, 0, Known::default(), 0);
     registry.adopt(reported);
 
     let has_quorum = timeout(limit, registry.settled()).await.is_ok();
-    Report { known: registry.known(), has_quorum }
+    let known = registry.known();
+    let is_running_elsewhere = is_running_elsewhere(file, &known, own_urls).await;
+    Report { known, has_quorum, is_running_elsewhere }
+}
+
+/// Whether an acceptor of the cluster answers for the voter at `own_urls`.
+async fn is_running_elsewhere(file: &Cluster, known: &Known, own_urls: &[String]) -> bool {
+    let Some(own) = known.list.at(own_urls).find(|member| member.is_admitted) else { return false };
+    let [(acceptor, address), ..] = own.roles();
+
+    // A copy of a member has the same flags, so only the network tells the two apart.
+    let listed = ScopedCluster::any(file).with_node(acceptor, &address);
+    let query = listed.form(AcceptorId(own.number), FormStep::Query, TIMEOUT);
+    let reply = synod_link::over_network(query).await;
+    matches!(reply, Ok((Formation::Open { cluster, .. }, _)) if Some(cluster) == known.cluster)
 }
 
 async fn ask(

@@ -185,6 +185,15 @@ impl MemberRoles {
         host::spawn_blocking(move || home.save(&security).map(|()| *saved = home)).await?
     }
 
+    /// Whether the record on disk is gone, or belongs to another member or cluster than the one
+    /// that these roles have saved. A corrupt record proves nothing, and is repaired.
+    pub(super) async fn is_record_replaced(&self) -> bool {
+        let saved = self.saved.lock().await;
+        let identity = |record: &Record| (record.number, record.formation, record.known.cluster);
+        Record::read(&saved.path)
+            .is_ok_and(|found| found.as_ref().map(identity) != Some(identity(&saved.record)))
+    }
+
     /// Rewrites the record from memory if its file is corrupt.
     pub(super) async fn repair_record(&self) {
         let saved = Arc::clone(&self.saved).lock_owned().await;
@@ -283,7 +292,10 @@ impl MemberRoles {
 
         match others {
             // Without a quorum it advises a recovery, so it allows for an election on slow disks.
-            Some(members) => Founding::Without(settle(cluster, &members, QUORUM_WAIT).await),
+            Some(members) => {
+                let own_urls = &self.home.record.own().peer_urls;
+                Founding::Without(settle(cluster, &members, own_urls, QUORUM_WAIT).await)
+            }
             None => Founding::Untouched,
         }
     }

@@ -23,6 +23,8 @@ pub(super) enum Step {
     Replace,
     Wait(Wait),
     Serve,
+    /// The server begins again, because the acceptor's directory has changed.
+    Reopen,
     /// It continues as it would without `heal_after`, for this reason.
     GiveUp(String),
 }
@@ -35,15 +37,22 @@ pub(super) struct Healing {
     finding: Option<Finding>,
     /// The roster's disk, and since when it is known to be missing.
     missing: Option<(DiskId, Duration)>,
+    /// Whether the roster's disk answered at this member's address in the last round.
+    was_in_use: bool,
 }
 
 impl Healing {
     pub(super) fn new(delay: Duration) -> Healing {
-        Healing { delay, finding: None, missing: None }
+        Healing { delay, finding: None, missing: None, was_in_use: false }
     }
 
     /// `stop` is how the acceptor has ended, if it has.
     pub(super) fn on_examined(&mut self, finding: Finding, stop: Option<&RoleStop>) -> Step {
+        // An acceptor that is only busy changes its own files.
+        if finding.has_changed && (stop.is_some() || finding.disk == OwnDisk::Empty) {
+            return Step::Reopen;
+        }
+
         self.finding = Some(finding);
         match (stop.map(|stop| stop.halt.cause), finding.disk) {
             (Some(HaltCause::Removed), _) if finding.replaces.is_none() => {
@@ -64,10 +73,14 @@ impl Healing {
         deployment: Deployment,
     ) -> Step {
         let Some(finding) = self.finding.take() else { return Step::Wait(Wait::OwnAcceptor) };
+        let was_in_use = std::mem::replace(&mut self.was_in_use, matches!(listed, Err(Obstacle::InUse(_))));
+
+        // An acceptor that runs may have become a member since it was examined. If it is still
+        // empty in the next round, the answer came from another process.
+        let may_be_own_disk = stop.is_none() && !(was_in_use && finding.disk == OwnDisk::Empty);
         let listed = match listed {
             Ok(disk) => disk,
-            // An acceptor that runs may have become a member since it was examined.
-            Err(why @ Obstacle::InUse(_)) if stop.is_none() => return Step::Wait(Wait::Obstacle(why)),
+            Err(why @ Obstacle::InUse(_)) if may_be_own_disk => return Step::Wait(Wait::Obstacle(why)),
             Err(why) if why.is_permanent() => return Step::GiveUp(why.to_string()),
             Err(Obstacle::NoCluster) if stop.is_none() && deployment != Deployment::LikeEtcd => {
                 return Step::Wait(Wait::Unformed);

@@ -22,6 +22,7 @@ joining | voter | Ended End(Stop(LostVote(Empty
 joining | unlisted | Ended End(Stop(NotAnnounced
 joining | minority blocked mixed | Joining Wait
 joining | timer | Joining Do(AskSeeds
+joining forming restoring file-forming | changed | Ended End(Reopen
 checking | announced voter | Ended End(Stop(LostVote(OtherOwner
 checking | unlisted minority blocked mixed | Starting Do(Start(Some(Home
 joining starting | old | Serving Do(Tend Do(AwaitForgotten Do(AwaitTwin Do(Serve Do(Look Do(AwaitRole
@@ -78,7 +79,7 @@ fn event(name: &str, has_flags: bool) -> Event {
     let mut moved = home("member");
     moved.record.known.list.members[0].peer_urls = vec!["http://old:1".into()];
 
-    let report = Report { known: known.clone(), has_quorum: name != "minority" };
+    let report = Report { known: known.clone(), has_quorum: name != "minority", ..Report::default() };
     let found = |content| Event::Found(Found { content, loading: Loading::Nothing });
     let [own, caller] = [1, 2].map(|id| Profile::new(ClusterId(id)));
     let [acceptor, learner]: [NodeId; 2] = [AcceptorId(1).into(), LearnerId(1).into()];
@@ -106,7 +107,7 @@ fn event(name: &str, has_flags: bool) -> Event {
         "begun" => Event::Surveyed(Founding::Begun),
         "done" => Event::Surveyed(Founding::Done),
         "without" => Event::Surveyed(Founding::Without(report)),
-        "claimed" => Event::Claimed(Claim { from: learner, caller }.into()),
+        "claimed" => Event::Claimed(Claim { from: learner, caller, has_other_members: true }.into()),
         "loaded" => Event::Loaded,
         "listed" | "delisted" => {
             Event::Listed(known, Some(Formation::Open { disk: DiskId(1), cluster: own.id }))
@@ -123,6 +124,7 @@ fn event(name: &str, has_flags: bool) -> Event {
         "displaced" => stopped(acceptor, HaltCause::Displaced),
         "succeeded" => stopped(learner, HaltCause::Displaced),
         "replaced" => Event::Replaced("b:1".into()),
+        "changed" => Event::DirectoryChanged,
         "timer" => Event::Timer,
         _ => panic!("no event {name}"),
     }
@@ -220,6 +222,7 @@ fn only_a_corrupt_journal_or_an_overtaken_replacement_is_set_aside() {
                         disk: crate::healing::OwnDisk::Silent,
                         replaces,
                         corrupt: None,
+                        has_changed: false,
                     }),
                     Event::Confirmed(Ok(listed)),
                 ]

@@ -62,6 +62,8 @@ pub(crate) struct Report {
     pub(crate) known: Known,
     /// Whether a quorum has confirmed it.
     pub(crate) has_quorum: bool,
+    /// Whether another process, with a disk of this cluster, answers at the asking member's URL.
+    pub(crate) is_running_elsewhere: bool,
 }
 
 /// One member's view of the list. All threads share it.

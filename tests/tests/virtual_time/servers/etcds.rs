@@ -96,6 +96,11 @@ impl Etcd {
             .replace(format!("{} --initial-cluster-state {state}", initial_cluster(members.iter().copied())));
     }
 
+    /// Gives its next starts the same flags about the cluster as `other` has.
+    pub(super) fn take_flags_of(&self, other: &Etcd) {
+        self.flags.replace(other.flags.borrow().clone());
+    }
+
     /// Kills it if it runs, and starts it with these further flags.
     pub(super) fn restart(&self, more: &str) {
         self.kill();
@@ -139,6 +144,10 @@ impl Etcd {
     /// The error with which it has ended by itself, if it has.
     pub(super) fn error(&self) -> Option<String> {
         self.running.borrow().as_ref()?.end.borrow().clone()
+    }
+
+    pub(super) fn exit_code(&self) -> Option<u8> {
+        self.running.borrow().as_ref()?.exit_code()
     }
 
     pub(super) async fn terminate(&self) {

@@ -1,5 +1,6 @@
 //! With `heal_after`, a server replaces its own lost disk, unless that needs an operator.
 
+mod comparison;
 mod group;
 
 use std::fs;
@@ -20,7 +21,7 @@ use crate::seeds::{folder, for_seeds, for_several_seeds, seed};
 use group::{Group, HEAL_AFTER, Loss, Mode, TIMEOUT, acceptor, corrupt, files, roles};
 
 /// It is odd, so that consecutive seeds run each case in both modes.
-const CASES: u64 = 19;
+const CASES: u64 = 21;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn below(end: usize) -> usize {
@@ -59,6 +60,8 @@ fn a_server_replaces_its_disk_only_when_that_is_safe() {
             13 => forced_start(&form(Mode::Etcd, 3).await, own).await,
             14 => restored(&form(Mode::Etcd, 3).await).await,
             15 => with_authentication(&form(Mode::Etcd, 3).await, own).await,
+            16 => empty_clone(&form(Mode::Etcd, 3).await, own).await,
+            17 => empty_clone(&form(Mode::File, 3).await, own).await,
             _ => crashes(&form(mode, 3).await, own).await,
         }
     });
@@ -211,6 +214,23 @@ async fn corrupt_clone(group: &Group, own: usize) {
 
     group.start_as(3, own);
     expect_refusal(group, 3, "the member's disk is in use").await;
+    group.kill(3);
+    expect_healed(group, &[own]).await;
+    assert_eq!(group.disk(own).await, old);
+}
+
+/// A second process with a member's configuration and no data doesn't wait for that member's disk.
+async fn empty_clone(group: &Group, own: usize) {
+    let old = group.disk(own).await;
+    // Virtual hosts have no connections within a process, so a founder would take the original's
+    // acceptor for its own.
+    group.members[own].set_cluster(&Vec::from_iter(&group.members[..3]), "existing");
+    group.start_as(3, own);
+    expect_refusal(group, 3, "doesn't replace its disk, although heal_after is set").await;
+    if group.mode == Mode::Etcd {
+        assert!(group.members[3].ended().await.contains("has already been bootstrapped"));
+    }
+
     group.kill(3);
     expect_healed(group, &[own]).await;
     assert_eq!(group.disk(own).await, old);

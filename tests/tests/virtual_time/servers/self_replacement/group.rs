@@ -5,10 +5,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde_json::json;
 use synod_client::{Client, Options};
 use synod_gateway::composition::{self, RolePlan, ServerPlan};
 use synod_link::host;
-use synod_operator::membership::discover;
+use synod_operator::membership::{Edit, MemberAddress, discover, reconfigure};
 use synod_protocol::cluster::{Protection, Settings, tables};
 use synod_protocol::{AcceptorId, Cluster, ClusterVersion, DiskId, LearnerId, NodeId, ProposerId};
 use tokio::time::sleep;
@@ -19,6 +20,8 @@ use crate::servers::{Running, until};
 
 pub(super) const HEAL_AFTER: Duration = Duration::from_secs(3);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+/// The index of a host that is never a member.
+pub(super) const SPARE: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Mode {
@@ -39,10 +42,13 @@ pub(super) struct Group {
     pub(super) mode: Mode,
     pub(super) count: usize,
     /// Both modes use their hosts and directories.
-    pub(super) members: [Etcd; 5],
+    pub(super) members: [Etcd; SPARE + 1],
+    founders: usize,
+    heal_after: String,
+    /// The cluster file's text before its members.
+    head: String,
     file: Cluster,
-    settings: Settings,
-    servers: [RefCell<Option<Running>>; 5],
+    servers: [RefCell<Option<Running>>; SPARE + 1],
     writes: Cell<u32>,
 }
 
@@ -55,39 +61,92 @@ pub(super) fn roles(index: usize) -> [NodeId; 3] {
     [AcceptorId(id).into(), ProposerId(id).into(), LearnerId(id).into()]
 }
 
+fn peer_address(member: &Etcd) -> String {
+    format!("{}:2380", member.host.address())
+}
+
+fn cluster_file(head: &str, members: &[Etcd]) -> (Cluster, Settings) {
+    let index = |node: NodeId| node.to_string()[1..].parse::<usize>().unwrap() - 1;
+    let size = members.len() as u16;
+    let text = format!("{head}{}", tables((size, size, size), |node| peer_address(&members[index(node)])));
+    let file = Cluster { protection: Protection::Insecure, ..Cluster::parse(&text, &[]).unwrap() };
+    (file, Settings::parse(&text).unwrap())
+}
+
 impl Group {
-    pub(super) async fn form(mode: Mode, count: usize, version: ClusterVersion) -> Group {
-        let members: [Etcd; 5] = hosts_of(Engines::Memory);
-        let index = |node: NodeId| node.to_string()[1..].parse::<usize>().unwrap() - 1;
-        let size = count as u16;
-        let tables =
-            tables((size, size, size), |node| format!("{}:2380", members[index(node)].host.address()));
-        let text = format!(
-            "name = 'x'\n[settings]\nheal_after = '{HEAL_AFTER:?}'\ninitial_cluster_version = {version}\n\
-             [tuning]\nsegment_bytes = 65536\n{tables}"
+    /// Hosts for a cluster of `count` founders. Nothing runs yet.
+    pub(super) fn new(
+        mode: Mode,
+        count: usize,
+        version: ClusterVersion,
+        heal_after: Option<Duration>,
+    ) -> Group {
+        let members = hosts_of(Engines::Memory);
+        let heal_after = heal_after.map_or("off".into(), |time| format!("{time:?}"));
+        let head = format!(
+            "name = 'x'\n[settings]\nheal_after = '{heal_after}'\ninitial_cluster_version = {version}\n\
+             [tuning]\nsegment_bytes = 65536\n"
         );
-        let file = Cluster { protection: Protection::Insecure, ..Cluster::parse(&text, &[]).unwrap() };
-        let settings = Settings::parse(&text).unwrap();
-        let mut group =
-            Group { mode, count, members, file, settings, servers: Default::default(), writes: 0.into() };
-
-        let founders = Vec::from_iter(&group.members[..count]);
-        for index in 0..count {
-            group.members[index].set_cluster(&founders, "new");
-            group.start(index);
+        let (file, _) = cluster_file(&head, &members[..count]);
+        Group {
+            mode,
+            count,
+            founders: count,
+            members,
+            heal_after,
+            head,
+            file,
+            servers: Default::default(),
+            writes: 0.into(),
         }
-        group.until_healthy().await;
+    }
 
+    /// Forms the cluster. Later starts of the founders get this `--initial-cluster-state`.
+    pub(super) async fn found(&mut self, state: &str) {
+        let founders = Vec::from_iter(&self.members[..self.count]);
+        for index in 0..self.count {
+            self.members[index].set_cluster(&founders, "new");
+            self.start(index);
+        }
+        self.until_healthy().await;
+
+        founders.iter().for_each(|member| member.set_cluster(&founders, state));
+        if self.mode == Mode::Etcd {
+            self.file = self.members[0].file();
+        }
+    }
+
+    pub(super) async fn form(mode: Mode, count: usize, version: ClusterVersion) -> Group {
+        let mut group = Group::new(mode, count, version, Some(HEAL_AFTER));
         // The flags that have formed the cluster often stay.
-        if host::random() {
-            founders.iter().for_each(|member| member.set_cluster(&founders, "existing"));
-        }
-        if mode == Mode::Etcd {
-            group.file = group.members[0].file();
-        }
+        group.found(if host::random() { "existing" } else { "new" }).await;
         group.write().await;
         sleep(Duration::from_millis(1_500)).await;
         group
+    }
+
+    /// Adds a member. The earlier members keep their configuration.
+    pub(super) async fn grow(&mut self) {
+        let index = self.count;
+        self.count += 1;
+        let new = &self.members[index];
+
+        if self.mode == Mode::Etcd {
+            self.members[0].insist("add", json!({"peerURLs": [new.peer_url()]})).await;
+            new.set_cluster(&Vec::from_iter(&self.members[..self.count]), "existing");
+            self.start(index);
+        } else {
+            self.start(index);
+            let add = roles(index).map(|node| MemberAddress { node, address: peer_address(new) });
+            let edit = Edit { add: add.into(), survive: Some(0), ..Edit::default() };
+            reconfigure(&self.file, &edit, TIMEOUT, |_| {}).await.unwrap();
+        }
+        self.until_healthy().await;
+    }
+
+    /// The code with which the member has failed, if it has.
+    pub(super) fn exit_code(&self, index: usize) -> Option<u8> {
+        self.members[index].exit_code().or_else(|| self.servers[index].borrow().as_ref()?.exit_code())
     }
 
     pub(super) fn file(&self) -> &Cluster {
@@ -105,8 +164,12 @@ impl Group {
         if self.mode == Mode::Etcd {
             let Etcd { name, .. } = &self.members[identity];
             let url = self.members[identity].peer_url();
+            if index != identity {
+                member.take_flags_of(&self.members[identity]);
+            }
             return member.restart(&format!(
-                "--heal-after {HEAL_AFTER:?} --name {name} --initial-advertise-peer-urls {url}"
+                "--heal-after {} --name {name} --initial-advertise-peer-urls {url}",
+                self.heal_after
             ));
         }
 
@@ -115,14 +178,15 @@ impl Group {
             listen: "0.0.0.0:2380".into(),
             directory: self.home(index).join(node.to_string()),
         };
+        let (cluster, settings) = cluster_file(&self.head, &self.members[..self.founders.max(identity + 1)]);
         let plan = ServerPlan {
-            cluster: self.file.clone(),
-            settings: self.settings.clone(),
+            cluster,
+            settings,
             roles: roles(identity).map(role).into(),
             engine: member.engine,
             gateway: Some(member.address()),
             gateway_settings: Default::default(),
-            is_new_cluster: true,
+            is_new_cluster: identity < self.founders,
         };
         self.servers[index]
             .replace(Some(Running::start(&member.host, |stop| composition::serve(plan, stop))));

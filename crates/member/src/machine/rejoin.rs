@@ -1,0 +1,65 @@
+//! Decides when a member in etcd mode that has lost its whole directory returns to its cluster.
+//!
+//! Without `heal_after`, such a member exits. That exit is also a safeguard: a member that stays
+//! down can't form a second, empty cluster (S13). With the setting, the member waits instead, so it
+//! must remember what it has learned about its cluster.
+//!
+//! For example, m1 and m2 form a cluster, which grows to five members. Both lose their disks, and
+//! restart with an `--initial-cluster` that lists only m1 and m2. The other three connect to them,
+//! and are then cut off. From then on, only this memory keeps m1 and m2 from forming a cluster.
+//!
+//! Members of `--initial-cluster` needn't be remembered. A formation requires each of them to
+//! answer that it is empty, so their silence already prevents it.
+
+use std::time::Duration;
+
+use synod_protocol::advice::Deployment;
+
+use crate::member_list::{MemberList, Report};
+use crate::wait::Wait;
+
+/// What a member without data has learned about the cluster that lists it.
+#[derive(Debug, Default)]
+pub(super) struct Rejoin {
+    /// When a quorum first confirmed that this member is a voter.
+    confirmed_at: Option<Duration>,
+    /// Whether the cluster has members that aren't in `--initial-cluster`.
+    has_other_members: bool,
+}
+
+impl Rejoin {
+    /// Whether the cluster may still exist although all initial members are empty.
+    pub(super) fn forbids_formation(&self) -> bool {
+        self.has_other_members
+    }
+
+    /// Records a connection from a cluster that has members outside `--initial-cluster`.
+    pub(super) fn note_other_members(&mut self) {
+        self.has_other_members = true;
+    }
+
+    /// Compares the reported voters with the `initial` members.
+    pub(super) fn note_voters(&mut self, report: &Report, initial: &MemberList) {
+        let is_other = report.known.list.voters().any(|voter| initial.at(&voter.peer_urls).next().is_none());
+
+        // A minority may have a list from before the cluster grew, so it can't erase the memory.
+        if is_other || report.has_quorum {
+            self.has_other_members = is_other;
+        }
+    }
+
+    /// Why the member can't replace its disk yet, or `None` once `delay` has passed.
+    pub(super) fn wait(&mut self, now: Duration, delay: Duration, report: &Report) -> Option<Wait> {
+        if !report.has_quorum {
+            return Some(Wait::NoQuorumToHeal(Deployment::LikeEtcd));
+        }
+
+        let left = delay.saturating_sub(now - *self.confirmed_at.get_or_insert(now));
+        (!left.is_zero()).then_some(Wait::HealDelay(left))
+    }
+
+    /// Begins the delay again. The memory of other members stays.
+    pub(super) fn reset_delay(&mut self) {
+        self.confirmed_at = None;
+    }
+}
