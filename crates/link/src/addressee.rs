@@ -1,7 +1,8 @@
-//! Which of the roles at one address a new connection is for.
+//! Finds out which role an inbound connection is for, when several roles share one address.
 //!
-//! Its first bytes say so: the server name of a TLS handshake, or else the greeting. They are only
-//! peeked at, so the role's own thread runs the whole handshake, and checks all that they claim.
+//! The connection's first bytes name the role: in the server name (SNI) of a TLS handshake, or else
+//! in Synod's greeting. This module only peeks at them, so the role's own thread still runs the
+//! whole handshake and verifies everything that they claim.
 
 use std::io;
 
@@ -12,20 +13,21 @@ use crate::handshake::HTTP_PREFIX;
 use crate::socket::Socket;
 use crate::tls::{HTTP, holder};
 
-/// More than the first message of a TLS client, and than any greeting.
+/// The most bytes to peek at. This exceeds the size of a TLS ClientHello and of any greeting.
 const MAX_PEEKED_BYTES: usize = 16 << 10;
 
-/// What the first bytes of a connection ask for.
+/// The node and the protocol that the first bytes of a connection request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addressee {
-    /// A node's name such as `a1`, if they name one.
+    /// The name of the requested node, such as `a1`, if the bytes name a node.
     holder: Option<String>,
-    /// Whether they ask for HTTP.
+    /// Whether the peer requests HTTP.
     pub is_web: bool,
 }
 
 impl Addressee {
-    /// Waits for the first bytes. Those that make no sense name nobody.
+    /// Waits for the socket's first bytes and parses them. Malformed bytes yield an addressee that
+    /// matches no node.
     pub async fn of(socket: &mut Socket) -> io::Result<Addressee> {
         let mut known = 0;
         loop {
@@ -43,10 +45,11 @@ impl Addressee {
         self.holder == Some(holder(node))
     }
 
-    /// `None` if more bytes are needed.
+    /// Parses the first bytes of a connection. Returns `None` if more bytes are needed.
     fn parse(mut bytes: &[u8]) -> Option<Addressee> {
         let (first, rest) = bytes.split_first_chunk()?;
         let length = u32::from_le_bytes(*first) as usize;
+
         if first == HTTP_PREFIX {
             return Some(Addressee { holder: None, is_web: true });
         }
@@ -55,7 +58,8 @@ impl Addressee {
             return Some(Addressee { holder, is_web: false });
         }
 
-        // Read as a length, the header of a TLS record exceeds that of any greeting.
+        // When the header of a TLS record is read as a frame length, it exceeds the size of any
+        // greeting. So TLS connections get here.
         let mut tls = Acceptor::default();
         while !bytes.is_empty() && tls.read_tls(&mut bytes).is_ok() {}
         let Ok(accepted) = tls.accept().transpose()? else { return Some(Addressee::default()) };

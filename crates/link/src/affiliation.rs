@@ -1,8 +1,10 @@
-//! Which cluster a caller means (S13). A client, a gateway or a command has one cluster at a time,
-//! on all its connections.
+//! Tracks which cluster a client belongs to. S13 requires that a request is answered by the cluster
+//! that its client intends, or not at all. So a client, a gateway or a command uses one cluster at
+//! a time, on all of its connections.
 //!
-//! This is the state that they share. [`crate::survey`] finds out who answers where, the protocol's
-//! policy decides, and [`crate::discovery`] checks each connection.
+//! An `Affiliation` is the state that those connections share. [`crate::survey`] finds out which
+//! cluster answers at which address, `synod_protocol::policy` chooses among the clusters, and
+//! [`crate::discovery`] checks each connection against that choice.
 
 use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
@@ -16,16 +18,19 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// How long another cluster must be refused before calls stop waiting. After a restart, names may
-/// lead to their former hosts for some seconds.
+/// How long another cluster must have been refused before requests stop waiting for the client's
+/// own cluster. After a restart, host names may resolve to their former hosts for some seconds. A
+/// refusal that no survey has confirmed for this long expires.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Why the clusters that answer aren't used.
+/// A survey's finding that clusters answer, but that the client must use none of them.
 #[derive(Debug)]
 struct Doubt {
     reason: Reason,
-    /// Since when each survey has found that waiting is in vain, if the last one has.
+    /// The time since which every survey has found that waiting is futile. `None` if the latest
+    /// survey found that waiting may help.
     hopeless_since: Option<Instant>,
+    /// When a survey last made this finding.
     confirmed_at: Instant,
 }
 
@@ -38,27 +43,31 @@ impl Doubt {
 #[derive(Debug)]
 struct State {
     known: ClientKnowledge,
-    /// What the last survey has left open.
+    /// The latest survey's refusal of the clusters that answered, if it refused them.
     doubt: Option<Doubt>,
     /// The member whose answer a survey is checking at this moment.
     surveyed: Option<NodeId>,
-    /// The other cluster that was last logged for each address.
+    /// The foreign cluster that was last logged for each address, to avoid repeating the warning.
     logged: BTreeMap<String, ClusterId>,
 }
 
-/// The cluster that a caller means.
+/// The cluster that a client, a gateway or a command belongs to. All of its connections share this
+/// state.
 #[derive(Debug)]
 pub struct Affiliation {
-    /// Whether a server's data says which cluster is meant. It never follows another.
+    /// Whether a server's data determines the cluster. If so, the affiliation never moves to
+    /// another cluster.
     is_of_server: bool,
     name: ClusterName,
     state: Mutex<State>,
-    /// Rises whenever the cluster or its roster changes, or the first choice of one is delayed.
+    /// Increases whenever the cluster or its roster changes. Until a cluster is chosen, it also
+    /// increases when a connection's survey starts or ends.
     version: AtomicU64,
     changed: Notify,
-    /// When a connection has last caused a survey. It is locked during one.
+    /// When the last survey that a connection triggered has finished. Locked while such a survey
+    /// runs.
     surveyed_at: tokio::sync::Mutex<Option<Instant>>,
-    /// Locked by the one task that asks the doubtful addresses.
+    /// Held by the one task that polls the doubtful seeds (see `has_doubtful_seeds`).
     questioning: tokio::sync::Mutex<()>,
 }
 
@@ -77,19 +86,20 @@ impl Affiliation {
         }
     }
 
-    /// The affiliation of a server with data. Its callers wait until its roles
-    /// [`bind`](Affiliation::bind) it.
+    /// Creates the affiliation of a server, whose data determines its cluster. The server's clients
+    /// wait until its roles [`bind`](Affiliation::bind) the affiliation.
     pub fn of_server(file: &Cluster, etcd_id: Option<u64>) -> Arc<Affiliation> {
         let name = ClusterName::new(&file.name, etcd_id);
         Arc::new(Affiliation { is_of_server: true, ..Affiliation::new(ClientKnowledge::of_file(file), name) })
     }
 
-    /// A new affiliation that goes by this file.
+    /// Creates an affiliation that will choose its cluster by the name and the addresses in `file`.
     pub fn of_file(file: &Cluster) -> Arc<Affiliation> {
         Arc::new(Affiliation::new(ClientKnowledge::of_file(file), ClusterName::new(&file.name, None)))
     }
 
-    /// The affiliation of a client with these endpoints, at which it has `seen` the cluster `name`.
+    /// Creates the affiliation of a client that was given `endpoints` instead of a cluster file.
+    /// `seen` holds the answers from those endpoints, and `name` is the cluster's name.
     pub fn of_endpoints(endpoints: &[String], name: &str, seen: &Sightings) -> Arc<Affiliation> {
         let known = ClientKnowledge::of_endpoints(endpoints);
         let affiliation = Affiliation::new(known, ClusterName::new(name, None));
@@ -97,17 +107,19 @@ impl Affiliation {
         Arc::new(affiliation)
     }
 
-    /// The affiliation that `cluster` has carried through a released signature.
+    /// The affiliation that is attached to `cluster`, if any. See `attached_to`.
     pub fn of(cluster: &Cluster) -> Option<Arc<Affiliation>> {
         cluster.attachment()
     }
 
-    /// The same, or else a new one that goes by this file.
+    /// The affiliation that is attached to `cluster`, or else a new one with `cluster` as its
+    /// cluster file.
     pub fn of_or_new(cluster: &Cluster) -> Arc<Affiliation> {
         Affiliation::of(cluster).unwrap_or_else(|| Affiliation::of_file(cluster))
     }
 
-    /// `cluster` with this affiliation, for a released signature.
+    /// Returns a copy of `cluster` that carries this affiliation. That is how the affiliation
+    /// passes through released functions, whose signatures have no parameter for it.
     pub fn attached_to(self: &Arc<Self>, cluster: &Cluster) -> Cluster {
         cluster.with_attachment(Some(self.clone()))
     }
@@ -116,12 +128,13 @@ impl Affiliation {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a server's data says which cluster is meant.
+    /// Whether a server's data determines the cluster.
     pub fn is_of_server(&self) -> bool {
         self.is_of_server
     }
 
-    /// Whether the cluster was chosen on a minority of the caller's addresses.
+    /// Whether the cluster was chosen although it has only a minority of the configured addresses
+    /// (seeds), and some seeds lie outside it. The intended cluster may yet appear at those seeds.
     pub fn has_doubtful_seeds(&self) -> bool {
         !self.state().known.doubtful_seeds().is_empty()
     }
@@ -131,17 +144,18 @@ impl Affiliation {
         &self.name
     }
 
-    /// The cluster, once it is known.
+    /// The client's own cluster, once it is known.
     pub fn own(&self) -> Option<Profile> {
         self.state().known.own().cloned()
     }
 
-    /// Its id.
+    /// The ID of the client's own cluster, once it is known.
     pub fn id(&self) -> Option<ClusterId> {
         self.state().known.own().map(|own| own.id)
     }
 
-    /// A number that changes with [`Affiliation::own`]. It may also change while that is unknown.
+    /// A counter that changes whenever [`Affiliation::own`] changes. It may also change while the
+    /// cluster is still unknown.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Relaxed)
@@ -173,7 +187,8 @@ impl Affiliation {
         }
     }
 
-    /// Takes this cluster if there is none yet, and otherwise [learns](Affiliation::learn) from it.
+    /// Adopts `cluster` if no cluster is chosen yet, and otherwise [learns](Affiliation::learn)
+    /// from it.
     pub fn bind(&self, cluster: &Profile) {
         let name = cluster.name.clone().or_else(|| Some(self.name.clone()));
         let mut state = self.state();
@@ -186,19 +201,21 @@ impl Affiliation {
         }
     }
 
-    /// Takes a newer roster of the own cluster.
+    /// Adopts the roster of `cluster`, if that is the client's own cluster and the roster is newer.
     pub fn learn(&self, cluster: &Profile) {
         if self.id().is_some() {
             self.bind(cluster);
         }
     }
 
-    /// Whether this process serves just the cluster that the file describes.
+    /// Whether a peer's introduction reports a quorum, and exactly the name and members in the
+    /// client's cluster file.
     pub(crate) fn agrees_with(&self, introduction: &Introduction) -> bool {
         self.state().known.is_described_by(introduction)
     }
 
-    /// Records whose answer a survey is checking, or that the survey has ended.
+    /// Records the member whose answer a survey is checking. `None` means that the survey has
+    /// ended.
     pub(crate) fn set_surveyed(&self, member: Option<NodeId>) {
         let mut state = self.state();
         state.surveyed = member;
@@ -221,7 +238,7 @@ impl Affiliation {
         })
     }
 
-    /// Why no cluster is chosen, though some answer.
+    /// Explains why the client has chosen no cluster although some clusters answer.
     pub fn doubt(&self) -> Option<String> {
         let state = self.state();
         if state.known.own().is_some() {
@@ -230,26 +247,29 @@ impl Affiliation {
         state.doubt.as_ref().map(|doubt| doubt.reason.to_string())
     }
 
-    /// Why the clusters that have answered a moment ago aren't used, while the own doesn't serve.
+    /// Explains why the client refuses the clusters that answered a recent survey, while it has no
+    /// cluster of its own that can serve it.
     pub fn refusal(&self) -> Option<String> {
         self.state().doubt.as_ref().filter(|doubt| doubt.is_recent()).map(|doubt| doubt.reason.to_string())
     }
 
-    /// The same, if it is in vain to wait for the own cluster.
+    /// Like `refusal`, but only if waiting for the client's own cluster is futile.
     pub fn firm_refusal(&self) -> Option<String> {
         let state = self.state();
         let doubt = state.doubt.as_ref().filter(|doubt| doubt.is_recent())?;
         doubt.hopeless_since.map(|_| doubt.reason.to_string())
     }
 
-    /// The same, if it has lasted so long that calls without a deadline must tell of it.
+    /// Like `firm_refusal`, but only once the refusal has lasted for `REFUSAL_PATIENCE`. Requests
+    /// without a deadline must then report it instead of waiting.
     pub fn lasting_refusal(&self) -> Option<String> {
         let state = self.state();
         let doubt = state.doubt.as_ref().filter(|doubt| doubt.is_recent())?;
         (doubt.confirmed_at >= doubt.hopeless_since? + REFUSAL_PATIENCE).then(|| doubt.reason.to_string())
     }
 
-    /// Why a process of this cluster must count as down, if it must.
+    /// Explains why a process of the cluster `other` must count as down. `None` if `other` is the
+    /// client's own cluster.
     pub fn objection_to(&self, other: &Profile) -> Option<String> {
         match self.own() {
             Some(own) => (own.id != other.id).then(|| other.instead_of(&own)),
@@ -259,7 +279,7 @@ impl Affiliation {
         }
     }
 
-    /// Logs that another cluster has `address`, unless that is logged already.
+    /// Warns that the foreign cluster `other` answers at `address`, unless that was already logged.
     pub(crate) fn log_stranger(&self, address: &str, other: &Profile) {
         let State { known, logged, .. } = &mut *self.state();
         let Some(own) = known.own().filter(|own| own.id != other.id) else { return };
@@ -277,12 +297,14 @@ impl Affiliation {
         }
     }
 
-    /// What a caller that knows this would do, if these were all sightings.
+    /// The policy's verdict for a client with the knowledge `known`, assuming that no answers
+    /// follow those in `seen`. A server always stays with its cluster.
     pub(crate) fn verdict(&self, known: &ClientKnowledge, seen: &Sightings) -> Verdict {
         if self.is_of_server { Verdict::Stay } else { judge(Caller::Client(known), seen) }
     }
 
-    /// Carries out the verdict on a survey that has begun while the cluster was `before`.
+    /// Acts on the answers of a finished survey: stays, moves to another cluster, or records a
+    /// refusal. `before` is the cluster that the client had when the survey began.
     pub(crate) fn conclude(&self, before: Option<ClusterId>, seen: &Sightings) {
         seen.clusters().for_each(|cluster| self.learn(cluster));
 
@@ -296,7 +318,7 @@ impl Affiliation {
         let (reason, is_hopeless) = match self.verdict(&state.known, seen) {
             Verdict::Stay | Verdict::Wait(Reason::TooFewAnswers) => return,
             Verdict::Move(cluster, ground) => return self.move_to(&mut state.known, cluster, ground, seen),
-            // A caller without a cluster has no watch or lock that would be worth a longer wait.
+            // A client without a cluster has no watch or lock that would justify a longer wait.
             Verdict::Wait(reason) => (reason, before.is_none()),
             Verdict::Refuse(reason) => (reason, true),
         };
@@ -304,6 +326,7 @@ impl Affiliation {
         if earlier.is_none() && before.is_some() {
             warn!("{reason}");
         }
+
         let now = Instant::now();
         let since = earlier.and_then(|doubt| doubt.hopeless_since).unwrap_or(now);
         state.doubt = Some(Doubt { reason, hopeless_since: is_hopeless.then_some(since), confirmed_at: now });

@@ -1,8 +1,9 @@
 //! An established connection, and the decoding of the frames that arrive on it.
 //!
-//! tokio-util's `LengthDelimitedCodec` reads frames. It checks their length before it allocates: at
-//! most 4 KiB before the hello, then more, depending on the peer. While frames arrive slowly, the
-//! reader reports the progress of a [transfer](synod_protocol::transport#transfers).
+//! tokio-util's `LengthDelimitedCodec` splits the bytes into frames, and checks each frame's length
+//! before it allocates. The limit is 4 KiB before the hello. Afterwards it is higher, and depends
+//! on the kind of peer. While frames arrive slowly, the reader reports the progress of a
+//! [transfer](synod_protocol::transport#transfers).
 
 use std::future::poll_fn;
 use std::io;
@@ -22,7 +23,7 @@ use crate::error::LinkError;
 use crate::outbox::Outbox;
 use crate::stream::Reader;
 
-/// Initial bytes of the read buffer.
+/// The initial capacity of the read buffer.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// An established connection.
@@ -39,7 +40,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// The actor to whose rights the peer is restricted, if it is.
+    /// The actor whose permissions apply to the peer. `None` if the peer is unrestricted.
     #[doc(hidden)]
     pub fn actor(&self) -> Option<Actor> {
         if self.reader.is_anonymous { Some(Actor::Nobody) } else { self.user.clone().map(Actor::User) }
@@ -85,12 +86,13 @@ pub enum Received<M> {
 #[derive(Debug)]
 struct Framing {
     codec: LengthDelimitedCodec,
-    /// When to report progress, unless a read ends with a frame before then.
+    /// When to report progress next. Cleared when a read ends exactly at the end of a frame.
     report_at: Option<Instant>,
 }
 
 impl Framing {
-    /// A read has ended within a frame. Returns whether to report progress.
+    /// Called when a read ends in the middle of a frame. Returns whether a progress report is due,
+    /// and schedules the next report.
     #[cold]
     fn take_due_report(&mut self) -> bool {
         let now = Instant::now();
@@ -131,12 +133,13 @@ pub struct FrameReader {
     /// The newest protocol version that the peer supports.
     protocol: u32,
     introduction: Option<Box<Introduction>>,
-    /// Whether the peer has only the rights of a client that hasn't logged in.
+    /// Whether the peer has only the permissions of an unauthenticated client.
     is_anonymous: bool,
 }
 
 impl FrameReader {
-    /// A reader for the handshake, with the frame size limit before the hello.
+    /// Creates a reader for the handshake, with the small frame size limit that applies before the
+    /// hello.
     pub(crate) fn new(incoming: Reader) -> FrameReader {
         let codec = LengthDelimitedCodec::builder()
             .little_endian()
@@ -160,14 +163,14 @@ impl FrameReader {
         self.framing.codec.set_max_frame_length(bytes);
     }
 
-    /// Records what the peer's greeting has shown of its release and its cluster.
+    /// Records the release, the protocol version and the introduction from the peer's greeting.
     pub(crate) fn set_peer(&mut self, release: Release, protocol: u32, introduction: Option<Introduction>) {
         self.introduction = introduction.map(Box::new);
         self.release = release;
         self.protocol = protocol;
     }
 
-    /// What the peer has said of its cluster. Clients and older releases say nothing.
+    /// The peer's description of its cluster. Clients and older releases send none.
     #[doc(hidden)]
     pub fn introduction(&self) -> Option<&Introduction> {
         self.introduction.as_deref()
@@ -187,7 +190,7 @@ impl FrameReader {
     }
 
     /// The next item of [`Framing`]; `None` at the end of the stream. Unlike tokio-util's
-    /// `FramedRead`, this lets a pipe hand over its buffer.
+    /// `FramedRead`, this lets an in-process pipe hand over its buffer without a copy.
     fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Option<BytesMut>>>> {
         loop {
             if self.needs_bytes && ready!(self.incoming.poll_append(context, &mut self.buffer))? == 0 {
@@ -277,7 +280,8 @@ impl FrameReader {
     }
 }
 
-/// Whether a frame's body is a role's message: neither a ping or pong, nor one with an empty head.
+/// Whether a frame's body is a role's message. The other frames are pings, pongs, and control and
+/// trace messages, which begin with four zero bytes (an empty head).
 #[inline]
 fn is_role_message(body: &[u8]) -> bool {
     !matches!(body, [wire::PING] | [wire::PONG] | [0, 0, 0, 0, ..])

@@ -1,8 +1,9 @@
-//! Member discovery for clients: finds the cluster that the caller means, and its current members.
-//! Both may have changed since its file was written.
+//! Member discovery for clients: finds the cluster that the client intends to use, and that
+//! cluster's current members. Both may have changed since the cluster file was written.
 //!
-//! Upholds S13: each dial has a [`Scope`], and hands out no connection to a cluster outside it.
-//! Whenever an answer leaves a doubt, a [`Survey`] asks all known addresses.
+//! This upholds S13: a request is answered by the intended cluster, or not at all. Each dial has a
+//! [`Scope`], and never returns a connection to a cluster outside that scope. If a dial reaches an
+//! unexpected cluster, a [`Survey`] queries all known addresses.
 
 use std::io;
 use std::sync::Arc;
@@ -20,30 +21,32 @@ use crate::handshake::exchange_hellos;
 use crate::host;
 use crate::survey::{Encounter, Survey, last_call};
 
-/// How long only the cluster file's address of a node is tried, if the roster has another.
+/// If the cluster file and the roster have different addresses for a node, the file's address is
+/// tried alone for this long.
 const HEAD_START: Duration = Duration::from_millis(50);
 
 /// The clusters that a dial may reach.
 #[derive(Clone, Debug)]
 pub enum Scope {
-    /// Only the one that the caller means.
+    /// Only the cluster that the client belongs to.
     Own(Arc<Affiliation>),
-    /// Whatever runs at an address, as a formation or a diagnosis needs it.
+    /// Any cluster that runs at the address. Formation and diagnostics need this.
     AnyCluster,
 }
 
 impl Scope {
-    /// The scope that `cluster` has carried through a released signature.
+    /// The scope that is attached to `cluster`. Without an attachment, any cluster may be reached.
     pub fn of(cluster: &Cluster) -> Scope {
         Affiliation::of(cluster).map_or(Scope::AnyCluster, Scope::Own)
     }
 
-    /// `cluster` with this scope, for a released signature.
+    /// Returns a copy of `cluster` that carries this scope through released functions, whose
+    /// signatures have no parameter for it.
     pub fn attached_to(&self, cluster: &Cluster) -> Cluster {
         self.affiliation().map_or_else(|| cluster.with_attachment(None), |own| own.attached_to(cluster))
     }
 
-    /// The caller's affiliation, if it keeps to one cluster.
+    /// The client's affiliation, if the scope is limited to one cluster.
     pub fn affiliation(&self) -> Option<&Arc<Affiliation>> {
         if let Scope::Own(affiliation) = self { Some(affiliation) } else { None }
     }
@@ -51,13 +54,14 @@ impl Scope {
     /// Connects to the node that `hello` is for.
     pub async fn dial(&self, cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
         let began = Instant::now();
-        // The box keeps callers' futures far from the compiler's limit of nesting.
+        // Boxing keeps the callers' futures well below the compiler's limit on type nesting.
         let link = Box::pin(exchange_hellos(cluster, hello, timeout)).await?;
         let (Scope::Own(affiliation), Some(theirs)) = (self, link.profile()) else { return Ok(link) };
         let address = cluster.address(hello.to).unwrap_or_default();
 
         if affiliation.is_of_server() {
-            // The objection below reports a timeout.
+            // Wait until the server knows its cluster. After a timeout, `objection_to` below fails
+            // the dial.
             let _ = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), affiliation.bound()).await;
         } else {
             if link.reader.introduction().is_some_and(|introduction| affiliation.agrees_with(introduction)) {
@@ -66,7 +70,7 @@ impl Scope {
             if affiliation.id() != Some(theirs.id) {
                 let survey = Survey::new(Arc::clone(affiliation), cluster, hello.from, timeout);
                 let met = Encounter { node: hello.to, address: address.into(), cluster: theirs.clone() };
-                // In a task, it comes to an end even if every dial is given up sooner.
+                // A separate task lets the survey finish even if every dial is cancelled first.
                 host::spawn(survey.explain(met, began)).await.map_err(io::Error::other)?;
             }
         }
@@ -105,7 +109,8 @@ impl Scope {
                 let link =
                     self.dial(cluster, &Hello::new(ClientId(from.0 ^ rank), to, cluster), timeout).await?;
                 if is_elsewhere && rank == 0 && link.profile().is_none() {
-                    // It may be a new process on a retired host, so the other address gets a turn.
+                    // A peer without a cluster may be a new process on a retired host, so give the
+                    // roster's address time to answer.
                     tokio::time::sleep_until(last_call(Instant::now())).await;
                 }
                 Ok((link, cluster.address(to).unwrap_or_default()))
@@ -133,6 +138,7 @@ impl Scope {
         let mut found = (*rosters.now).clone();
         found.addresses = current.nodes().map(|(node, address)| (node, address.into())).collect();
         for (Link { hello, .. }, address) in reached.into_iter().flatten() {
+            // An acceptor that has a cluster but not the roster's disk isn't this member.
             let is_replaced = matches!(hello.from, NodeId::Acceptor(id)
             if hello.standing.cluster.is_some() && hello.standing.disk != found.disks.get(&id).copied());
             if !is_replaced {
@@ -143,23 +149,26 @@ impl Scope {
     }
 }
 
-/// Connects to the node that `hello` is for. If `cluster` comes from a client or from discovery,
-/// a process of another cluster is refused.
+/// Connects to the node that `hello` is for. If `cluster` was obtained from a client or from
+/// discovery, it carries a cluster's identity, and a process of any other cluster is refused.
 pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
     Scope::of(cluster).dial(cluster, hello, timeout).await
 }
 
-/// Asks every process of `cluster` for its roster. Returns the newest, once a Phase-1 quorum of its
-/// acceptors has replied, or else all that reply within `timeout`. `None` if no process knows one.
+/// Asks every process of `cluster` for its roster, and returns the newest roster. Waits until a
+/// Phase-1 quorum of that roster's acceptors has replied, or else for the replies that arrive
+/// within `timeout`. Returns `None` if no process knows a roster.
 ///
-/// If several clusters answer, a successor beats its predecessor; then the file's name counts, and
-/// then most of its addresses. If that doesn't decide, the result is `None` too.
+/// If several clusters answer, a successor is preferred to its predecessor, then the cluster with
+/// the name in the cluster file, and then the cluster with more of the file's addresses. A tie also
+/// returns `None`.
 pub async fn discover_members(cluster: &Cluster, from: NodeId, timeout: Duration) -> Option<Members> {
     Scope::of(cluster).discover_members(cluster, from, timeout).await
 }
 
-/// Connects a client to `to`, at its address in the cluster `file` or among the `current` members,
-/// whichever answers. Either may be outdated. Returns the address too.
+/// Connects the client `from` to the member `to`. Tries the member's address in the cluster `file`
+/// and its address among the `current` members, because either may be outdated. Returns the
+/// connection, and the address that answered.
 pub async fn dial_member<'a>(
     file: &'a Cluster,
     current: &'a Cluster,
@@ -170,8 +179,9 @@ pub async fn dial_member<'a>(
     affiliation.map_or(Scope::AnyCluster, Scope::Own).dial_member(file, current, (from, to), timeout).await
 }
 
-/// The cluster with these members. A member that answers at its address in the cluster `file` keeps
-/// that address; an acceptor must answer there with the member's disk.
+/// Returns the cluster `file` with the members of `rosters`. A member that answers at its address
+/// in `file` keeps that address. An acceptor must also answer there with the disk that the roster
+/// names.
 pub async fn locate_members(file: &Cluster, rosters: &Rosters, from: ClientId, timeout: Duration) -> Cluster {
     Scope::of(file).locate_members(file, rosters, from, timeout).await
 }

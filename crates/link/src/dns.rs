@@ -1,6 +1,6 @@
-//! Name resolution and connecting. A name is resolved at each attempt, and its addresses are raced
-//! against each other (Happy Eyeballs, RFC 8305). While the name server is silent or fails, its
-//! last answer is used.
+//! Resolves host names and opens TCP connections. A name is resolved again for each attempt to
+//! connect, and its addresses are raced against each other (Happy Eyeballs, RFC 8305). While the
+//! name server is slow or fails, its last successful answer is used.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -21,10 +21,10 @@ const HEAD_START: Duration = Duration::from_millis(100);
 struct CacheEntry {
     /// The last answer that had addresses.
     addresses: Vec<SocketAddr>,
-    /// The tasks that wait for the current lookup. There is one lookup at a time, since it can't be
-    /// cancelled.
+    /// The tasks that wait for the current lookup. Only one lookup runs at a time, because a lookup
+    /// can't be cancelled.
     waiting: Vec<oneshot::Sender<Result<(), String>>>,
-    /// Attempts to connect so far.
+    /// The number of attempts to connect so far. It selects the address that is tried first.
     attempts: usize,
 }
 
@@ -33,15 +33,15 @@ fn cache() -> MutexGuard<'static, BTreeMap<String, CacheEntry>> {
     CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The addresses of `host:port`, if they need no name server. `localhost` means the IPv4 and IPv6
-/// loopback addresses, whatever this host's files say (RFC 6761).
+/// The addresses of `host:port`, if the host is an IP address or `localhost`. `localhost` means the
+/// IPv4 and IPv6 loopback addresses, regardless of `/etc/hosts` (RFC 6761).
 pub(crate) fn resolve_literal(address: &str) -> Option<Vec<SocketAddr>> {
     let Some(port) = address.strip_prefix("localhost:") else { return Some(vec![address.parse().ok()?]) };
     let port = port.parse().ok()?;
     Some(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()])
 }
 
-/// The addresses of `host:port`: at least one.
+/// Resolves `host:port`. A successful result has at least one address.
 pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     match resolve_literal(address) {
         Some(addresses) => Ok(addresses),
@@ -49,7 +49,7 @@ pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Why the name in `host:port` doesn't resolve within `limit`, if it doesn't.
+/// Tries to resolve the name in `host:port` within `limit`. Returns the reason if that fails.
 pub async fn lookup_failure(address: &str, limit: Duration) -> Option<String> {
     if crate::host::is_virtual() {
         let (name, _) = address.rsplit_once(':')?;
@@ -78,7 +78,8 @@ async fn resolve_with(
     };
 
     if is_first {
-        // A detached thread: a runtime would wait for its blocking threads when it shuts down.
+        // Use a detached thread, because a runtime waits for its blocking threads when it shuts
+        // down.
         let own = address.to_string();
         if let Err(error) = std::thread::Builder::new().spawn(move || store_answer(&own, server(&own))) {
             store_answer(address, Err(error));
@@ -107,10 +108,11 @@ fn store_answer(address: &str, answer: io::Result<Vec<SocketAddr>>) {
 /// Connects to `host:port`.
 ///
 /// # Errors
-/// If the name never had an address, or every address fails.
+/// If the name has never been resolved successfully, or connecting fails at every address.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
     let mut addresses = resolve(address).await?;
-    // Each attempt begins with another address: one may accept connections but never answer.
+    // Each attempt starts with a different address, because an address may accept connections but
+    // never answer.
     if let Some(entry) = cache().get_mut(address) {
         let first = entry.attempts % addresses.len();
         addresses.rotate_left(first);
@@ -119,7 +121,8 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
     race(addresses.into_iter().map(TcpStream::connect)).await
 }
 
-/// The first attempt that succeeds. The next one begins when one fails, or has had its head start.
+/// Returns the first attempt that succeeds. The next attempt starts as soon as an attempt fails, or
+/// after `HEAD_START`.
 async fn race<T>(mut attempts: impl Iterator<Item = impl Future<Output = io::Result<T>>>) -> io::Result<T> {
     let (mut in_flight, mut failed) = (FuturesUnordered::new(), io::Error::from(ErrorKind::NotFound));
     loop {

@@ -1,4 +1,4 @@
-//! The errors of a connection.
+//! `LinkError`: the ways in which a connection between two processes can fail.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ pub enum LinkError {
     /// No hello in time.
     #[error("no hello within {0:?}")]
     NoHello(Duration),
-    /// The other side closed the connection instead of saying hello.
+    /// The other side closed the connection before it sent its hello.
     #[error(
         "the connection was closed before the hello; perhaps another release runs there, or only one side has `tls` in its cluster file"
     )]
@@ -36,7 +36,7 @@ pub enum LinkError {
     /// The other side sent a greeting that is invalid at this point.
     #[error("the other side sent an unexpected greeting")]
     OutOfTurn,
-    /// The other side is on another host.
+    /// The other side is on another host, and the connection isn't encrypted.
     #[error(
         "{0} is on another host, and connections aren't encrypted: nothing was sent; `synod admin certificates` makes what encryption needs; if \
          you trust the network, --insecure (SYNOD_INSECURE=true) allows it"
@@ -45,21 +45,22 @@ pub enum LinkError {
     /// This process has no usable certificate.
     #[error("{0}")]
     Keys(#[from] CredentialsError),
-    /// The certificate of the caller has another name.
+    /// The connecting peer's certificate doesn't match the node that it claims to be.
     #[error(
         "a caller says that it is {0}, and its certificate is another one's, or doesn't name that member's host"
     )]
     OtherName(NodeId),
 }
 
-/// The caller's external certificate names its own address, but not the host of the member that it
-/// claims to be.
+/// The connecting peer has an external (etcd-style) certificate that names the peer's own IP
+/// address, but not the host of the member that it claims to be.
 #[derive(Debug, thiserror::Error)]
 #[error("a caller says that it is {}, and its certificate doesn't name the host of such a member", .0.from)]
 pub(crate) struct UnlistedHost(pub(crate) Hello, pub(crate) Option<Introduction>);
 
 impl LinkError {
-    /// The hello of a caller that has proved its host, which is no known member's.
+    /// The hello and introduction of a refused peer whose certificate names its own IP address, but
+    /// not the host of the member that it claims to be. `None` for any other error.
     #[doc(hidden)]
     pub fn hello_of_unlisted_host(&self) -> Option<(&Hello, Option<&Introduction>)> {
         let LinkError::Io(error) = self else { return None };
@@ -69,14 +70,16 @@ impl LinkError {
             .map(|UnlistedHost(hello, introduction)| (hello, introduction.as_ref()))
     }
 
-    /// Like [`LinkError::is_mismatch`], for a caller that can wait. Another member at an address is
-    /// no reason to give up: names lead to their former hosts for a while after a restart.
+    /// Like [`LinkError::is_mismatch`], for a client that can wait. Finding a different member at
+    /// an address doesn't count, because host names resolve to their former hosts for a while after
+    /// a restart.
     #[doc(hidden)]
     pub fn is_lasting(&self) -> bool {
         self.is_mismatch() && !matches!(self, LinkError::Refused(HandshakeRefusal::WrongAddress { .. }))
     }
 
-    /// Whether the caller's cluster file or certificate doesn't fit, so that waiting won't help.
+    /// Whether a cluster file or a certificate doesn't match the other side's, so that retrying
+    /// won't help.
     pub fn is_mismatch(&self) -> bool {
         match self {
             LinkError::Refused(HandshakeRefusal::Certificate { .. }) | LinkError::Keys(_) => true,

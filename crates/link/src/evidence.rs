@@ -1,4 +1,5 @@
-//! What a caller has shown in its handshake, for a server that decides by more than certificates.
+//! The facts that an inbound peer presented in its handshake. A server in etcd mode uses them to
+//! decide whether the peer is a member, which a certificate alone may not show.
 
 use std::net::IpAddr;
 use std::sync::Weak;
@@ -9,14 +10,16 @@ use synod_protocol::member_key::MemberKey;
 
 use crate::socket::WriteHalf;
 
-/// It doesn't keep the connection open, and can end it from any thread.
+/// The credentials that an inbound peer presented, and a weak handle on its connection. The handle
+/// doesn't keep the connection open, and can close it from any thread.
 #[derive(Clone, Debug)]
 pub struct Evidence {
-    /// The address that the caller has dialed. Absent if it is in this very process.
+    /// The local IP address that the peer connected to. `None` if the peer is in this process.
     pub dialed: Option<IpAddr>,
-    /// The key after its hello.
+    /// The member key that the peer sent after its hello.
     pub key: Option<MemberKey>,
-    /// The members whose hosts its external certificate names, if it had to name any.
+    /// The members whose hosts the peer's external certificate names. Empty if the certificate
+    /// didn't have to name any.
     pub named: Vec<NodeId>,
     pub(crate) socket: Weak<WriteHalf>,
 }
@@ -27,10 +30,10 @@ impl Evidence {
         self.socket.strong_count() > 0
     }
 
-    /// Ends the connection.
+    /// Closes the connection.
     pub fn disconnect(&self) {
         if let Some(socket) = self.socket.upgrade() {
-            // The caller may have ended it just now.
+            // The peer may have just closed the connection itself.
             let _ = socket.shut_down(Shutdown::Both);
         }
     }

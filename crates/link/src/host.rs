@@ -1,12 +1,15 @@
-//! The seam between Synod's async code and its host: tasks, threads, chance and the time of day.
-//! Sockets follow it too. It serves Synod's own crates, and may change in any release.
+//! The interface between Synod's async code and its host: tasks, threads, randomness and the wall
+//! clock. Tests use it to run a whole cluster deterministically in one thread. It is meant for
+//! Synod's own crates, and may change in any release.
 //!
-//! In a program, these functions are those of tokio, rand and std. After [`virtualize`], the
-//! thread's runtime holds any number of virtual [`Host`]s instead: sockets are those of a network
-//! in memory, blocking work runs in place, and chance is drawn from a seed. With tokio's clock
-//! paused, a run then repeats exactly. A task belongs to the host on which it was spawned, so async
-//! code spawns with [`spawn`] or [`inherit`]. Other tasks belong to the first host,
-//! [`Host::current`] of the test.
+//! In a real program, these functions forward to tokio, rand and std. After [`virtualize`], the
+//! thread's runtime holds any number of virtual [`Host`]s instead. Their sockets use an in-memory
+//! network, blocking work runs inline, and random numbers come from a seed. With tokio's clock
+//! paused, a run is then exactly repeatable.
+//!
+//! A task belongs to the host on which it was spawned, so async code must spawn tasks with
+//! [`spawn`] or [`inherit`]. Tasks that are spawned in any other way belong to the first host,
+//! which is the test's [`Host::current`].
 
 mod task;
 
@@ -29,20 +32,22 @@ pub use crate::memory::Conditions;
 use crate::memory::Network;
 use task::Tasks;
 
-/// The virtual time of day at the start: 2026-01-01 00:00 UTC.
+/// The virtual wall-clock time at the start: 2026-01-01 00:00 UTC.
 const VIRTUAL_EPOCH: Duration = Duration::from_secs(1_767_225_600);
-/// The address of the first host. All are loopback addresses, so they need no certificates.
+/// The address of the first host. All virtual hosts have loopback addresses, so they need no
+/// certificates.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 
-/// What the virtual hosts of a runtime share.
+/// The state that all virtual hosts of a runtime share.
 struct World {
     runtime: Handle,
     start: Instant,
     random: StdRng,
+    /// The number of hosts so far.
     hosts: u32,
-    /// The hosts that are cut off from those that are added.
+    /// The isolated hosts. They are also partitioned from every host that is added later.
     isolated: BTreeMap<IpAddr, Host>,
-    /// What a sync takes on the hosts with a slow disk.
+    /// The duration of a disk sync on each host that has a slow disk.
     sync_times: BTreeMap<IpAddr, Duration>,
     /// The records of the name server.
     names: BTreeMap<String, IpAddr>,
@@ -59,10 +64,11 @@ fn with_world<T>(work: impl FnOnce(&mut World) -> T) -> Option<T> {
     WORLD.try_with(|world| world.borrow_mut().as_mut().map(work)).ok().flatten()
 }
 
-/// Makes the current runtime virtual until it ends, unless it is already.
+/// Makes the current runtime virtual for the rest of its life. Does nothing if it is already
+/// virtual.
 ///
 /// # Panics
-/// Outside a current-thread runtime, and while another runtime of this thread is virtual.
+/// If called outside a current-thread runtime, or while another runtime of this thread is virtual.
 pub fn virtualize(seed: u64) {
     struct EndsWorld;
     impl Drop for EndsWorld {
@@ -103,15 +109,16 @@ pub fn virtualize(seed: u64) {
     });
 }
 
-/// Whether a runtime with one thread is the current one: then it gets a task that is spawned here.
-/// `Handle::id` would need tokio 1.49 of every program that uses the client.
+/// Whether the single-threaded `runtime` is the current runtime. The test is whether a task spawned
+/// here raises its task count. `Handle::id` would be simpler, but would force tokio 1.49 on every
+/// program that uses the client.
 fn is_current(runtime: &Handle) -> bool {
     let before = runtime.metrics().num_alive_tasks();
     tokio::spawn(async {});
     runtime.metrics().num_alive_tasks() > before
 }
 
-/// Makes all later chance in this virtual runtime depend on `salt` too.
+/// Reseeds this virtual runtime, so that all later results of `random` also depend on `salt`.
 pub fn salt_chance(salt: u64) {
     with_world(|world| world.random = StdRng::seed_from_u64(world.random.random::<u64>() ^ salt));
 }
@@ -136,7 +143,8 @@ pub fn inherit<F: Future<Output: Send> + Send + 'static>(
     if is_virtual() { Either::Left(Host::current().adopt(future)) } else { Either::Right(future) }
 }
 
-/// Like tokio's `Handle`: where code spawns tasks that may itself run anywhere else.
+/// A handle for spawning tasks on a particular runtime and host from anywhere, like tokio's
+/// `Handle`.
 #[derive(Clone, Debug)]
 pub struct Spawner {
     runtime: Handle,
@@ -149,7 +157,7 @@ impl Spawner {
         Spawner { runtime: Handle::current(), host: is_virtual().then(Host::current) }
     }
 
-    /// Whether its host is virtual.
+    /// Whether the spawner's host is virtual.
     pub fn is_virtual(&self) -> bool {
         self.host.is_some()
     }
@@ -162,7 +170,7 @@ impl Spawner {
         }
     }
 
-    /// Spawns a task that ends with this set.
+    /// Spawns a task in `set`, which aborts the task when it is dropped.
     pub fn spawn_in<F: Future<Output: Send> + Send + 'static>(
         &self,
         set: &mut JoinSet<F::Output>,
@@ -175,19 +183,22 @@ impl Spawner {
     }
 }
 
-/// Like `tokio::task::spawn_blocking`. A virtual host has no threads, and does the work in no time.
+/// Like `tokio::task::spawn_blocking`. A virtual host has no threads, so it runs the work in a
+/// task, and no virtual time passes.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     if is_virtual() { Host::current().spawn(async { work() }) } else { tokio::task::spawn_blocking(work) }
 }
 
-/// Ends a runtime before its process exits. The TLS library may abort if a handshake outlasts its
-/// exit handlers, so this waits a moment for blocking work, but not for a terminal or a stuck disk.
+/// Shuts down a runtime before the process exits. The TLS library may abort if a handshake is still
+/// running after the library's exit handlers. So this waits briefly for blocking work, but doesn't
+/// hang on a terminal read or a stuck disk.
 #[doc(hidden)]
 pub fn shut_down(runtime: tokio::runtime::Runtime) {
     runtime.shutdown_timeout(Duration::from_millis(250));
 }
 
-/// Like `rand::random`. Secrets aren't drawn here, since a seed would give them away.
+/// Like `rand::random`. Don't use this for secrets, because a virtual runtime's seed would reveal
+/// them.
 pub fn random<T>() -> T
 where
     StandardUniform: Distribution<T>,
@@ -195,15 +206,16 @@ where
     with_world(|world| world.random.random()).unwrap_or_else(rand::random)
 }
 
-/// The time since 1970.
+/// The wall-clock time since the Unix epoch.
 #[inline]
 pub fn unix_time() -> Duration {
     with_world(|world| VIRTUAL_EPOCH + world.start.elapsed())
         .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
-/// The pause of a task that polls at this interval. It is at most that long, and ends when
-/// those of this process's other tasks do, so that one wake-up serves them all.
+/// How long a task that polls every `interval` should sleep. The sleep ends at the next multiple of
+/// `interval` on a process-wide clock, so that one wake-up serves all such tasks. For example, with
+/// an interval of 1 s, a task that calls this at 3.2 s sleeps for 0.8 s.
 pub fn coalesced(interval: Duration) -> Duration {
     static ORIGIN: std::sync::LazyLock<std::time::Instant> =
         std::sync::LazyLock::new(std::time::Instant::now);
@@ -221,7 +233,7 @@ pub(crate) fn resolve_virtual(name: &str) -> Option<IpAddr> {
     })?
 }
 
-/// A virtual host: an address in the network in memory, and the tasks that run there.
+/// A virtual host: an address in the in-memory network, and the tasks that run there.
 #[derive(Clone)]
 pub struct Host {
     address: IpAddr,
@@ -258,7 +270,7 @@ impl Host {
         with_world(|world| world.current.clone()).expect(NOT_VIRTUAL)
     }
 
-    /// Its address.
+    /// The host's IP address.
     pub fn address(&self) -> IpAddr {
         self.address
     }
@@ -267,7 +279,7 @@ impl Host {
         &self.network
     }
 
-    /// Runs `work` on this host: its sockets and tasks are this host's.
+    /// Runs `work` on this host, so that the sockets and tasks that it creates belong to this host.
     pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         struct Returns(Option<Host>);
         impl Drop for Returns {
@@ -284,6 +296,7 @@ impl Host {
         work()
     }
 
+    /// Registers `future` as a task of this host, and makes every poll of it run on this host.
     fn adopt<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> task::Hosted<F::Output> {
         let host = self.clone();
         let mut future = Box::pin(future);
@@ -295,46 +308,48 @@ impl Host {
         self.adopt(future).spawn(&Handle::current())
     }
 
-    /// Drops all its tasks at once, which closes their sockets and files, as `kill -9` does.
+    /// Drops all of this host's tasks at once, which closes their sockets and files, as `kill -9`
+    /// does.
     pub fn crash(&self) {
         self.enter(|| self.tasks.drop_all());
     }
 
-    /// Stops running its tasks, as SIGSTOP does, or runs them again.
+    /// Pauses this host's tasks, as SIGSTOP does, or resumes them.
     pub fn set_paused(&self, is_paused: bool) {
         self.tasks.set_paused(is_paused);
     }
 
-    /// Lets each sync of its acceptor take this long, also one that is under way.
+    /// Sets the duration of each disk sync of this host's acceptor, including a sync that is in
+    /// progress.
     #[doc(hidden)]
     pub fn set_sync_time(&self, time: Duration) {
         with_world(|world| world.sync_times.insert(self.address, time)).expect(NOT_VIRTUAL);
     }
 
-    /// What a sync of its acceptor takes.
+    /// The duration of a disk sync of this host's acceptor.
     #[doc(hidden)]
     pub fn sync_time(&self) -> Duration {
         with_world(|world| world.sync_times.get(&self.address).copied()).flatten().unwrap_or_default()
     }
 
-    /// Lets `name` resolve to this host.
+    /// Makes `name` resolve to this host.
     #[doc(hidden)]
     pub fn add_name(&self, name: &str) {
         with_world(|world| world.names.insert(name.into(), self.address)).expect(NOT_VIRTUAL);
     }
 
-    /// Lets its lookups of exactly these names fail.
+    /// Makes this host's lookups fail for exactly these names.
     #[doc(hidden)]
     pub fn set_failing_names(&self, names: BTreeSet<String>) {
         with_world(|world| world.failing_names.insert(self.address, names)).expect(NOT_VIRTUAL);
     }
 
-    /// Whether one of its tasks has panicked.
+    /// Whether a task of this host has panicked.
     pub fn has_panicked(&self) -> bool {
         self.tasks.has_panicked()
     }
 
-    /// How many tasks it has.
+    /// The number of tasks on this host.
     pub fn task_count(&self) -> usize {
         self.tasks.count()
     }
@@ -344,7 +359,8 @@ impl Host {
         self.network.change((self.address, to.address), change);
     }
 
-    /// Cuts its routes from and to all other hosts, also those that are added later.
+    /// Partitions this host from all other hosts in both directions, including hosts that are added
+    /// later.
     pub fn isolate(&self) {
         with_world(|world| world.isolated.insert(self.address, self.clone())).expect(NOT_VIRTUAL);
         let count = with_world(|world| world.hosts).expect(NOT_VIRTUAL);
@@ -364,13 +380,14 @@ impl Host {
         self.network.reset((self.address, other.address));
     }
 
-    /// Mends every route from and to this host.
+    /// Restores every route from and to this host: no partition, no extra delay and no bandwidth
+    /// limit.
     pub fn mend_routes(&self) {
         with_world(|world| world.isolated.remove(&self.address));
         self.network.mend(self.address);
     }
 
-    /// A hash of all traffic in its network so far. Two runs that are alike have the same.
+    /// A hash of all traffic in this host's network so far. Identical runs have the same hash.
     pub fn network_digest(&self) -> u64 {
         self.network.digest()
     }

@@ -1,5 +1,6 @@
-//! Listens on a host name: on each of its addresses that this host has, including those that appear
-//! later. Earlier addresses stay open, since a peer may still have them cached.
+//! A TCP listener for a host name. It listens on each address of the name that this host has,
+//! including addresses that appear later. Earlier addresses stay open, because a peer may still
+//! have them cached.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -22,13 +23,14 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The listening sockets of a process.
 #[derive(Debug)]
 pub struct Listener {
-    /// `host:port`, if the host's addresses may change.
+    /// The `host:port` to resolve periodically. `None` if the addresses can't change.
     name: Option<String>,
     resolved_at: Instant,
     sockets: Vec<(SocketAddr, TcpListener)>,
-    /// Calls of `accept` so far. It rotates the socket that is polled first, for fairness.
+    /// The number of calls to `accept` so far. For fairness, it rotates the socket that is polled
+    /// first.
     accepts: usize,
-    /// The port of a virtual host, which has no other sockets.
+    /// The listener of a virtual host. If it is set, `sockets` is empty.
     in_memory: Option<MemoryListener>,
 }
 
@@ -81,12 +83,12 @@ impl Listener {
         Ok(Listener { name: None, resolved_at: Instant::now(), sockets, accepts: 0, in_memory: None })
     }
 
-    /// The first of its addresses.
+    /// The first address on which the listener listens.
     pub fn address(&self) -> SocketAddr {
         self.in_memory.as_ref().map_or_else(|| self.sockets[0].0, MemoryListener::address)
     }
 
-    /// [`Listener::accept`], on a virtual host too.
+    /// Like [`Listener::accept`], but also works on a virtual host.
     #[doc(hidden)]
     pub async fn accept_socket(&mut self) -> io::Result<(Socket, SocketAddr)> {
         let Some(listener) = &mut self.in_memory else {
@@ -100,7 +102,7 @@ impl Listener {
     /// The next connection. Cancel-safe.
     ///
     /// # Errors
-    /// If the system can't hand one over now.
+    /// If the operating system fails to accept a connection.
     pub async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         self.accepts += 1;
         loop {
@@ -111,6 +113,8 @@ impl Listener {
                     .find(Poll::is_ready)
                     .unwrap_or(Poll::Pending)
             });
+
+            // While waiting for a connection, resolve the name periodically to find new addresses.
             let Some(name) = &self.name else { return accepted.await };
             let resolved = async {
                 sleep_until(self.resolved_at + RESOLVE_INTERVAL).await;
@@ -120,6 +124,7 @@ impl Listener {
                 accepted = accepted => return accepted,
                 found = resolved => found.unwrap_or_default(),
             };
+
             self.resolved_at = Instant::now();
             for address in found {
                 // An address that this host doesn't have yet is tried again at the next lookup.
@@ -132,7 +137,7 @@ impl Listener {
 
     /// Listens at this address too. Returns whether it is new.
     async fn add(&mut self, mut address: SocketAddr) -> io::Result<bool> {
-        // The system may have chosen the port.
+        // Use the first socket's port, which the operating system may have chosen.
         address.set_port(self.sockets.first().map_or(address, |(first, _)| *first).port());
         if self.sockets.iter().any(|(own, _)| *own == address) {
             return Ok(false);

@@ -1,8 +1,8 @@
-//! The connection to a role in this very process: a pipe, without TLS.
+//! Connections to roles that run in the same process. They use an in-process pipe, without TLS.
 //!
-//! So the roles of a server reach each other although their host's name doesn't resolve yet, or its
-//! advertised address doesn't lead back to it. Virtual hosts share a process, and use their
-//! network.
+//! This lets the roles of a server reach each other even if their host's name doesn't resolve yet,
+//! or if the advertised address doesn't lead back to the host. Virtual hosts all share one process,
+//! so they use their in-memory network instead.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,12 +16,13 @@ use crate::socket::Detached;
 use crate::stream::{self, Outgoing, Reader};
 
 tokio::task_local! {
-    /// Present within [`over_network`]. A dial passes through released signatures, which have no
-    /// parameter for it.
+    /// Set within [`over_network`]. This is a task-local because a dial passes through released
+    /// functions, whose signatures have no parameter for it.
     static USES_NETWORK: ();
 }
 
-/// Runs `dials`, which reach whatever has their addresses, even if their roles run in this process.
+/// Runs `dials` with in-process connections disabled. The dials reach whichever process has their
+/// address on the network, even if the role that they name runs in this process.
 pub fn over_network<F: Future>(dials: F) -> impl Future<Output = F::Output> {
     USES_NETWORK.scope((), dials)
 }
@@ -39,12 +40,13 @@ fn routes() -> MutexGuard<'static, Vec<Route>> {
     routes
 }
 
-/// Where a role takes the connections from its own process. Dropping it closes it.
+/// A role's listener for connections from its own process. Dropping it closes the listener.
 #[derive(Debug)]
 pub struct LocalPort(UnboundedReceiver<Detached>);
 
 impl LocalPort {
-    /// Takes this process's connections to `node` at `address`, or without one at any address.
+    /// Starts accepting this process's connections to `node` at `address`. If `address` is `None`,
+    /// any address matches.
     pub fn open(node: NodeId, address: Option<String>) -> LocalPort {
         let (connections, port) = unbounded_channel();
         if !host::is_virtual() {
@@ -53,7 +55,7 @@ impl LocalPort {
         LocalPort(port)
     }
 
-    /// The next connection, or `None` if none can come. Cancel-safe.
+    /// The next connection, or `None` if no connection can ever arrive. Cancel-safe.
     pub async fn accept(&mut self) -> Option<Detached> {
         self.0.recv().await
     }
@@ -71,7 +73,8 @@ pub fn local_learner(cluster: &Cluster) -> Option<LearnerId> {
     learners.find(|(id, address)| port_of((**id).into(), address).is_some()).map(|(id, _)| *id)
 }
 
-/// Connects to `node` at `address`, if that is in this process.
+/// Connects to `node` at `address` through a pipe. Returns `None` if the node doesn't run in this
+/// process, or within `over_network`.
 pub(crate) fn connect(node: NodeId, address: &str) -> io::Result<Option<(Reader, Outgoing)>> {
     if USES_NETWORK.try_with(|()| ()).is_ok() {
         return Ok(None);

@@ -1,10 +1,11 @@
-//! A network in memory, with the behaviour of TCP that Synod relies on: bytes arrive in order, a
-//! full window blocks the writer, and a connection across a cut ends after [`DEAD_HOST_TIMEOUT`].
+//! The in-memory network that connects virtual hosts in tests. It has the behaviour of TCP that
+//! Synod relies on: bytes arrive in order, a full window blocks the writer, and a connection across
+//! a partition fails after [`DEAD_HOST_TIMEOUT`].
 //!
-//! A connection is two pipes. Each pipe uses the route from one host to the other, which may be
-//! cut, slow or narrow. One task, [`Network::run`], moves the bytes as tokio's clock advances.
-//! Every packet takes at least a millisecond, so that time passes while a program calls without a
-//! pause.
+//! A connection consists of two pipes, one for each direction. Each pipe uses the route from one
+//! host to the other, which may be partitioned, delayed or limited in bandwidth. One task,
+//! [`Network::run`], moves the bytes as tokio's clock advances. Every packet takes at least a
+//! millisecond, so that virtual time advances even while a program sends requests without a pause.
 
 mod socket;
 
@@ -26,23 +27,23 @@ use tokio::time::{Instant, sleep_until};
 pub use socket::MemorySocket;
 pub(crate) use socket::{MemoryListener, ReadHalf, WriteHalf};
 
-/// How long the other host may acknowledge nothing before the kernel ends the connection. A host
-/// that lost its power never answers, and is dialed again only after that.
+/// How long the other host may acknowledge nothing before the kernel closes the connection. A host
+/// that has lost power never answers, and is dialed again only after this timeout.
 pub(crate) const DEAD_HOST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The resolution of tokio's timers, and the least delay of a packet.
+/// The resolution of tokio's timers, and the minimum delay of a packet.
 const TICK: Duration = Duration::from_millis(1);
-/// A longer delay is as good as this one, which no clock overflows with.
+/// Longer delays are capped at this value, so that adding a delay to the clock can't overflow.
 const MAX_DELAY: Duration = Duration::from_secs(365 * 86_400);
-/// Bytes of a pipe that may be written and not read.
+/// The most bytes that may be written to a pipe but not yet read.
 const WINDOW_BYTES: usize = 1 << 20;
-/// The pipes of a narrow route take turns with packets of this size.
+/// On a route with limited bandwidth, the pipes take turns sending packets of this size.
 const PACKET_BYTES: usize = 1_460;
 
 /// The quality of the route from one host to another.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Conditions {
-    /// Whether bytes wait until the route is mended.
+    /// Whether the route is partitioned. Bytes then wait until the partition is healed.
     pub is_cut: bool,
     /// How much longer than usual a packet takes.
     pub delay: Duration,
@@ -56,22 +57,22 @@ type Hosts = (IpAddr, IpAddr);
 #[derive(Debug, Default)]
 struct Route {
     conditions: Conditions,
-    /// When a narrow route has sent its latest packet.
+    /// When a route with limited bandwidth finishes sending its latest packet.
     busy_until: Option<Instant>,
-    /// When the connections across a cut end.
+    /// When the connections on this route time out, if the route is partitioned.
     times_out_at: Option<Instant>,
-    /// The pipe that has sent last.
+    /// The pipe that sent the latest packet.
     last_pipe: u64,
     /// The pipes that have something to send.
     senders: BTreeSet<u64>,
 }
 
-/// One direction of a connection. The other has the same id, except for the lowest bit.
+/// One direction of a connection. The ID of the opposite direction differs only in the lowest bit.
 #[derive(Debug)]
 struct Pipe {
     hosts: Hosts,
     unsent: BytesMut,
-    /// Packets and their times of arrival. An empty one ends the stream.
+    /// Packets and their times of arrival. An empty packet marks the end of the stream.
     in_flight: VecDeque<(Instant, BytesMut)>,
     arrived: BytesMut,
     /// Bytes that were written and not read.
@@ -143,7 +144,7 @@ struct State {
 }
 
 impl State {
-    /// Has a route's work done soon.
+    /// Schedules a route for processing, and wakes the network's task.
     fn activate(&mut self, hosts: Hosts) -> &mut Route {
         self.active.insert(hosts);
         self.waker.take().into_iter().for_each(Waker::wake);
@@ -159,7 +160,7 @@ impl State {
         self.pipes.values_mut().filter(is_between).for_each(|pipe| pipe.fail(error));
     }
 
-    /// Sends and delivers what is due. Returns when to do that again.
+    /// Delivers and sends the packets that are due. Returns when this must be called again.
     fn advance(&mut self, now: Instant) -> Option<Instant> {
         while let Some(&(at, id)) = self.arrivals.first().filter(|(at, _)| *at <= now) {
             self.arrivals.pop_first();
@@ -181,7 +182,8 @@ impl State {
         next.into_iter().chain(self.arrivals.first().map(|(at, _)| *at)).min()
     }
 
-    /// Sends what a route can carry by now. Returns when it has more work.
+    /// Sends as many packets as the route can carry by `now`. Returns when the route next needs
+    /// processing.
     fn send(&mut self, hosts: Hosts, now: Instant) -> Option<Instant> {
         let route = self.routes.get_mut(&hosts)?;
         let Conditions { is_cut, delay, bytes_per_s } = route.conditions;
@@ -234,7 +236,7 @@ impl State {
 pub(crate) struct Network(Arc<Mutex<State>>);
 
 impl Network {
-    /// A network whose packets are late at random, as drawn from `seed`.
+    /// Creates a network whose random packet delays are derived from `seed`.
     pub(crate) fn new(seed: u64) -> Network {
         Network(Arc::new(Mutex::new(State {
             start: Instant::now(),
@@ -255,7 +257,7 @@ impl Network {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Moves bytes until it is dropped.
+    /// Moves bytes through the network until the future is dropped.
     pub(crate) async fn run(&self) {
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
         poll_fn(|context| {
@@ -288,7 +290,7 @@ impl Network {
         }
     }
 
-    /// Mends every route from and to a host.
+    /// Restores the default conditions on every route from and to a host.
     pub(crate) fn mend(&self, host: IpAddr) {
         let all = Vec::from_iter(
             self.state().routes.keys().copied().filter(|(from, to)| [*from, *to].contains(&host)),
@@ -297,7 +299,7 @@ impl Network {
             .for_each(|hosts| self.change(hosts, |conditions| *conditions = Conditions::default()));
     }
 
-    /// Breaks the connections between two hosts. Bytes on their way are lost.
+    /// Resets the connections between two hosts. Bytes in flight are lost.
     pub(crate) fn reset(&self, hosts: Hosts) {
         self.state().fail_between(hosts, Errno::CONNRESET);
     }

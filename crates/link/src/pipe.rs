@@ -1,9 +1,10 @@
-//! A connection within this process. It takes no file descriptor, and no buffer while it is idle.
+//! A connection between two tasks of the same process. It needs no file descriptor, and no buffer
+//! while it is idle.
 //!
-//! Each direction has one bounded buffer, so a reader that is behind blocks its writer, as with a
-//! socket (I14). The reader takes the whole buffer instead of copying it. The only system call is
-//! the runtime's, when it wakes the other thread. tokio's `duplex` can't write without waiting, and
-//! never shrinks.
+//! Each direction has one bounded buffer (I14: queues stay within their limits), so a slow reader
+//! blocks its writer, as with a socket. The reader takes over the whole buffer instead of copying
+//! it. The only system call is the one with which the runtime wakes the other thread. tokio's
+//! `duplex` doesn't fit, because it has no non-blocking write and its buffer never shrinks.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,9 +14,9 @@ use bytes::BytesMut;
 use tokio::sync::Notify;
 use tokio::task::coop;
 
-/// The most bytes that are written and not read.
+/// The most bytes that may be written but not yet read.
 const WINDOW_BYTES: usize = 256 << 10;
-/// The buffer that the outbox of a pipe keeps between messages.
+/// The buffer capacity that the outbox of a pipe keeps between messages.
 pub(crate) const IDLE_BUFFER_BYTES: usize = 1 << 10;
 
 /// One end of a connection.
@@ -25,11 +26,11 @@ pub struct Pipe {
     pub(crate) write: WriteHalf,
 }
 
-/// Dropping it fails later writes.
+/// The read half of a pipe. Dropping it makes the other end's writes fail.
 #[derive(Debug)]
 pub(crate) struct ReadHalf(Arc<Direction>);
 
-/// Dropping it ends the stream.
+/// The write half of a pipe. Dropping it ends the stream.
 #[derive(Debug)]
 pub(crate) struct WriteHalf(Arc<Direction>);
 
@@ -43,7 +44,7 @@ struct Direction {
 #[derive(Debug, Default)]
 struct State {
     unread: BytesMut,
-    /// The reader, while it waits.
+    /// The reader's waker, while the reader waits for bytes.
     reader: Option<Waker>,
     is_closed: bool,
 }
@@ -61,7 +62,8 @@ impl Direction {
     }
 }
 
-/// Unlocks first, because the reader's thread may preempt this one.
+/// Releases the lock and then wakes the reader, because the reader's thread may preempt this
+/// thread.
 fn wake_reader(mut state: MutexGuard<'_, State>) {
     let reader = state.reader.take();
     drop(state);
@@ -77,7 +79,7 @@ impl Pipe {
 }
 
 impl ReadHalf {
-    /// Takes up to `max` bytes. Returns none only at the end of the stream.
+    /// Takes up to `max` bytes. The result is empty only at the end of the stream.
     pub(crate) fn poll_take(&mut self, context: &mut Context<'_>, max: usize) -> Poll<BytesMut> {
         // A writer that never pauses must not starve the other tasks of the reader's thread.
         let budget = ready!(coop::poll_proceed(context));
@@ -129,9 +131,9 @@ impl WriteHalf {
         state.unread.len() == WINDOW_BYTES && !state.is_closed
     }
 
-    /// Waits until a write succeeds or fails at once.
+    /// Waits until a write wouldn't block.
     pub(crate) async fn writable(&self) -> io::Result<()> {
-        // This precedes the check, so that a read between the two isn't missed.
+        // Subscribe before the check, so that a read between the two isn't missed.
         let space = self.0.space.notified();
         if self.would_block() {
             space.await;

@@ -1,12 +1,12 @@
-//! Seed discovery for clients without a cluster file: the address of any one member leads to all
-//! that a client needs of that file.
+//! Seed discovery for clients without a cluster file. From the address of any one member, a client
+//! obtains all the information that it would need from that file.
 //!
-//! The member sends its roster to any caller. The client then connects to a member of that roster
-//! with [`UNKNOWN_LIMITS`], and asks for the settings. With TLS, the cluster's name comes from the
+//! The member sends its roster to any client. The client then connects to a member of that roster
+//! with [`UNKNOWN_LIMITS`], and requests the settings. With TLS, the cluster's name comes from the
 //! client's own certificate.
 //!
-//! The result means the cluster that has answered at that address (S13), wherever the addresses
-//! of its roster lead from here.
+//! The result is bound to the cluster that answered at the seed address, even if the roster's
+//! addresses lead to another cluster from this host (S13: only the intended cluster may answer).
 
 use std::io;
 use std::time::Duration;
@@ -27,8 +27,8 @@ use crate::handshake::{ask_rosters, exchange_hellos, send_first_frame, with_time
 use crate::host;
 use crate::tls::cluster_name;
 
-/// Asks the member at `address` for its cluster. Returns `None` if it knows no members, because the
-/// cluster isn't formed or the process has only just started.
+/// Asks the member at `address` for a description of its cluster. Returns `None` if the member
+/// knows no roster, because the cluster isn't formed or the process has only just started.
 pub async fn describe_cluster(
     address: &str,
     protection: &Protection,
@@ -43,8 +43,8 @@ pub async fn describe_cluster(
     }))
 }
 
-/// Like [`describe_cluster`], and calls `on_roster` once `address` has named the members. Any later
-/// error is that of a member. The result has no affiliation.
+/// Like [`describe_cluster`], but calls `on_roster` as soon as `address` has sent the roster. Any
+/// later error comes from a member of that roster. The result has no affiliation attached.
 #[doc(hidden)]
 pub async fn describe_cluster_observed(
     address: &str,
@@ -71,8 +71,8 @@ pub async fn describe_cluster_observed(
     .await
 }
 
-/// Asks whichever member answers at `address` for its roster, with the protection of `cluster`.
-/// Returns `None` if it knows none.
+/// Asks whichever member answers at `address` for its roster, using the TLS settings of `cluster`.
+/// Returns `None` if the member knows no roster.
 pub async fn members_at(
     cluster: &Cluster,
     address: &str,
@@ -82,8 +82,8 @@ pub async fn members_at(
     Ok(known.rosters.now.is_known().then_some(known))
 }
 
-/// Asks the member at `address` for its public facts. `trailer` may let it look for another member.
-/// One of an earlier release tells none.
+/// Asks the member at `address` for its public facts. `trailer` can add a request, for example to
+/// look for another member. Returns `None` if the member sends no facts, as earlier releases don't.
 pub async fn facts_at(
     cluster: &Cluster,
     address: &str,
@@ -100,14 +100,15 @@ pub async fn facts_at(
     }
 }
 
-/// `other` with its lineage, if one of its learners tells that in time. `file` says how to connect.
+/// Returns `other` with its lineage filled in, if one of its learners reports the lineage within
+/// `timeout`. `file` supplies the connection settings.
 pub async fn with_lineage(file: Cluster, other: Profile, timeout: Duration) -> Profile {
     let cluster = &file.with_rosters(&other.rosters, None);
     let id = other.id;
     let ask = |learner: LearnerId| async move {
         let hello = Hello::new(ClientId(host::random()), learner, cluster);
         let mut link = exchange_hellos(cluster, &hello, timeout).await.ok()?;
-        // Releases without an introduction may not know the question.
+        // Releases that send no introduction may not understand `AskFreshness`.
         if link.reader.introduction()?.cluster != Some(id) {
             return None;
         }
@@ -150,7 +151,8 @@ async fn with_settings(
     let hello = Hello::new(from, to, &cluster);
     let mut link =
         match exchange_hellos(&cluster, &Hello { limits: UNKNOWN_LIMITS, ..hello.clone() }, timeout).await {
-            // An earlier release doesn't send its settings, but shows whether it has the defaults.
+            // An earlier release refuses unknown limits and doesn't send its settings. A hello with
+            // the default limits shows whether it uses those.
             Err(LinkError::Refused(HandshakeRefusal::Limits { .. })) => {
                 return exchange_hellos(&cluster, &hello, timeout).await.map(|_| cluster);
             }

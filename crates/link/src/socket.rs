@@ -1,4 +1,4 @@
-//! A connected socket: the kernel's, or that of a virtual host.
+//! A connected socket, which is either a real TCP socket or the in-memory socket of a virtual host.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
@@ -24,31 +24,31 @@ const TCP_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(3), Duration::f
 /// A connection before its handshake.
 #[derive(Debug)]
 pub enum Socket {
-    /// The kernel's.
+    /// A real TCP socket.
     Tcp(TcpStream),
-    /// A virtual host's.
+    /// The in-memory socket of a virtual host.
     Memory(MemorySocket),
 }
 
 /// An inbound connection that belongs to no runtime, so that any thread can take it.
 #[derive(Debug)]
 pub enum Detached {
-    /// The kernel's.
+    /// A real TCP socket.
     Tcp(std::net::TcpStream),
-    /// A virtual host's.
+    /// The in-memory socket of a virtual host.
     Memory(MemorySocket),
-    /// One from this very process.
+    /// A connection from this same process.
     Pipe(Pipe),
 }
 
 impl Socket {
-    /// Wraps a non-blocking Unix socket. It may only be read, written and shut down, which is the
-    /// same for every stream socket.
+    /// Wraps a non-blocking Unix socket as if it were a TCP socket. The result may only be read,
+    /// written and shut down, because those calls are the same for every stream socket.
     pub(crate) fn from_unix(stream: UnixStream) -> io::Result<Socket> {
         TcpStream::from_std(OwnedFd::from(stream).into()).map(Socket::Tcp)
     }
 
-    /// Takes it out of its runtime.
+    /// Deregisters the socket from its runtime, so that another thread can take it over.
     pub fn detach(self) -> io::Result<Detached> {
         match self {
             Socket::Tcp(stream) => stream.into_std().map(Detached::Tcp),
@@ -56,8 +56,8 @@ impl Socket {
         }
     }
 
-    /// Up to `max` of the first bytes, once there are more than `known`, or the stream has ended.
-    /// They stay unread.
+    /// Peeks at up to `max` of the first bytes, without consuming them. Waits until more than
+    /// `known` bytes have arrived or the stream has ended.
     pub(crate) async fn peek_more(&mut self, known: usize, max: usize) -> io::Result<Vec<u8>> {
         let stream = match self {
             Socket::Tcp(stream) => &*stream,
@@ -108,7 +108,7 @@ impl Socket {
         }
     }
 
-    /// Whether the first bytes that arrive begin with `prefix`. They stay unread.
+    /// Whether the first bytes that arrive begin with `prefix`. The bytes aren't consumed.
     pub(crate) async fn starts_with(&mut self, prefix: &[u8; 4]) -> io::Result<bool> {
         match self {
             Socket::Tcp(stream) => {
@@ -130,9 +130,10 @@ impl Socket {
         Ok(())
     }
 
-    /// TCP keepalive doesn't run while sent bytes are unacknowledged. This timeout does. It also
-    /// ends the connection of a living peer that reads nothing for so long. So a gateway's clients
-    /// don't get it: they may pause a download.
+    /// Sets `TCP_USER_TIMEOUT`, which detects a dead host while sent bytes are unacknowledged. TCP
+    /// keepalive doesn't run in that state. The timeout also closes the connection of a live peer
+    /// that reads nothing for that long. So it isn't set for a gateway's clients, which may pause a
+    /// download.
     pub(crate) fn set_send_timeout(&self) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if let Socket::Tcp(stream) = self {
@@ -142,7 +143,8 @@ impl Socket {
     }
 }
 
-/// `address`, and where it leads. A name that doesn't resolve leads nowhere.
+/// Returns `address` and the socket addresses that it resolves to. The list is empty if the name
+/// doesn't resolve.
 pub async fn sockets_of(address: String) -> (String, Vec<SocketAddr>) {
     let sockets =
         if host::is_virtual() { virtual_sockets(&address) } else { dns::resolve(&address).await.ok() };

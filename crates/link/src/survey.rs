@@ -1,5 +1,7 @@
-//! A survey asks every known address for its cluster and roster, and lets the caller's
-//! [`Affiliation`] conclude from the answers (S13). It decides only whom to ask, and for how long.
+//! A survey asks every known address which cluster runs there, and with which roster. It passes the
+//! answers to the client's [`Affiliation`], which chooses the cluster (S13: only the intended
+//! cluster may answer). The survey itself decides only which addresses to ask, and how long to
+//! wait.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,40 +21,43 @@ use crate::host;
 use crate::seed::with_lineage;
 use crate::socket::sockets_of;
 
-/// The shortest time between two surveys that connections cause.
+/// The minimum time between two surveys that are triggered by connections.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause before a client's doubtful addresses are asked again.
+/// The interval at which `warn_of_other_clusters` polls a client's doubtful seeds.
 const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a silent address is waited for. TCP repeats a lost first packet after this time.
+/// The extra time to wait for a silent address. TCP retransmits a lost SYN after this time.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Until when silent addresses are waited for, once an answer that was asked for at `began` would
-/// do. They get twice its time, and a grace.
+/// The deadline for addresses that are still silent, given that a sufficient answer to a request
+/// sent at `began` has just arrived. They get twice that answer's time, plus `GRACE`. For example,
+/// if the answer took 100 ms, the deadline is 1.2 s after `began`.
 pub fn last_call(began: Instant) -> Instant {
     Instant::now() + began.elapsed() + GRACE
 }
 
-/// The same, once `cluster` would be taken. A recovery has given up hosts, so silence is expected.
+/// Like `last_call`, when the answers so far would select `cluster`. The grace is only a quarter as
+/// long if `cluster` was recovered, because a recovery abandons hosts and silence is expected.
 pub fn last_call_for(cluster: &Profile, began: Instant) -> Instant {
     last_call(began) - if cluster.is_recovered() { GRACE * 3 / 4 } else { Duration::ZERO }
 }
 
-/// What a survey must find out.
+/// The question that a survey must answer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Goal {
+    /// Which cluster the client should use.
     Cluster,
-    /// Only a quorum of acceptors knows that for certain.
+    /// The cluster and its newest roster. Only a quorum of acceptors knows that roster for certain.
     NewestRoster,
 }
 
-/// The answer that has caused a survey.
+/// The unexpected cluster that a connection has reached, which triggers a survey.
 pub(crate) struct Encounter {
     pub(crate) node: NodeId,
     pub(crate) address: String,
     pub(crate) cluster: Profile,
 }
 
-/// One round of questions.
+/// One round of roster requests to all known addresses.
 pub(crate) struct Survey {
     cluster: Cluster,
     affiliation: Arc<Affiliation>,
@@ -71,14 +76,14 @@ impl Survey {
         Survey { cluster: cluster.clone(), affiliation, from, timeout }
     }
 
-    /// Returns the newest members that the caller's cluster reports.
+    /// Returns the newest roster that the client's cluster reports.
     pub(crate) async fn find_members(self) -> Option<Members> {
         let seen = self.run(Goal::NewestRoster, None, None).await;
         seen.profile(self.affiliation.id()?).filter(|own| own.rosters.now.is_known()).map(Profile::members)
     }
 
-    /// Finds out what it means that a connection has met an unexpected cluster. Connections that
-    /// are made at about the time `began` share one survey.
+    /// Runs a survey because a dial that started at `began` has reached an unexpected cluster.
+    /// Dials that start at about the same time share one survey.
     pub(crate) async fn explain(self, met: Encounter, began: Instant) {
         let end = last_call(began);
         let mut surveyed_at = self.affiliation.surveyed_at().lock().await;
@@ -95,7 +100,8 @@ impl Survey {
         with_timeout(self.timeout, ask_rosters(&self.cluster, self.from, to, address)).await
     }
 
-    /// Asks until the goal is reached, all have answered, or the `end` has come.
+    /// Queries addresses until the goal is reached, all have answered, or the deadline `end` has
+    /// passed. Then passes the answers to the affiliation, and returns them.
     async fn run(&self, goal: Goal, met: Option<Encounter>, mut end: Option<Instant>) -> Sightings {
         let began = Instant::now();
         let known = self.affiliation.known();
@@ -140,10 +146,14 @@ impl Survey {
             // Rosters name further addresses, at which a candidate may have its quorum.
             let candidates = seen.clusters().filter(|it| Some(it.id) == chosen || self.is_candidate(it));
             places.extend(candidates.flat_map(members_of));
+
+            // A cluster that was passed over may be acceptable once its lineage is known.
             for other in verdict.lacking_sources().into_iter().filter(|it| traced.insert(it.id)) {
                 lineages.push(with_lineage(self.cluster.clone(), other, self.timeout));
             }
 
+            // Once the chosen cluster has a quorum, either stop, or set a deadline for the
+            // addresses that are still silent.
             let chosen = chosen.and_then(|id| seen.profile(id));
             if let Some(chosen) = chosen.filter(|it| it.rosters.now.is_known() && seen.has_quorum(it)) {
                 let is_outdated =
@@ -166,7 +176,7 @@ impl Survey {
         !self.affiliation.is_of_server() && cluster.may_be_called(Some(self.affiliation.name()))
     }
 
-    /// Whether the missing answers needn't be waited for.
+    /// Whether the choice is clear enough that the survey needn't wait for the missing answers.
     fn is_beyond_doubt(&self, verdict: &Verdict, chosen: &Profile, seen: &Sightings) -> bool {
         let fits = matches!(verdict, Verdict::Move(_, Ground::MostAddresses))
             && chosen.may_be_called(Some(self.affiliation.name()));
@@ -181,7 +191,8 @@ fn members_of(cluster: &Profile) -> impl Iterator<Item = (NodeId, String)> {
 fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<RosterReply, LinkError>) {
     match reply {
         Ok(RosterReply { cluster: Some(cluster), has_quorum, .. }) => {
-            // An acceptor only knows whether it hears a leader.
+            // An acceptor's claim of a quorum doesn't count, because an acceptor only knows whether
+            // it hears from a leader.
             if has_quorum && matches!(node, NodeId::Proposer(_) | NodeId::Learner(_)) {
                 seen.record_quorum(cluster.id);
             }
@@ -192,8 +203,9 @@ fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<Roste
     }
 }
 
-/// Finds other clusters at the addresses in the caller's `file` or endpoints that the `members` of
-/// its own cluster don't have. Returns each address with a description.
+/// Looks for foreign clusters at those addresses in the client's `file` or endpoints that don't
+/// belong to the `members` of its own cluster. Returns each such address with a description of the
+/// cluster there.
 pub async fn other_clusters(
     affiliation: Arc<Affiliation>,
     file: &Cluster,
@@ -214,8 +226,9 @@ pub async fn other_clusters(
     join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// If the caller chose its cluster on a minority of its addresses, logs a warning when another
-/// cluster appears at the rest. Of several such tasks, one asks at a time. Cancel-safe.
+/// If the client chose a cluster that has only a minority of its configured addresses, polls the
+/// remaining addresses and logs a warning when another cluster appears there. Never returns. If
+/// several tasks run this for one affiliation, only one of them polls at a time. Cancel-safe.
 pub async fn warn_of_other_clusters(affiliation: Arc<Affiliation>, cluster: Arc<Cluster>) {
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let survey = &Survey::new(affiliation, &cluster, ClientId(host::random()).into(), timeout);

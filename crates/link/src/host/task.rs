@@ -1,8 +1,8 @@
 //! The tasks of a virtual host, which can be paused and dropped together.
 //!
-//! The host owns each future, and tokio's task only polls it. Tasks that another task wakes are
-//! scheduled in the order of their creation: tokio's `watch` wakes its receivers in a random order,
-//! and a run must repeat.
+//! The host owns each future, and tokio's task only polls it. When a task wakes other tasks, they
+//! are scheduled in the order of their creation. That keeps runs repeatable, although tokio's
+//! `watch` wakes its receivers in a random order.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,7 +17,8 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 thread_local! {
     static LAST_ID: Cell<u64> = const { Cell::new(0) };
-    /// While a task is polled: the tasks that it has woken.
+    /// The wakers of the tasks that the currently polled task has woken, by task ID. `None` between
+    /// polls.
     static WOKEN: RefCell<Option<BTreeMap<u64, Waker>>> = const { RefCell::new(None) };
 }
 
@@ -34,9 +35,9 @@ pub(super) struct Tasks {
 
 struct Task {
     id: u64,
-    /// Absent while it is polled, and once it has ended.
+    /// `None` while the task is being polled, and after it has ended.
     future: Mutex<Option<BoxFuture<'static, ()>>>,
-    /// Of tokio's task.
+    /// The waker of the tokio task that polls this task.
     waker: Mutex<Option<Waker>>,
     abort: Mutex<Option<AbortHandle>>,
 }
@@ -44,7 +45,8 @@ struct Task {
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
         let mut waker = lock(&self.waker).clone();
-        // The thread may be ending. The waker is then left, and is woken below.
+        // `WOKEN` is unavailable while the thread exits. In that case, and between polls, the waker
+        // isn't deferred, and is woken below.
         let _ = WOKEN.try_with(|woken| {
             if let Some(woken) = &mut *woken.borrow_mut() {
                 woken.extend(waker.take().map(|waker| (self.id, waker)));
@@ -54,7 +56,8 @@ impl Wake for Task {
     }
 }
 
-/// What tokio polls. It stays pending once the host has crashed.
+/// The future that tokio polls on behalf of a host's task. It stays pending once the host has
+/// crashed.
 pub(super) struct Hosted<T> {
     tasks: Arc<Tasks>,
     task: Arc<Task>,
@@ -85,7 +88,8 @@ impl Tasks {
     }
 
     fn poll(&self, task: &Arc<Task>, context: &Context<'_>) {
-        /// Ends a poll, also one that panics.
+        /// A guard that ends a poll, even after a panic. It records the panic and runs the deferred
+        /// wakers.
         struct Polling<'a>(&'a Tasks);
         impl Drop for Polling<'_> {
             fn drop(&mut self) {
@@ -121,7 +125,7 @@ impl Tasks {
         *lock(&task.waker) = None;
     }
 
-    /// Drops all tasks, and those that are spawned while they are dropped.
+    /// Drops all tasks, including any that their destructors spawn.
     pub(super) fn drop_all(&self) {
         let first = || lock(&self.all).values().next().cloned();
         while let Some(task) = first() {
@@ -147,7 +151,7 @@ impl Tasks {
 }
 
 impl<T: Send + 'static> Hosted<T> {
-    /// Spawns it. A crash of the host cancels the task.
+    /// Spawns the task on `runtime`. A crash of the host cancels the task.
     pub(super) fn spawn(self, runtime: &Handle) -> JoinHandle<T> {
         let task = Arc::clone(&self.task);
         let handle = runtime.spawn(self);

@@ -1,4 +1,5 @@
-//! The sockets of the network in memory: listening, connecting, and the halves of a connection.
+//! The sockets of the in-memory network that virtual hosts use: listening, connecting, and the read
+//! and write halves of a connection.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
@@ -14,12 +15,12 @@ use tokio::time::sleep;
 
 use super::{Network, Pipe, State, TICK, WINDOW_BYTES};
 
-/// Time between two attempts to connect across a cut.
+/// The time between two attempts to connect across a partition.
 const CONNECT_RETRY: Duration = Duration::from_millis(250);
-/// The first of the ports that the network picks.
+/// The first ephemeral port.
 const FIRST_PICKED_PORT: u16 = 32_768;
 
-/// An open port. Dropping it closes it.
+/// A listening socket. Dropping it closes the port.
 #[derive(Debug)]
 pub(crate) struct MemoryListener {
     network: Network,
@@ -43,7 +44,7 @@ pub(crate) struct ReadHalf {
     buffer: BytesMut,
 }
 
-/// Dropping it ends the stream.
+/// The write half of a connection. Dropping it ends the stream.
 #[derive(Debug)]
 pub(crate) struct WriteHalf {
     network: Network,
@@ -70,7 +71,7 @@ impl State {
 }
 
 impl MemoryListener {
-    /// Listens on `host`. Any host may take any address that is free.
+    /// Listens at `address` on behalf of `host`. Any host may bind any address that is free.
     pub(crate) fn bind(
         network: &Network,
         host: IpAddr,
@@ -109,7 +110,8 @@ impl Drop for MemoryListener {
 }
 
 impl MemorySocket {
-    /// Connects from `host`. That takes a round trip, and waits while either direction is cut.
+    /// Connects from `host` to the address `to`. Connecting takes a round trip, and waits while
+    /// either direction is partitioned.
     pub(crate) async fn connect(network: &Network, host: IpAddr, to: SocketAddr) -> io::Result<MemorySocket> {
         let routes = || {
             let state = network.state();
@@ -146,7 +148,8 @@ impl MemorySocket {
 }
 
 impl ReadHalf {
-    /// The unconsumed bytes, once there are more than `known`, or the stream has ended.
+    /// Returns the unconsumed bytes, once there are more than `known` of them or the stream has
+    /// ended.
     pub(crate) fn poll_more(&mut self, context: &mut Context<'_>, known: usize) -> Poll<io::Result<&[u8]>> {
         let ReadHalf { network, pipe, buffer } = self;
         if buffer.len() <= known {
@@ -202,7 +205,7 @@ impl Drop for ReadHalf {
 }
 
 impl WriteHalf {
-    /// Takes as many bytes as the window has space for.
+    /// Writes as many bytes as the window has space for.
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut state = self.network.state();
         let pipe = state.pipe(self.pipe);
