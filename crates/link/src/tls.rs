@@ -1,14 +1,15 @@
-//! Mutual TLS: the certificates with which processes prove their ids.
+//! Mutual TLS: loads the certificates with which processes authenticate, and starts TLS sessions.
 //!
-//! A directory has `ca.pem`, and for each process a file with its certificate and its key, such as
-//! `a1.pem`. All unrestricted clients share one name. A certificate contains no addresses, so
-//! processes can move. Both sides of a connection must have a certificate. Connections use TLS 1.3,
-//! without session resumption.
+//! A TLS directory contains `ca.pem`, and for each process a file with its certificate and private
+//! key, such as `a1.pem`. The stem of that file name is called the *holder*. All unrestricted
+//! clients share the holder `client`. A certificate contains no addresses, so processes can move.
+//! Both sides of a connection must have a certificate. Connections use TLS 1.3, without session
+//! resumption.
 //!
-//! For etcd's clients, a gateway may have certificates of another CA, such as those of the etcd
-//! that it replaces. A directory may also refer to [`external`] certificates.
+//! For etcd clients, a gateway may use certificates from another CA, such as those of the etcd that
+//! it replaces. A directory may also refer to [`external`] certificates.
 
-/// The methods with which a verifier leaves signatures to the one in its field `authority`.
+/// Implements a verifier's handshake signature methods by delegating to its field `authority`.
 macro_rules! signatures_by_authority {
     () => {
         fn verify_tls12_signature(
@@ -83,8 +84,8 @@ use trust::Trust;
 /// The name of the file with the trusted certificate authorities.
 pub const CA_FILE: &str = "ca.pem";
 
-/// A directory with a file of this name accepts certificates of any authority. It then encrypts but
-/// doesn't authenticate, as etcd's `--peer-auto-tls` does.
+/// If a TLS directory contains a file with this name, certificates from any CA are accepted. TLS
+/// then encrypts but doesn't authenticate, like etcd's `--peer-auto-tls`.
 pub const ANY_AUTHORITY_FILE: &str = "any-authority";
 
 /// The holder of the certificate that gateways present to etcd's clients.
@@ -93,11 +94,11 @@ pub const GATEWAY: &str = "gateway";
 /// Why a process has no usable certificate.
 #[derive(Clone, Debug, thiserror::Error)]
 pub struct CredentialsError {
-    /// The file that is at fault, if one is.
+    /// The file that caused the error, if any.
     path: Option<PathBuf>,
     why: String,
     is_external: bool,
-    /// The system's error, if the file can't be read.
+    /// The operating system's error, if the file can't be read.
     source: Option<Arc<io::Error>>,
 }
 
@@ -109,7 +110,8 @@ impl fmt::Display for CredentialsError {
     }
 }
 
-/// Fails if this program has no cryptography, which is no file's fault.
+/// Fails if this program has no cryptography provider. The error names no file, because no file is
+/// at fault.
 fn check_provider() -> Result<(), CredentialsError> {
     crypto::provider().map(drop).map_err(CredentialsError::without_file)
 }
@@ -123,7 +125,7 @@ impl CredentialsError {
         CredentialsError { path: None, why, is_external: false, source: None }
     }
 
-    /// The same error about a file that Synod hasn't generated.
+    /// Marks the error as being about a file that Synod didn't generate.
     fn external(self) -> CredentialsError {
         CredentialsError { is_external: true, ..self }
     }
@@ -142,31 +144,33 @@ pub(crate) struct Credentials {
     /// Verifies the certificates of peers.
     verifier: Arc<dyn ClientCertVerifier>,
     source: Arc<Source>,
-    /// The first end among the certificates that these rely on.
+    /// The earliest expiry among this process's certificate chains and its trusted CAs.
     expiry: Option<Expiry>,
-    /// The same without the CAs that have only signed the certificates of others.
+    /// Like `expiry`, but without the trusted CAs that aren't in this process's own chains.
     own_expiry: Option<Expiry>,
-    /// Verifies servers by their hosts, if the certificates are external.
+    /// Verifies servers by their host names, if the certificates are external.
     by_host: Option<ServerAt>,
-    /// The server's address, if these belong to an outbound connection.
+    /// The server's address, if these credentials belong to an outbound connection.
     dialed: Option<String>,
     /// The CAs in effect, if they come from an external peer trust file.
     peer_trust: Option<Arc<Trust>>,
-    /// Whether that file has changed, but would lock this member out.
+    /// Whether the peer trust file has changed but isn't applied, because it would lock this member
+    /// out.
     is_trust_deferred: bool,
     external: Option<Arc<ExternalCertificates>>,
 }
 
-/// Where credentials are read from.
+/// The file that credentials are loaded from. It is also their key in the cache of `reload`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Source {
     file: PathBuf,
-    /// The name that other processes verify, if they do.
+    /// The DNS name that other processes expect in the certificate. `None` for a gateway's
+    /// certificate from `gateway_tls`.
     name: Option<String>,
 }
 
 impl Source {
-    /// That of `holder`, if the cluster's connections are encrypted.
+    /// The source of `holder`'s credentials, if the cluster's connections are encrypted.
     fn of(cluster: &Cluster, holder: &str) -> Option<Source> {
         let Protection::Tls(directory) = &cluster.protection else { return None };
         Some(Source {
@@ -175,7 +179,8 @@ impl Source {
         })
     }
 
-    /// That of a gateway, if the connections of etcd's clients are encrypted.
+    /// The source of the credentials that a gateway presents to etcd clients, if their connections
+    /// are encrypted.
     fn of_gateway(cluster: &Cluster) -> Option<Source> {
         match &cluster.gateway_tls {
             Some(directory) => Some(Source { file: directory.join(format!("{GATEWAY}.pem")), name: None }),
@@ -205,19 +210,20 @@ pub fn certified_name(holder: &str, cluster: &str) -> String {
     format!("{holder}.{cluster}.synod.internal")
 }
 
-/// When a process's certificate expires, or an authority that it relies on, in seconds since 1970;
-/// `None` if its cluster has no TLS.
+/// The earliest expiry of a process's certificate and of the CAs that the process relies on, in
+/// seconds since 1970. `None` if its cluster has no TLS.
 ///
 /// # Errors
-/// If it has no usable certificate.
+/// If the process has no usable certificate.
 pub fn certificate_expiry(cluster: &Cluster, node: NodeId) -> Result<Option<u64>, CredentialsError> {
     Ok(credentials(cluster, &holder(node))?
         .and_then(|credentials| credentials.expiry)
         .map(|expiry| expiry.at))
 }
 
-/// Like [`certificate_expiry`], but also counts the certificates of the gateway and of the clients
-/// that run in this process. If that end is near, the log names the certificate.
+/// Like [`certificate_expiry`], but also includes the certificates of the gateway and of the
+/// clients that run in this process. Logs a warning for each of these whose earliest expiry is
+/// near.
 pub fn report_expiry(cluster: &Cluster, node: NodeId) -> Option<u64> {
     let beside = [Source::of(cluster, &holder(ClientId(0).into())), Source::of_gateway(cluster)];
     let in_use =
@@ -229,10 +235,10 @@ pub fn report_expiry(cluster: &Cluster, node: NodeId) -> Option<u64> {
 /// Why a certificate that a process is using needs attention.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CertificateFault {
-    /// New connections fail.
+    /// A certificate in the process's own chain has expired, so new connections fail.
     #[error("{0} has expired")]
     Expired(String),
-    /// The process still uses an earlier version of the files.
+    /// The files can't be loaded. The process still uses an earlier version of them.
     #[error("a restart would fail: {0}")]
     Unloadable(String),
     /// The files load, but the other side of a new connection would refuse them.
@@ -243,11 +249,11 @@ pub enum CertificateFault {
     DeferredTrust,
 }
 
-/// The fault of the certificate that `node` presents to other members.
+/// The problem, if any, with the certificate that `node` presents to other members.
 pub fn peer_certificate_fault(cluster: &Cluster, node: NodeId) -> Option<CertificateFault> {
     let source = Source::of(cluster, &holder(node)).filter(Source::is_loaded)?;
     source.fault().or_else(|| {
-        // The roles of a lone server have no peer that could refuse them.
+        // The roles of a single-server cluster have no peer that could refuse them.
         let address = cluster.address(node).filter(|_| cluster.addresses().len() > 1)?;
         let credentials = source.latest().ok()?;
         if credentials.is_trust_deferred {
@@ -257,7 +263,8 @@ pub fn peer_certificate_fault(cluster: &Cluster, node: NodeId) -> Option<Certifi
     })
 }
 
-/// Why a peer with the same TLS settings as `node` would refuse its external certificates.
+/// Explains why a peer with the same TLS settings as `node` would refuse the external certificates
+/// of `node`. `None` if it would accept them.
 pub fn refusal_by_own_rules(cluster: &Cluster, node: NodeId) -> Option<String> {
     let credentials = Source::of(cluster, &holder(node)).filter(Source::is_loaded)?.latest().ok()?;
     let external = credentials.external.as_ref()?;
@@ -275,13 +282,14 @@ pub fn refusal_by_own_rules(cluster: &Cluster, node: NodeId) -> Option<String> {
     refusal(external.client_identity.as_ref().unwrap_or(&external.identity), None)
 }
 
-/// The fault of a certificate of the gateway that runs in this process.
+/// The problem, if any, with a certificate of the gateway that runs in this process.
 pub fn gateway_certificate_fault(cluster: &Cluster) -> Option<CertificateFault> {
     let client_port = Source::of_gateway(cluster).filter(Source::is_loaded)?;
     let as_client = Source::of(cluster, &holder(ClientId(0).into()));
 
     as_client.into_iter().chain([client_port]).find_map(|source| match source.fault()? {
-        // The cluster's own certificates are verified when they are loaded, unlike all others.
+        // Only the cluster's own certificates are verified when they are loaded, so their expiry
+        // would also make a restart fail.
         expired @ CertificateFault::Expired(_)
             if source.name.is_some() && source.latest().is_ok_and(|it| it.external.is_none()) =>
         {
@@ -296,10 +304,11 @@ pub fn trust_warning(cluster: &Cluster, node: NodeId) -> Option<String> {
     credentials(cluster, &holder(node)).ok()??.trust_warning()
 }
 
-/// Checks the certificates of a gateway: the one for the cluster, and the one for etcd's clients.
+/// Checks both certificates of a gateway: the one with which it connects to the cluster, and the
+/// one that it presents to etcd clients.
 ///
 /// # Errors
-/// If it needs one that is missing or doesn't work.
+/// If a required certificate is missing or unusable.
 pub fn check_gateway_credentials(cluster: &Cluster) -> Result<(), CredentialsError> {
     credentials(cluster, &holder(ClientId(0).into()))?;
     gateway_credentials(cluster).map(drop)
@@ -320,7 +329,9 @@ fn latest(source: &Source) -> Result<Credentials, CredentialsError> {
     source.latest()
 }
 
-/// Loads the credentials in `file`. Without an `authority`, clients need no certificate.
+/// Loads the certificate and key in `file`. `authority` is the CA file; without it, clients need no
+/// certificate. If `name` is given, the certificate must be for that DNS name or for a user under
+/// it, and must pass verification.
 fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Credentials, CredentialsError> {
     let refuse = CredentialsError::new;
     let own = |error: rustls::Error| refuse(file, describe(&error));
@@ -347,7 +358,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         None => WebPkiClientVerifier::no_client_auth(),
     };
 
-    // Report here what peers would refuse, since the error is clearer on this side.
+    // Refuse a certificate here that peers would refuse, because the error is clearer on this side.
     let is_holders = |name: &str| has_name(&chain[0], name) || user_under(&chain[0], name).is_some();
     if let Some(name) = name.filter(|name| !is_holders(name)) {
         return Err(refuse(file, format!("it isn't the certificate of {name}")));
@@ -362,7 +373,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     let expiry = own_expiry.clone().into_iter().chain(of_authorities).min();
     let identity = stand_in::certified_key(chain, key, &provider).map_err(own)?;
 
-    // Some of etcd's clients know only TLS 1.2, or only NIST's curves.
+    // Some etcd clients support only TLS 1.2, or only the NIST curves.
     let is_gateway = file.file_stem() == Some(GATEWAY.as_ref());
     let server_provider = if is_gateway { all_algorithms } else { Arc::clone(&provider) };
     let mut server = ServerConfig::builder_with_provider(server_provider)
@@ -404,7 +415,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     })
 }
 
-/// The certificates in a file: at least one.
+/// Reads the PEM certificates in a file. Fails if there are none.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let refuse = |why: String| CredentialsError::new(path, why);
     let text = fs::read(path).map_err(|error| CredentialsError::unreadable(path, error))?;
@@ -413,11 +424,11 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Credentials
     if all.is_empty() { Err(refuse("it has no certificate".into())) } else { Ok(all) }
 }
 
-/// The user named in the certificate of clients with this cluster file. `None` if they are
-/// unrestricted.
+/// The user named in the certificate that clients with this cluster file present. `None` if those
+/// clients are unrestricted.
 ///
 /// # Errors
-/// If they have no certificate.
+/// If the client certificate can't be read.
 pub fn own_user(cluster: &Cluster) -> Result<Option<String>, CredentialsError> {
     let Protection::Tls(directory) = &cluster.protection else { return Ok(None) };
     if ExternalCertificates::read(directory)?.is_some() {
@@ -445,7 +456,7 @@ pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError>
     found.ok_or_else(|| CredentialsError::new(&path, "it isn't a client's certificate".into()))
 }
 
-/// The user that a certificate names. The cluster's own client certificate names none: it is
+/// The user that a certificate names. `None` for the cluster's own client certificate, which is
 /// unrestricted.
 pub(crate) fn user(certificate: &CertificateDer<'_>, cluster: &str) -> Option<String> {
     user_under(certificate, &certified_name(&holder(ClientId(0).into()), cluster))
@@ -467,13 +478,13 @@ fn user_under(certificate: &CertificateDer<'_>, name: &str) -> Option<String> {
     dns_names(certificate).into_iter().find_map(user)
 }
 
-/// Whether a certificate has this name.
+/// Whether a certificate is valid for this DNS name or IP address.
 pub(crate) fn has_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
     Fields::of(certificate).is_some_and(|fields| fields.names.cover(name))
 }
 
 impl Credentials {
-    /// Whether certificates name hosts, and not processes.
+    /// Whether the certificates are external, and so name hosts instead of processes.
     pub(crate) fn is_external(&self) -> bool {
         self.external.is_some()
     }
@@ -488,8 +499,9 @@ impl Credentials {
         })
     }
 
-    /// Verifies the other side's chain as a handshake would. `dialed` is its address if it is the
-    /// server, whose external certificate needn't be valid for a client.
+    /// Verifies the peer's chain as a handshake would. If the peer is the server, `dialed` is its
+    /// address. An external certificate is then verified for server use, because it needn't be
+    /// valid for client use.
     fn verify_peer(
         &self,
         chain: &[CertificateDer<'_>],
@@ -503,13 +515,14 @@ impl Credentials {
         }
     }
 
-    /// Whether callers must show a certificate.
+    /// Whether inbound connections must present a certificate.
     pub(crate) fn verifies_callers(&self) -> bool {
         self.verifier.client_auth_mandatory()
     }
 
-    /// Whether a verified external certificate may call as `from`. If so, returns the members to
-    /// whose hosts it owes that.
+    /// Checks whether a peer with this verified external certificate may connect as `from`. Returns
+    /// `None` if it may not. Otherwise returns the members whose hosts in the certificate entitle
+    /// the peer, or an empty list if the certificate needn't name a host.
     pub(crate) fn peers_rights(
         &self,
         certificate: &CertificateDer<'_>,

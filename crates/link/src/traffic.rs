@@ -1,4 +1,5 @@
-//! Counts the bytes on all links of this process, for a program that doesn't hold the links itself.
+//! Counts the bytes on all connections of this process, so that a program can report its traffic
+//! without access to the connections themselves.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

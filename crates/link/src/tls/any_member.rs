@@ -1,6 +1,7 @@
-//! Verifies a server of which a client knows only the address, and so not which member it is.
+//! Verifies the certificate of a server when the client knows only its address, and not which
+//! member runs there.
 //!
-//! The certificate must come from the cluster's authority, and name an acceptor, a proposer or a
+//! The certificate must be issued by the cluster's CA, and name an acceptor, a proposer or a
 //! learner of that cluster. A user's or a gateway's certificate is refused.
 
 use std::sync::Arc;
@@ -14,9 +15,10 @@ use super::dns_names;
 
 #[derive(Debug)]
 pub(super) struct AnyMember {
-    /// Verifies chains and signatures. Members dial each other, so they have client certificates.
+    /// Verifies chains and signatures. A verifier for clients works here, because members dial each
+    /// other, so their certificates are valid for client use too.
     authority: Arc<dyn ClientCertVerifier>,
-    /// What follows the node id in a member's name, in lower case.
+    /// The part of a member's DNS name after the node ID, in lower case.
     suffix: String,
 }
 

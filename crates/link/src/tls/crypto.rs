@@ -1,16 +1,17 @@
-//! The library that does TLS's cryptography, as this crate's features choose it.
+//! Selects the cryptography provider for TLS, according to this crate's Cargo features.
 //!
-//! rustls has no default provider in a program that enables two, and that program's own TLS code
-//! panics. So a program must be able to choose ours. We never install a default.
+//! If a program enables two providers, rustls has no default provider, and the program's own TLS
+//! code panics. So a program must be able to choose which provider this crate uses. This crate
+//! never installs a default.
 
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, NamedGroup};
 
-/// In the order of preference. `ring` lacks the first.
+/// The key exchanges, in order of preference. `ring` lacks the first.
 const KEY_EXCHANGES: [NamedGroup; 2] = [NamedGroup::X25519MLKEM768, NamedGroup::X25519];
-/// In the order of preference.
+/// The cipher suites, in order of preference.
 const CIPHER_SUITES: [CipherSuite; 3] = [
     CipherSuite::TLS13_AES_128_GCM_SHA256,
     CipherSuite::TLS13_AES_256_GCM_SHA384,
@@ -33,7 +34,8 @@ pub(super) fn provider() -> Result<Arc<CryptoProvider>, String> {
     })
 }
 
-/// The key exchanges and cipher suites between Synod's processes. `all` has slower ones too.
+/// Restricts the provider `all` to the fast key exchanges and cipher suites that Synod's processes
+/// use with each other.
 pub(super) fn fastest_of(all: &CryptoProvider) -> Arc<CryptoProvider> {
     let group = |name| all.kx_groups.iter().copied().find(|group| group.name() == name);
     let suite = |name| all.cipher_suites.iter().copied().find(|suite| suite.suite() == name);

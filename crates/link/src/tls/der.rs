@@ -1,8 +1,9 @@
-//! Splits a certificate into its parts (RFC 5280, 4.1), without judging them.
+//! Splits a DER certificate into its parts (RFC 5280, 4.1), without validating their content.
 //!
-//! The types of x509-cert refuse much that Go takes, such as a long serial number, a path length
-//! above 255, or an object identifier with a large arc. So only its reader of tags and lengths is
-//! used. Each function returns `None` for malformed input.
+//! The types of the x509-cert crate reject many certificates that Go, and therefore etcd, accepts.
+//! Examples are a long serial number, a path length above 255, and an object identifier with a
+//! large arc. So this module uses only that crate's reader of tags and lengths. Each function
+//! returns `None` for malformed input.
 
 use std::collections::BTreeMap;
 
@@ -30,13 +31,13 @@ pub(super) fn content<'a>(item: &AnyRef<'a>, tag: Tag) -> Option<&'a [u8]> {
     (item.tag() == tag).then(|| item.value())
 }
 
-/// The items of what must be a sequence.
+/// The items of `item`, which must be a sequence.
 pub(super) fn sequence<'a>(item: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
     content(item, Tag::Sequence)?;
     items(item)
 }
 
-/// An integer with this tag that fits Go's `int`.
+/// Decodes an integer that must have this tag and fit Go's 64-bit `int`.
 pub(super) fn integer(item: &AnyRef<'_>, tag: Tag) -> Option<i64> {
     AnyRef::new(Tag::Integer, content(item, tag)?).ok()?.decode_as().ok()
 }
@@ -53,11 +54,11 @@ pub(super) struct Extension<'a> {
 
 #[derive(Debug)]
 pub(super) struct Parts<'a> {
-    /// What the issuer has signed.
+    /// The part that the issuer has signed (`tbsCertificate`).
     pub(super) signed: AnyRef<'a>,
     /// The signature's algorithm, and its bits.
     pub(super) signature: [AnyRef<'a>; 2],
-    /// From 1 to 3. Only the last has extensions.
+    /// The X.509 version, from 1 to 3. Only version 3 has extensions.
     pub(super) version: u8,
     pub(super) serial: &'a [u8],
     pub(super) algorithm: AnyRef<'a>,
@@ -65,7 +66,7 @@ pub(super) struct Parts<'a> {
     pub(super) validity: AnyRef<'a>,
     pub(super) subject: AnyRef<'a>,
     pub(super) key: AnyRef<'a>,
-    /// By their object identifiers.
+    /// The extensions, by their object identifiers.
     pub(super) extensions: BTreeMap<&'a [u8], Extension<'a>>,
 }
 
@@ -86,7 +87,7 @@ impl<'a> Parts<'a> {
             return None;
         };
 
-        // The unique IDs of the issuer and of the subject mean nothing.
+        // Skip the optional unique IDs of the issuer and the subject, which are unused.
         let optional = [implicit(1), implicit(2)].into_iter().fold(optional, |rest, id| match rest {
             [first, others @ ..] if first.tag() == id => others,
             _ => rest,
@@ -110,7 +111,8 @@ impl<'a> Parts<'a> {
         })
     }
 
-    /// The value of an extension: `Some(None)` if it is absent.
+    /// The value of an extension. `Some(None)` if the extension is absent, and `None` if it is
+    /// malformed.
     pub(super) fn extension(&self, id: ObjectIdentifier) -> Option<Option<AnyRef<'a>>> {
         self.extensions.get(id.as_bytes()).map(|found| AnyRef::from_der(found.value)).transpose().ok()
     }
@@ -119,7 +121,7 @@ impl<'a> Parts<'a> {
         self.extensions.get(id.as_bytes()).is_some_and(|found| found.is_critical)
     }
 
-    /// The items of an extension that is a sequence. An absent one has none.
+    /// The items of an extension whose value is a sequence. Empty if the extension is absent.
     pub(super) fn list(&self, id: ObjectIdentifier) -> Option<Vec<AnyRef<'a>>> {
         self.extension(id)?.as_ref().map_or(Some(Vec::new()), sequence)
     }

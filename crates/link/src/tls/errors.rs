@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use rustls::{AlertDescription, CertificateError, OtherError};
 
-/// The two sides differ in their `tls`, or this side's certificate is refused. Waiting won't help.
+/// A configuration error that a retry can't fix: the two sides differ in their `tls` setting, or a
+/// certificate is refused.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Mismatch(pub(crate) String);
@@ -21,7 +22,8 @@ pub(super) fn refusal(why: String) -> rustls::Error {
     CertificateError::Other(OtherError(Arc::new(Mismatch(why)))).into()
 }
 
-/// Converts a TLS error. One that is due to the configuration wraps a [`Mismatch`].
+/// Converts a TLS error to an I/O error. If the configuration is the cause, the result wraps a
+/// [`Mismatch`].
 pub(crate) fn to_io_error(error: &rustls::Error) -> io::Error {
     use AlertDescription::{CertificateExpired, DecryptError, UnknownCA};
     match error {

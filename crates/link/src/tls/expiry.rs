@@ -1,8 +1,10 @@
-//! Which of the certificates that a process relies on ends first.
+//! Finds the certificate that expires first among those that a process relies on, and warns about
+//! it.
 //!
-//! It relies on its own, on their signers, and on each authority in its trust file, since any of
-//! those may have signed a caller's. Trust files collect leftovers, so an authority doesn't count
-//! if it was renewed, or if it ended before the process began, whose own chains do without it.
+//! A process relies on its own certificates, on their issuers, and on each CA in its trust file,
+//! because any of those CAs may have signed a peer's certificate. Trust files accumulate leftovers.
+//! So a CA is ignored if it was renewed, or if it expired before the process started and isn't in
+//! the process's own chains.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,17 +24,18 @@ const DAY_S: u64 = 24 * 60 * 60;
 /// Warnings begin this many days before a certificate expires.
 pub const EXPIRY_WARNING_DAYS: u64 = 30;
 
-/// The end of one certificate. The earliest is the least.
+/// The expiry of one certificate. Values are ordered by time, earliest first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Expiry {
-    /// In seconds since 1970.
+    /// The certificate's `notAfter` time, in seconds since 1970.
     pub(super) at: u64,
     common_name: String,
-    /// The file that has it, or a certificate that it has signed.
+    /// The file that contains the certificate, or contains a certificate that depends on it.
     file: PathBuf,
 }
 
-/// Whether the key of `signer` has signed these parts. `None` if the provider can't tell.
+/// Whether the certificate `parts` was signed with the key of `signer`. `None` if that can't be
+/// checked, for example because the provider lacks the algorithm.
 fn has_signers_key(signer: &StandIn<'_>, parts: &Parts<'_>) -> Option<bool> {
     let key = EndEntityCert::try_from(&signer.der).ok()?;
     let signed = parts.signed.to_der().ok()?;
@@ -53,7 +56,8 @@ impl Expiry {
         }
     }
 
-    /// The first end among the certificate in `file` and its signers, as far as they are known.
+    /// The earliest expiry among the first certificate of `chain` and its issuers, as far as they
+    /// are found in `chain` and `trusted`.
     pub(super) fn of_chain(
         file: &Path,
         chain: &[CertificateDer<'_>],
@@ -64,7 +68,8 @@ impl Expiry {
         let mut unused = Vec::from_iter(others.filter_map(|one| StandIn::new(one, 0)));
         unused.sort_by_key(|one| one.original.not_after);
 
-        // Of several signers with one name and key, verifiers will use the one that lasts.
+        // Follow the issuers up to a self-signed certificate. Of several issuers with the same name
+        // and key, choose the one that expires last, because verifiers will use it.
         let path = std::iter::successors(StandIn::new(own, 0), |below| {
             let parts = &below.original.parts;
             let has_signed = |one: &StandIn<'_>| {
@@ -79,7 +84,8 @@ impl Expiry {
         path.map(|one| Expiry::new(file, &one.original)).min()
     }
 
-    /// The first end among the authorities in `file` since the process began, or else the last.
+    /// The earliest expiry among the CAs in `file`, ignoring CAs that were renewed or had expired
+    /// when the process started. If all had expired, returns the latest expiry.
     pub(super) fn of_authorities(file: &Path, trusted: &[CertificateDer<'_>]) -> Option<Expiry> {
         static BEGAN: LazyLock<UnixTime> = LazyLock::new(UnixTime::now);
         let all = Vec::from_iter(trusted.iter().filter_map(|one| Fields::of(one)));
@@ -93,12 +99,13 @@ impl Expiry {
         ends.clone().filter(|end| end.at >= began).min().or_else(|| ends.max())
     }
 
-    /// Names the certificate, for a message.
+    /// Describes the certificate for use in a message.
     pub(super) fn certificate(&self) -> String {
         format!("the certificate {:?} in the chain of {}", self.common_name, self.file.display())
     }
 
-    /// Names the certificate in the log if its end is near, at most once a day.
+    /// Logs a warning if the certificate expires soon or has expired. The warning is repeated only
+    /// when the number of remaining days changes.
     pub(super) fn warn_if_near(&self) {
         static LOGGED: Mutex<BTreeSet<(Expiry, Option<u64>)>> = Mutex::new(BTreeSet::new());
         let days = self.at.checked_sub(UnixTime::now().as_secs()).map(|left| left / DAY_S);

@@ -1,7 +1,9 @@
-//! External certificates: those that an operator has made for etcd, and names with etcd's flags.
+//! External certificates: certificates that an operator created for etcd, and passes with etcd's
+//! flags.
 //!
-//! A directory with `external.toml` has no certificates of its own, and refers to these. They name
-//! hosts and not processes, so one serves all roles of a host, and the `synod` command there.
+//! A TLS directory that contains `external.toml` has no certificates of its own, and refers to
+//! external ones instead. They name hosts instead of processes, so one certificate serves all roles
+//! of a host, and also the `synod` command on that host.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -33,30 +35,32 @@ use super::{Credentials, CredentialsError, HTTP, Source, certificates, crypto, d
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ExternalCertificates {
-    /// The files of the certificate and of its key.
+    /// The certificate file and the private key file.
     pub identity: [PathBuf; 2],
-    /// The same for outbound connections, if they differ.
+    /// The certificate and key files for outbound connections, if they differ from `identity`.
     pub client_identity: Option<[PathBuf; 2]>,
-    /// The trusted authorities. Without them, callers need no certificate.
+    /// The file of trusted CAs. Without it, inbound connections need no certificate.
     pub authority: Option<PathBuf>,
-    /// The files and directories of the system's authorities. Without `authority`, they vouch for
-    /// the hosts that are dialed, and never for a caller. Release 0.1.3 refuses this key.
+    /// The files and directories of the system's CAs. If `authority` is unset, these CAs verify the
+    /// hosts that this process dials, but never an inbound connection. Release 0.1.3 rejects this
+    /// key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub system_authorities: Vec<PathBuf>,
-    /// A revocation list.
+    /// The file of a certificate revocation list (CRL).
     pub revoked: Option<PathBuf>,
-    /// Unless this is empty, the other side must have one of these common names.
+    /// If this isn't empty, the peer's certificate must have one of these common names.
     pub allowed_common_names: Vec<String>,
-    /// Unless this is empty, the other side must name one of these hosts.
+    /// If this isn't empty, the peer's certificate must name one of these hosts.
     pub allowed_hosts: Vec<String>,
-    /// Unless this is empty, the only cipher suites of TLS 1.2. As in Go, those of TLS 1.3 are
-    /// fixed.
+    /// If this isn't empty, TLS 1.2 may use only these cipher suites. As in Go, the suites of TLS
+    /// 1.3 aren't configurable.
     pub cipher_suites: Vec<String>,
     /// Whether TLS 1.2 is refused.
     pub refuses_tls12: bool,
     /// Whether TLS 1.3 is refused.
     pub refuses_tls13: bool,
-    /// Whether a caller is a peer whatever hosts it names. Release 0.1.2 refuses this key.
+    /// Whether an inbound connection counts as a peer regardless of the hosts in its certificate
+    /// (`--peer-skip-client-san-verification`). Release 0.1.2 rejects this key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub skips_callers_hosts: bool,
 }
@@ -65,7 +69,7 @@ impl ExternalCertificates {
     /// The name of the file.
     pub const FILE: &str = "external.toml";
 
-    /// The text of the file, unless a path isn't UTF-8.
+    /// Serializes the settings as TOML. `None` if a path isn't UTF-8.
     pub fn text(&self) -> Option<String> {
         toml::to_string(self).ok()
     }
@@ -77,7 +81,7 @@ impl ExternalCertificates {
         is_obsolete || (0..=u16::MAX).any(|number| is_called(number.into(), name))
     }
 
-    /// Reads the file in `directory`, if it has one.
+    /// Reads `external.toml` in `directory`, if it exists.
     pub(super) fn read(directory: &Path) -> Result<Option<ExternalCertificates>, CredentialsError> {
         let path = directory.join(ExternalCertificates::FILE);
         match fs::read_to_string(&path) {
@@ -89,16 +93,18 @@ impl ExternalCertificates {
         }
     }
 
-    /// Whether a verified caller is a peer only if it names a member's host. An allowed common name
-    /// tells peers from clients just as well, and etcd takes a certificate that names no host.
+    /// Whether the verified certificate of an inbound connection must name a member's host to count
+    /// as a peer's. A certificate without any host is exempt if common names are restricted: that
+    /// restriction also distinguishes peers from clients, and etcd accepts such a certificate.
     pub(super) fn must_name_host(&self, caller: &CertificateDer<'_>) -> bool {
         !self.skips_callers_hosts
             && (self.allowed_common_names.is_empty()
                 || Fields::of(caller).is_none_or(|it| it.names.has_hosts()))
     }
 
-    /// Why peers can't take the certificates of the member at `address`, if that shows here. They
-    /// may trust other authorities, and have other clocks.
+    /// Explains why peers would reject the certificates of the member at `address`. Only defects
+    /// that don't depend on a peer's CAs or clock are reported, because those may differ from this
+    /// member's.
     pub fn defect_for_peers(&self, address: &str) -> Option<String> {
         let trust = Trust::read(self.authority.as_ref()?, &*crypto::provider().ok()?).ok()?;
         let host = host_of(address);
@@ -106,7 +112,8 @@ impl ExternalCertificates {
             let chain = certificates(file).ok()?;
             let why = match trust.verify(&chain[0], &chain[1..], side, UnixTime::now()) {
                 Err(error @ rustls::Error::InvalidCertificate(CertificateError::Other(_))) => describe(&error),
-                // The others say so, if the certificate with which it answers lacks its host.
+                // Check the host only in a separate client certificate. Peers report it themselves
+                // if the server certificate lacks the host.
                 _ if *file != self.identity[0] && self.must_name_host(&chain[0]) && !has_name(&chain[0], host) => format!(
                     "the certificate doesn't name the host {host}, so it could be a client's: add that name, or give all members \
                      --peer-cert-allowed-cn if it names no host, or --peer-skip-client-san-verification"
@@ -120,9 +127,9 @@ impl ExternalCertificates {
     /// Loads the files as a gateway would, without using them.
     ///
     /// # Errors
-    /// If one is unusable, or the certificate isn't valid at this time.
+    /// If a file is unusable, or the certificate isn't currently valid.
     pub fn check_as_gateway(&self) -> Result<(), CredentialsError> {
-        // An identity that is generated at the start leaves only the other files to check.
+        // If the certificate is generated at startup, only the other files can be checked.
         let checked = if self.identity[0].as_os_str().is_empty() {
             self.check_without_identity()
         } else {
@@ -131,7 +138,8 @@ impl ExternalCertificates {
         checked.map_err(CredentialsError::external)
     }
 
-    /// Loads the files as the member at `address` would. Returns why its peers would refuse it.
+    /// Loads the files as the member at `address` would. Returns the reason why peers would refuse
+    /// the member, if there is one.
     ///
     /// # Errors
     /// If a file is unusable.
@@ -147,7 +155,7 @@ impl ExternalCertificates {
             return Ok(Some(format!("{file}: it doesn't name the host {}", host_of(address))));
         }
 
-        // This is no proof of a defect, since the peers may have other trust files and flags.
+        // Only warn, because the peers may have different trust files and flags.
         if let Err(error) = credentials.verify_peer(&chain, Some(address), UnixTime::now()) {
             warn!("a peer with this member's settings would refuse {file}: {}", describe(&error));
         }
@@ -176,13 +184,14 @@ impl ExternalCertificates {
         Ok(())
     }
 
-    /// The file of the certificate that it presents on each side of a connection.
+    /// The certificate files that this process presents as a server and as a client.
     fn own_certificates(&self) -> [(&Path, Side); 2] {
         let as_caller = self.client_identity.as_ref().unwrap_or(&self.identity);
         [(&self.identity[0], Side::Server), (&as_caller[0], Side::Client)]
     }
 
-    /// Whether `new` refuses one of its own certificates that `old` accepts.
+    /// Whether the CAs in `new` refuse one of this member's own certificates that the CAs in `old`
+    /// accept.
     fn is_locked_out(&self, old: &Trust, new: &Trust) -> bool {
         self.own_certificates().into_iter().any(|(file, side)| {
             let Ok(chain) = certificates(file) else { return false };
@@ -191,14 +200,15 @@ impl ExternalCertificates {
         })
     }
 
-    /// The files that it refers to.
+    /// All files that these settings refer to.
     pub(super) fn files(&self) -> impl Iterator<Item = &Path> {
         let identities = self.identity.iter().chain(self.client_identity.iter().flatten());
         let system = self.system_authorities.iter().filter(|place| place.exists());
         identities.chain(&self.authority).chain(&self.revoked).chain(system).map(PathBuf::as_path)
     }
 
-    /// The `previous` CAs stay in effect if the trust file would lock this member out.
+    /// Loads the files into credentials. The `previous` CAs stay in effect if the trust file would
+    /// lock this member out.
     pub(super) fn load(
         &self,
         source: Source,
@@ -207,7 +217,7 @@ impl ExternalCertificates {
         let refuse = |why: String| CredentialsError::new(&self.identity[0], why);
         let (provider, versions) = self.algorithms().map_err(refuse)?;
 
-        // Only a gateway's certificate has no name that members verify.
+        // Only the source of a gateway's certificate for etcd clients has no name.
         let is_gateway = source.name.is_none();
         let trust = match &self.authority {
             Some(authority) => Some(Trust::read(authority, &provider)?),
@@ -223,14 +233,16 @@ impl ExternalCertificates {
 
         let trusted = trust.as_deref().map_or(&[][..], Trust::certificates);
         let own_expiry = self.own_expiry(trusted)?;
-        // Of the system's authorities, only those count that have signed its own certificates.
+        // The system's CAs count only if they are in this process's own chains, which `own_expiry`
+        // covers.
         let of_authorities = self.authority.as_ref().and_then(|file| Expiry::of_authorities(file, trusted));
         let expiry = own_expiry.clone().into_iter().chain(of_authorities).min();
 
         let (clients, by_host) = trust.clone().map(|trust| self.verifiers(trust)).transpose()?.unzip();
         let verifier = match clients {
             Some(clients) if self.authority.is_some() => clients,
-            // Anybody can get a certificate from one of the system's authorities.
+            // Anybody can get a certificate from one of the system's CAs, so they can't
+            // authenticate inbound connections.
             Some(_) | None => WebPkiClientVerifier::no_client_auth(),
         };
 
@@ -243,7 +255,8 @@ impl ExternalCertificates {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.alpn_protocols = if is_gateway { vec![b"h2".into(), HTTP.into()] } else { vec![HTTP.into()] };
 
-        // It trusts nobody, until a session sets the verifier for its host.
+        // This configuration trusts no server. `client_session` sets the verifier for the dialed
+        // host.
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
             .map_err(|error| refuse(describe(&error)))?
@@ -297,7 +310,7 @@ impl ExternalCertificates {
         Ok((provider.into(), versions))
     }
 
-    /// The verifiers of clients and of servers.
+    /// Builds the verifier for client certificates and the verifier for server certificates.
     fn verifiers(
         &self,
         trust: Arc<Trust>,
@@ -309,7 +322,8 @@ impl ExternalCertificates {
             hosts: self.allowed_hosts.clone(),
         };
 
-        // Where servers have other certificates than clients, the allowed names are the clients'.
+        // If members have separate client and server certificates, the allowed names apply only to
+        // the client certificates.
         let on_servers = match self.client_identity {
             Some(_) => Restrictions { revoked_serials: serials, ..Restrictions::default() },
             None => on_clients.clone(),
@@ -320,8 +334,8 @@ impl ExternalCertificates {
     }
 }
 
-/// The configuration for dialing an etcd as `etcdctl` does, with the files of a certificate and of
-/// its key if it needs one.
+/// The TLS configuration for connecting to an etcd as `etcdctl` does. `authority` is the CA file.
+/// `own` holds the client's certificate file and key file, if the client needs them.
 ///
 /// # Errors
 /// If a file can't be used.
@@ -344,7 +358,8 @@ pub fn etcd_client_config(
     })
 }
 
-/// Whether Go has this name for the suite. It also takes those of ChaCha20 without their hash.
+/// Whether `name` is Go's name for `suite`. Go also accepts the names of the ChaCha20 suites
+/// without the suffix `_SHA256`.
 fn is_called(suite: CipherSuite, name: &str) -> bool {
     suite.as_str().map(|own| own.replace("TLS13_", "TLS_")).is_some_and(|own| {
         own == name || name.ends_with("POLY1305") && own.strip_suffix("_SHA256") == Some(name)

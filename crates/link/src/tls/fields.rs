@@ -1,4 +1,5 @@
-//! The fields of a certificate that Go's `crypto/x509` judges, and webpki doesn't (RFC 5280, 4.1).
+//! Parses and checks the certificate fields that Go's `crypto/x509` checks and webpki doesn't (RFC
+//! 5280, 4.1). This lets Synod accept and reject certificates much as etcd does.
 
 use x509_cert::der::asn1::BitStringRef;
 use x509_cert::der::oid::ObjectIdentifier;
@@ -9,7 +10,7 @@ use super::der::{Parts, content, integer, items};
 use super::names::{Constraints, Names};
 use super::policies::{self, Policies};
 
-/// The number of bits that a key usage has, and the index of `keyCertSign` among them.
+/// The number of bits in the key usage extension, and the index of the `keyCertSign` bit.
 const KEY_USAGES: usize = 9;
 const KEY_CERT_SIGN: usize = 5;
 
@@ -22,7 +23,7 @@ const UNDERSTOOD: [ObjectIdentifier; 5] = [
     rfc5280::ID_CE_CRL_DISTRIBUTION_POINTS,
 ];
 
-/// The side of a connection on which a certificate is shown.
+/// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Client,
@@ -32,24 +33,25 @@ pub(super) enum Side {
 #[derive(Debug)]
 pub(super) struct Fields<'a> {
     pub(super) parts: Parts<'a>,
-    /// In seconds since 1970. An earlier time counts as 0.
+    /// The start of the validity period, in seconds since 1970. An earlier time counts as 0.
     pub(super) not_before: u64,
     pub(super) not_after: u64,
-    /// The last one in the subject, as in Go. Absent if that is empty.
+    /// The last common name in the subject, as in Go. `None` if that name is missing or empty.
     pub(super) common_name: Option<String>,
     pub(super) names: Names<'a>,
     pub(super) policies: Policies<'a>,
-    /// Whether it has `CA:TRUE`.
+    /// Whether the basic constraints say `CA:TRUE`.
     pub(super) is_authority: bool,
-    /// The path length: how many intermediates may be below it.
+    /// The path length constraint: how many intermediates may be below this certificate.
     max_below: Option<u64>,
-    /// If no bit is set, the key may do everything.
+    /// The key usage bits. If no bit is set, every usage is allowed.
     key_usage: Vec<bool>,
-    /// The object identifiers in the extended key usage. If there is none, all are allowed.
+    /// The object identifiers in the extended key usage. If there are none, every purpose is
+    /// allowed.
     pub(super) purposes: Vec<&'a [u8]>,
 }
 
-/// The number that each pair of digits stands for.
+/// Parses each pair of ASCII digits as a number. For example, `2601` becomes 26 and 1.
 fn pairs(digits: &[u8]) -> Option<Vec<u8>> {
     let number = |pair: &[u8]| match *pair {
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
@@ -58,7 +60,8 @@ fn pairs(digits: &[u8]) -> Option<Vec<u8>> {
     digits.chunks(2).map(number).collect()
 }
 
-/// Unlike our libraries, Go reads years before 1970, zone offsets, and times without seconds.
+/// Parses an ASN.1 time into seconds since 1970. Like Go, and unlike the Rust libraries, this
+/// accepts years before 1970, zone offsets, and times without seconds.
 fn seconds(time: &AnyRef<'_>) -> Option<u64> {
     let (local, zone) = time.value().split_at(time.value().iter().position(|byte| !byte.is_ascii_digit())?);
     let to_utc = match (zone[0], pairs(&zone[1..])?.as_slice()) {
@@ -80,15 +83,17 @@ fn seconds(time: &AnyRef<'_>) -> Option<u64> {
         _ => return None,
     }
     let [century, year, month, day, hour, minute, second] = numbers[..] else { return None };
+
     let in_year = |year: u16| DateTime::new(year, month, day, hour, minute, second).ok();
     match u16::from(century) * 100 + u16::from(year) {
-        // A leap year has every day.
+        // Validate the date in a leap year, which has every possible day.
         0..1970 => in_year(1972).and(Some(0)),
         year => Some(in_year(year)?.unix_duration().as_secs().saturating_add_signed(to_utc)),
     }
 }
 
-/// Whether a number in this object identifier exceeds Go's 31 bits. Each byte has seven.
+/// Whether an arc (a number) of this object identifier exceeds Go's limit of 31 bits. Each byte
+/// encodes seven bits.
 fn has_large_arc(id: &[u8]) -> bool {
     id.split_inclusive(|byte| *byte < 0x80).any(|arc| (arc.len(), arc[0]) > (5, 0x87))
 }
@@ -113,7 +118,8 @@ fn common_name(subject: &AnyRef<'_>) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Why this extension may not be critical. It is a predicate.
+/// Explains why this extension must not be critical. The text completes a sentence that begins with
+/// "the certificate".
 fn defect_of_critical(id: &[u8], value: &[u8]) -> Option<String> {
     if id == rfc5280::ID_CE_NAME_CONSTRAINTS.as_bytes() {
         let defect = "has critical name constraints that are empty, or not only for DNS, IP, email and URI: make them non-critical";
@@ -127,7 +133,7 @@ fn defect_of_critical(id: &[u8], value: &[u8]) -> Option<String> {
 }
 
 impl<'a> Fields<'a> {
-    /// `None` if the certificate is malformed.
+    /// Parses a DER certificate. `None` if it is malformed.
     pub(super) fn of(certificate: &'a [u8]) -> Option<Fields<'a>> {
         let parts = Parts::of(certificate)?;
         let [not_before, not_after] = items(&parts.validity)?[..] else { return None };
@@ -163,7 +169,8 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Why no chain for this side may have this certificate, at whatever time. It is a predicate.
+    /// Explains why this certificate can never be in a chain for `side`, regardless of the time.
+    /// The text completes a sentence that begins with "the certificate".
     pub(super) fn defect(&self, side: Side) -> Option<String> {
         let (purpose, name) = match side {
             Side::Client => (rfc5280::ID_KP_CLIENT_AUTH, "clientAuth"),
@@ -187,7 +194,8 @@ impl<'a> Fields<'a> {
         critical.find_map(|(id, extension)| defect_of_critical(id, extension.value))
     }
 
-    /// Why it may not sign, with this many intermediates below it. It is a predicate.
+    /// Explains why this certificate may not sign others when `below` intermediates are below it.
+    /// The text completes a sentence whose subject is the certificate.
     pub(super) fn defect_as_signer(&self, below: usize) -> Option<&'static str> {
         if self.parts.version == 3 && !self.is_authority {
             Some("lacks CA:TRUE in its basic constraints")

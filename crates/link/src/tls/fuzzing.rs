@@ -1,4 +1,4 @@
-//! The way in for the fuzz target, to all our code that reads DER.
+//! The entry point through which the fuzz target reaches all of this crate's DER parsing.
 
 use std::path::Path;
 
@@ -10,12 +10,12 @@ use super::fields::{Fields, Side};
 use super::restrictions::serials_in;
 use super::trust::Trust;
 
-/// Reads each item of `chain` in every way. Returns whether `authority` vouches for it as a
-/// client's.
+/// Passes each item of `chain` to every parser. Returns whether `chain` is a valid client chain
+/// under the CA `authority`.
 pub fn walk_der(chain: &[CertificateDer<'_>], authority: &CertificateDer<'_>) -> bool {
     for one in chain {
         serials_in(one);
-        // A verifier gets this far only behind a valid signature.
+        // Call these directly, because a verifier reaches them only after a valid signature.
         if let Some(fields) = Fields::of(one) {
             fields.names.cover("etcd-1.etcd");
             fields.policies.satisfy([&fields.policies; 2].into_iter());

@@ -1,5 +1,7 @@
-//! Whom the certificate of a gateway's client names. Synod's names count only under Synod's own
-//! authority: another one may sign any DNS name, without meaning a user.
+//! Determines the identity of a gateway's client from its certificate.
+//!
+//! Synod's DNS names, such as those of users, count only in certificates from Synod's own CA.
+//! Another CA may sign any DNS name without intending it to identify a user.
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use synod_protocol::rights::Actor;
@@ -8,20 +10,19 @@ use synod_protocol::{ClientId, Cluster};
 use super::der::Parts;
 use super::{GATEWAY, certificates, certified_name, common_name, credentials, has_name, holder, user};
 
-/// The way in which a client has got through a gateway's TLS handshake.
+/// The identity that a client has proved in a gateway's TLS handshake.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientIdentity {
-    /// The port asks for no certificate.
+    /// The port doesn't require a certificate.
     NoCertificate,
-    /// It has this cluster's `client.pem`.
+    /// The client has this cluster's `client.pem`.
     Operator,
-    /// It has the certificate of this user of this cluster.
+    /// The client has the certificate of this user of the cluster.
     User(String),
-    /// It has a certificate of the authority in `gateway_tls`, with this common name.
+    /// The client has a certificate from the CA in `gateway_tls`, with this common name.
     Subject(Option<String>),
-    /// The cluster's authority has signed its certificate, but for a process or for another
-    /// cluster.
+    /// The cluster's CA signed the client's certificate, but for a process or for another cluster.
     Foreign,
 }
 
@@ -44,7 +45,8 @@ impl ClientIdentity {
         }
     }
 
-    /// The actor that the certificate names. For a foreign one it is a user that can't exist.
+    /// The actor that the certificate names. A foreign certificate maps to a user that can't exist,
+    /// and so has no permissions.
     pub(crate) fn actor(self) -> Option<Actor> {
         match self {
             ClientIdentity::NoCertificate | ClientIdentity::Operator | ClientIdentity::Subject(None) => None,
@@ -55,8 +57,8 @@ impl ClientIdentity {
     }
 }
 
-/// Whether the authority of a verified chain is the cluster's, or has issued the gateway's own
-/// certificate with Synod's name.
+/// Whether a verified chain comes from Synod's own CA. That is the cluster's CA, or the issuer of
+/// the gateway's certificate if that certificate has Synod's name for a gateway.
 fn is_of_own_authority(chain: &[CertificateDer<'_>], cluster: &Cluster) -> bool {
     let Some(directory) = &cluster.gateway_tls else { return true };
     if let Ok(Some(own)) = credentials(cluster, &holder(ClientId(0).into()))

@@ -32,7 +32,7 @@ pub fn names_and_addresses(file: &Path) -> Option<Vec<String>> {
     Some(names.valid_dns().map(String::from).chain(addresses).collect())
 }
 
-/// The first expiry that matters in a file with a chain or with authorities, in seconds since 1970.
+/// The earliest relevant expiry in a certificate chain file or in `ca.pem`, in seconds since 1970.
 #[doc(hidden)]
 pub fn first_expiry(file: &Path) -> Option<u64> {
     let all = certificates(file).ok()?;
@@ -53,7 +53,7 @@ pub fn share_no_ca(one: &Path, other: &Path) -> bool {
 /// Verifies the certificate in `text` as a process with the CA file `authorities` would.
 ///
 /// # Errors
-/// Why it would be refused at that time.
+/// The reason why the certificate would be refused at the time `at`.
 pub fn verify(text: &str, authorities: &Path, at: SystemTime) -> Result<(), String> {
     let trust = Trust::read(authorities, &*crypto::provider()?).map_err(|error| error.why)?;
     let own = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| error.to_string())?;

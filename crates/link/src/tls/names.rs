@@ -1,6 +1,8 @@
-//! The hosts that a certificate names, matched by the rules of Go's `VerifyHostname`.
+//! Matches host names against a certificate's subject alternative names, by the rules of Go's
+//! `VerifyHostname`. Also parses a CA's name constraints.
 //!
-//! webpki has the rules of the public web, where `*.etcd` would cover a top-level domain.
+//! webpki can't do the matching, because it follows the rules of the public web. It rejects a name
+//! such as `*.etcd`, which would cover a top-level domain.
 
 use std::net::IpAddr;
 
@@ -9,7 +11,7 @@ use x509_cert::der::{AnyRef, Decode, Encode, Tag, Tagged};
 
 use super::der::{Parts, encode, implicit, items, sequence};
 
-/// The kinds of names that Go knows (RFC 5280, 4.2.1.6).
+/// The kinds of names that Go supports (RFC 5280, 4.2.1.6).
 const EMAIL: Tag = implicit(1);
 const DNS: Tag = implicit(2);
 const URI: Tag = implicit(6);
@@ -24,7 +26,8 @@ pub(super) struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    /// `None` if they are no list. A malformed name, which Go refuses, just matches nothing.
+    /// Parses the subject alternative names. `None` if the extension isn't a list. A malformed
+    /// name, which Go would reject, just matches nothing.
     pub(super) fn of(parts: &Parts<'a>) -> Option<Names<'a>> {
         let mut names = Names::default();
         for name in parts.list(rfc5280::ID_CE_SUBJECT_ALT_NAME)? {
@@ -54,7 +57,7 @@ impl<'a> Names<'a> {
         &self.addresses
     }
 
-    /// Whether one of them stands for `host`, which is a name or an address.
+    /// Whether one of the names matches `host`, which is a DNS name or an IP address.
     pub(super) fn cover(&self, host: &str) -> bool {
         match host.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(address) => {
@@ -65,12 +68,13 @@ impl<'a> Names<'a> {
     }
 }
 
-/// An authority's name constraints (RFC 5280, 4.2.1.10), as far as Go obeys them.
+/// A CA's name constraints (RFC 5280, 4.2.1.10), as far as Go enforces them.
 #[derive(Debug)]
 pub(super) struct Constraints {
-    /// The extension's value without other kinds of names, such as those of a directory.
+    /// The extension's value, without the kinds of names that Go ignores, such as directory names.
     pub(super) obeyed: Vec<u8>,
-    /// Whether there are some, and all are obeyed. Only then may they be critical.
+    /// Whether there is at least one constraint, and Go enforces all of them. Only then may the
+    /// extension be critical.
     pub(super) are_understood: bool,
 }
 
@@ -107,7 +111,8 @@ fn is_pattern(name: &str) -> bool {
 }
 
 fn stands_for(name: &str, host: &str) -> bool {
-    // What is no host's name, such as an allowed wildcard, must be there as it is written.
+    // If either side is malformed as a host name, compare them literally. An example is a wildcard
+    // in the list of allowed hosts.
     let relative = host.strip_suffix('.').unwrap_or(host);
     if !is_pattern(name) || !is_host_name(relative) {
         return !relative.is_empty() && name.eq_ignore_ascii_case(host);

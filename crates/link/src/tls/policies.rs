@@ -1,8 +1,9 @@
-//! Certificate policies along a path (RFC 5280, 6.1), as Go checks them since its release 1.24.
+//! Validates the certificate policies along a certification path (RFC 5280, 6.1), as Go does since
+//! release 1.24.
 //!
-//! etcd asks for no particular policy. So all that matters is whether any is valid down to the last
-//! certificate, and the deepest level of the RFC's tree tells that. The policies and constraints of
-//! the trusted authority itself don't count.
+//! etcd requires no particular policy. So the only question is whether any policy is valid down to
+//! the leaf certificate, and only the deepest level of the RFC's policy tree is kept. The policies
+//! and constraints of the trusted CA itself are ignored.
 
 use std::collections::BTreeSet;
 
@@ -22,24 +23,25 @@ pub(super) const EXTENSIONS: [ObjectIdentifier; 4] = [
 const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
 const UNLIMITED: u64 = u64::MAX;
 
-/// What one certificate says about policies.
+/// The policy extensions of one certificate.
 #[derive(Debug)]
 pub(super) struct Policies<'a> {
     asserted: BTreeSet<&'a [u8]>,
-    /// Each has a policy of the issuer, and what the subject calls it.
+    /// The policy mappings. Each pairs a policy of the issuer with the subject's equivalent policy.
     mappings: Vec<[&'a [u8]; 2]>,
-    /// After so many more certificates, a policy is required.
+    /// `requireExplicitPolicy`: a policy is required after this many more certificates.
     until_required: u64,
-    /// After so many, mappings are inhibited.
+    /// `inhibitPolicyMapping`: mappings are inhibited after this many more certificates.
     until_no_mapping: u64,
-    /// After so many, `anyPolicy` is inhibited.
+    /// `inhibitAnyPolicy`: `anyPolicy` is inhibited after this many more certificates.
     until_no_any: u64,
     is_self_issued: bool,
 }
 
 impl<'a> Policies<'a> {
-    /// Malformed policies, which Go refuses, are read in the strictest way: the certificate has
-    /// none, and any constraint requires one. Critical ones give `None`.
+    /// Parses a certificate's policy extensions. Go rejects malformed ones, but here they get the
+    /// strictest reading: the certificate asserts no policy, and a policy constraints extension
+    /// requires a policy. Returns `None` if they are malformed and any of them is critical.
     pub(super) fn of(parts: &Parts<'a>) -> Option<Policies<'a>> {
         Policies::well_formed(parts).or_else(|| {
             if EXTENSIONS.into_iter().any(|id| parts.is_critical(id)) {
@@ -83,8 +85,8 @@ impl<'a> Policies<'a> {
         })
     }
 
-    /// Whether this certificate has the policy that its `intermediates` require, if they require
-    /// one. They come in order from the authority down.
+    /// Whether this leaf certificate has a valid policy, or its chain requires none.
+    /// `intermediates` must be in order from the CA down to the leaf.
     pub(super) fn satisfy(&self, intermediates: impl Iterator<Item = &'a Policies<'a>>) -> bool {
         let mut expected = BTreeSet::from([ANY]);
         let [mut until_required, mut until_no_mapping, mut until_no_any] = [UNLIMITED; 3];
@@ -95,7 +97,8 @@ impl<'a> Policies<'a> {
             }
             let valid = signer.valid_among(&expected, until_no_any > 0 || signer.is_self_issued);
 
-            // A mapped policy goes on under its new names, or ends if mappings are inhibited.
+            // A mapped policy continues under its new identifiers, or is dropped if mappings are
+            // inhibited.
             expected = &valid - &signer.mappings.iter().map(|[from, _]| *from).collect();
             if until_no_mapping > 0 {
                 let mapped = signer.mappings.iter().filter(|[from, _]| covers(&valid, from));
@@ -122,7 +125,8 @@ impl<'a> Policies<'a> {
     }
 }
 
-/// As in Go, a negative number limits nothing.
+/// Parses an optional count of certificates. An absent count means no limit, and so does a negative
+/// count, as in Go.
 fn limit(item: Option<AnyRef<'_>>, tag: Tag) -> Option<u64> {
     let Some(item) = item else { return Some(UNLIMITED) };
     Some(u64::try_from(integer(&item, tag)?).unwrap_or(UNLIMITED))

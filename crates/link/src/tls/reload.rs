@@ -1,10 +1,12 @@
 //! Hot reload of certificates, so that rotating them needs no restart or signal.
 //!
-//! Files that have changed in any way are read again. While they are unusable, the last good ones
-//! stay in effect. A connection is closed when the peer's CA is no longer in `ca.pem`.
+//! Files that have changed in any way are read again. While the new files are unusable, the last
+//! good credentials stay in effect. A connection is closed when the peer's CA is removed from
+//! `ca.pem`.
 //!
-//! Playbooks for etcd, which reads its trust file only at the start, may copy a new one before the
-//! certificates. So an external peer trust file is deferred while it would lock this member out.
+//! etcd reads its trust file only at startup, so playbooks written for etcd may copy a new trust
+//! file before the new certificates. An external peer trust file is therefore deferred for as long
+//! as it would lock this member out.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -31,15 +33,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two attempts to apply a deferred trust file, whose CA may not have been valid yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Changes whenever a file does: its inode, its length, and its ctime.
+/// A file's inode, length and ctime (seconds and nanoseconds). It changes whenever the file does.
 type Fingerprint = (u64, u64, i64, i64);
 
 /// The latest usable credentials of a source.
 struct Loaded {
     credentials: Credentials,
-    /// The fingerprints of the files that they were read from.
+    /// The fingerprints of the files that the credentials were read from.
     fingerprints: Vec<Fingerprint>,
-    /// What is wrong with newer files, as logged last.
+    /// The last logged error about newer files, to avoid repeating the warning.
     logged_error: String,
     loaded_at: Instant,
 }
@@ -47,12 +49,12 @@ struct Loaded {
 static LOADED: Mutex<BTreeMap<Source, Loaded>> = Mutex::new(BTreeMap::new());
 
 impl Source {
-    /// Whether this process has ever used it.
+    /// Whether this process has ever loaded credentials from this source.
     pub(super) fn is_loaded(&self) -> bool {
         LOADED.lock().unwrap_or_else(PoisonError::into_inner).contains_key(self)
     }
 
-    /// What is wrong with the credentials in use, or with their files.
+    /// The problem, if any, with the credentials in use or with their files.
     pub(super) fn fault(&self) -> Option<CertificateFault> {
         if !self.is_loaded() {
             return None;
@@ -97,8 +99,9 @@ impl Source {
             .map_err(CredentialsError::external);
         }
 
-        // A gateway's clients need no certificate if it has never seen a CA file. One that
-        // disappears may be in the middle of being replaced.
+        // A gateway's clients need no certificate if the gateway has never seen a CA file. A CA
+        // file that disappears doesn't turn verification off, because it may be in the middle of
+        // being replaced.
         let authority = self.file.with_file_name(CA_FILE);
         let was_anonymous = self.name.is_none()
             && known.is_none_or(|known| !known.credentials.verifier.client_auth_mandatory());
@@ -127,7 +130,8 @@ impl Source {
             return external.load(self.clone(), None);
         }
 
-        // A member's roles share their files, and one of them may start while a file is deferred.
+        // A member's roles share their files, and a role may start while a trust file is deferred.
+        // So take the CAs in effect from the role that loaded most recently.
         let directory = self.directory();
         let roles = all.iter().filter(|(source, _)| source.directory() == directory && !source.is_client());
         let newest = roles.map(|(_, loaded)| loaded).max_by_key(|loaded| loaded.loaded_at);
@@ -139,7 +143,7 @@ impl Source {
 
         let credentials = external.load(self.clone(), previous)?;
         if let Some(trust) = &credentials.peer_trust {
-            // The member doesn't need the copy, so a full disk must not prevent the reload.
+            // Only the `synod` command needs the copy, so a full disk must not prevent the reload.
             let _ = trust_copy::write(&directory, trust);
         }
 
@@ -180,10 +184,10 @@ fn fingerprint(path: &Path) -> Result<Fingerprint, CredentialsError> {
 /// An encrypted connection whose peer is verified again after each reload.
 struct Watched {
     socket: Weak<WriteHalf>,
-    /// The other side's certificates.
+    /// The peer's certificate chain.
     chain: Vec<CertificateDer<'static>>,
     since: UnixTime,
-    /// The credentials with which the chain was verified last.
+    /// The credentials with which the chain was last verified.
     credentials: Credentials,
 }
 
@@ -202,6 +206,7 @@ impl Credentials {
                 absent.insert(watcher)
             }
         };
+
         let open = Watched {
             socket: Arc::downgrade(socket),
             chain: chain.into(),
@@ -219,6 +224,8 @@ fn watch(opened: &Receiver<Watched>) {
             thread::sleep(POLL_INTERVAL);
             all.extend(opened.try_iter());
             all.retain(|open| open.socket.strong_count() > 0);
+
+            // Check each source's files only once per round.
             let (mut latest, before) = (BTreeMap::new(), all.len());
             all.retain_mut(|open| {
                 let credentials = latest
@@ -226,6 +233,7 @@ fn watch(opened: &Receiver<Watched>) {
                     .or_insert_with_key(|source| source.latest());
                 credentials.as_ref().map_or(true, |credentials| open.reverify(credentials))
             });
+
             if all.len() < before {
                 warn!(
                     count = before - all.len(),
@@ -247,8 +255,9 @@ impl Watched {
 
         self.credentials = Credentials { dialed: self.credentials.dialed.take(), ..credentials.clone() };
 
-        // A connection outlives its certificate's expiry, so its start counts. A renewed CA wasn't
-        // valid then, so the latest time at which the certificate was valid counts too.
+        // A connection may outlive its certificate, so verify the chain as of the connection's
+        // start. A renewed CA wasn't valid yet at that time, so also try the latest time at which
+        // the certificate was valid.
         let expiry = self.chain.first().and_then(|own| Fields::of(own)).map_or(0, |own| own.not_after);
         let latest = UnixTime::since_unix_epoch(Duration::from_secs(expiry.min(UnixTime::now().as_secs())));
         let dialed = self.credentials.dialed.as_deref();

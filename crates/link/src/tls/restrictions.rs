@@ -1,8 +1,9 @@
-//! What an external certificate needs beyond its authority's signature.
+//! The checks that an external certificate must pass in addition to its CA's signature.
 //!
-//! One authority may sign both members and etcd's clients, as kubeadm's does. So a member's
-//! certificate must name its host. Allowed names and revocation lists restrict it further. As in
-//! etcd, a revocation list is a set of serial numbers, whoever has signed it and whenever it ends.
+//! One CA may sign the certificates of both members and etcd clients, as kubeadm's does. So a
+//! member's certificate must name the member's host. Allowed names and revocation lists add further
+//! restrictions. As in etcd, a revocation list is treated as a plain set of serial numbers: its
+//! signature and its expiry aren't checked.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,7 +22,8 @@ use super::errors::refusal;
 use super::fields::Fields;
 use super::{CredentialsError, common_name, has_name};
 
-/// `node`, if the certificate names its host. For a client, all members whose hosts it names.
+/// Returns `node` if the certificate names that member's host. If `node` is a client, returns all
+/// members whose hosts the certificate names.
 pub(crate) fn nodes_named(certificate: &CertificateDer<'_>, cluster: &Cluster, node: NodeId) -> Vec<NodeId> {
     let named = cluster.nodes().chain(cluster.observers()).filter(|(member, address)| {
         (*member == node || matches!(node, NodeId::Client(_))) && has_name(certificate, host_of(address))
@@ -40,7 +42,7 @@ pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, Credenti
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
     let mut lists = lists.map_err(|_| unreadable())?;
     if lists.is_empty() {
-        // Without a PEM section, the file is taken for DER.
+        // A file without a PEM section is treated as DER.
         lists.push(bytes.into());
     }
 
@@ -48,7 +50,8 @@ pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, Credenti
     Ok(serials.ok_or_else(unreadable)?.into_iter().flatten().collect())
 }
 
-/// Reads a list of version 1 or 2 (RFC 5280, 5.1). The parsers of our libraries lack the first.
+/// The serial numbers in a DER revocation list of version 1 or 2 (RFC 5280, 5.1). The Rust
+/// libraries can't parse version 1.
 pub(super) fn serials_in(list: &[u8]) -> Option<Vec<Vec<u8>>> {
     let fields = items(items(&AnyRef::from_der(list).ok()?)?.first()?)?;
     // Some fields are optional. The entries are the first sequence after the time of issue.
@@ -60,7 +63,7 @@ pub(super) fn serials_in(list: &[u8]) -> Option<Vec<Vec<u8>>> {
     items(entries)?.iter().map(|entry| Some(items(entry)?.first()?.value().to_vec())).collect()
 }
 
-/// An empty list of names allows all.
+/// The revoked serial numbers and the allowed names. An empty list of names allows every name.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Restrictions {
     pub(super) revoked_serials: BTreeSet<Vec<u8>>,
@@ -88,7 +91,7 @@ impl Restrictions {
     }
 }
 
-/// Verifies clients by their authority and by the restrictions.
+/// Verifies client certificates against the CA and the restrictions.
 #[derive(Debug)]
 pub(super) struct RestrictedClients {
     authority: Arc<dyn ClientCertVerifier>,
@@ -122,8 +125,8 @@ impl ClientCertVerifier for RestrictedClients {
     signatures_by_authority!();
 }
 
-/// Verifies a server by the host at which it is dialed. The session's server name only selects the
-/// role there.
+/// Verifies a server's certificate against the host that was dialed. The session's server name
+/// (SNI) isn't verified, because it only selects the role on that host.
 #[derive(Clone, Debug)]
 pub(super) struct ServerAt {
     authority: Arc<dyn ServerCertVerifier>,
@@ -132,7 +135,7 @@ pub(super) struct ServerAt {
 }
 
 impl ServerAt {
-    /// It accepts nobody without [`ServerAt::at`].
+    /// Creates a verifier that rejects every server until [`ServerAt::at`] sets the host.
     pub(super) fn new(authority: Arc<dyn ServerCertVerifier>, restrictions: Restrictions) -> ServerAt {
         ServerAt { authority, restrictions: restrictions.into(), host: String::new() }
     }

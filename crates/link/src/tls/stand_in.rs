@@ -1,9 +1,12 @@
-//! Stand-ins, through which webpki and rustls work on certificates that they can't parse.
+//! Stand-ins: simplified copies of certificates, which let webpki and rustls work with certificates
+//! that they can't parse.
 //!
-//! They refuse version 1, a path length above 255 and critical policies, all of which Go takes. A
-//! stand-in is of version 3, has the original's names, dates, key and signature, and leaves out
-//! what only [`Fields`] judges. It is never sent. When webpki checks its signature, the provider is
-//! given the bytes of the original, so a stand-in passes only if its issuer has signed those.
+//! Those libraries reject version 1, a path length above 255 and critical policies, all of which Go
+//! accepts. A stand-in is a version 3 certificate with the original's names, dates, key and
+//! signature. It omits the parts that only [`Fields`] checks, and is never sent to a peer.
+//!
+//! When webpki checks a stand-in's signature, the cryptography provider is given the signed bytes
+//! of the original. So a stand-in passes only if the issuer has signed the original.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +26,7 @@ use super::der::{EXTENSIONS_TAG, VERSION_3, VERSION_TAG, encode};
 use super::fields::Fields;
 use super::names::Constraints;
 
-/// The extensions that webpki gets, without what Go ignores in them.
+/// The extensions that are copied to a stand-in, minus the content that Go ignores.
 const KEPT: [ObjectIdentifier; 4] = [
     rfc5280::ID_CE_EXT_KEY_USAGE,
     rfc5280::ID_CE_SUBJECT_ALT_NAME,
@@ -37,7 +40,7 @@ const IS_AUTHORITY: &[u8] = &[0x30, 3, 1, 1, 0xff];
 pub(super) struct StandIn<'a> {
     pub(super) original: Fields<'a>,
     pub(super) der: CertificateDer<'static>,
-    /// The part of `der` that webpki takes for signed.
+    /// The part of `der` that webpki treats as the signed data.
     body: Vec<u8>,
 }
 
@@ -50,8 +53,9 @@ fn extension(id: ObjectIdentifier, value: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl<'a> StandIn<'a> {
-    /// `None` if the certificate is malformed. Its `position` in its chain becomes the serial
-    /// number, so that no two stand-ins are equal, and none borrows the signature of another.
+    /// Builds the stand-in for a certificate. `None` if the certificate is malformed. Its
+    /// `position` in the chain becomes the serial number, so that no two stand-ins of a chain are
+    /// equal, and none can pass with the signature of another.
     pub(super) fn new(certificate: &'a [u8], position: u64) -> Option<StandIn<'a>> {
         let original = Fields::of(certificate)?;
         let parts = &original.parts;
@@ -93,7 +97,8 @@ impl<'a> StandIn<'a> {
     }
 }
 
-/// An algorithm of the provider, which checks the originals of a chain's stand-ins.
+/// Wraps a signature algorithm of the provider, so that it verifies the original certificate
+/// whenever webpki passes it a stand-in from `chain`.
 #[derive(Debug)]
 pub(super) struct OnOriginals<'a> {
     pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
@@ -116,7 +121,8 @@ impl SignatureVerificationAlgorithm for OnOriginals<'_> {
     }
 }
 
-/// What a process presents. Fails unless `key` belongs to the first certificate of `chain`.
+/// Builds the chain and key that a process presents in handshakes. Fails unless `key` belongs to
+/// the first certificate of `chain`.
 pub(super) fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

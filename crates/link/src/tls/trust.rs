@@ -1,8 +1,10 @@
-//! Verifies chains against a trust file, as strictly as Go's `crypto/x509` does for etcd.
+//! Verifies certificate chains against a trust file, as strictly as Go's `crypto/x509` does for
+//! etcd.
 //!
-//! webpki finds the paths and checks their signatures, but takes any trusted certificate for a bare
-//! key that may sign everything for ever. So each signer's own limits are checked here. As in Go, a
-//! certificate that is itself in the file needs no signer. webpki sees only [stand-ins](StandIn).
+//! webpki builds the paths and checks their signatures. But it treats a trusted certificate as a
+//! bare key that may sign anything and never expires. So this module checks each signer's own
+//! constraints and dates. As in Go, a certificate that is itself in the trust file needs no issuer.
+//! webpki sees only [stand-ins](StandIn).
 
 use std::cell::Cell;
 use std::fs;
@@ -23,14 +25,15 @@ use super::fields::{Fields, Side};
 use super::stand_in::{OnOriginals, StandIn};
 use super::{CredentialsError, certificates, has_name};
 
-/// The authorities of one file, or of the system.
+/// The trusted CAs from one file, or from the system.
 #[derive(Debug)]
 pub(super) struct Trust {
-    /// These three have one item for each certificate.
+    /// The trusted certificates. `anchors` and `subjects` have one item for each, in the same
+    /// order.
     certificates: Vec<CertificateDer<'static>>,
     anchors: Vec<TrustAnchor<'static>>,
     subjects: Vec<DistinguishedName>,
-    /// Whether every other authority counts too, so that TLS only encrypts.
+    /// Whether certificates from any other CA are accepted too, so that TLS only encrypts.
     accepts_any: bool,
     authority: Signatures,
 }
@@ -69,7 +72,8 @@ impl Trust {
             .ok_or_else(|| CredentialsError::new(path, "none of its certificates can be decoded".into()))
     }
 
-    /// The authorities in these files and directories. As in Go, unreadable files are skipped.
+    /// Reads the system's CAs from these files and directories. As in Go, unreadable files are
+    /// skipped.
     pub(super) fn of_system(places: &[PathBuf], provider: &CryptoProvider) -> Option<Trust> {
         let inside = places.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
         let files = places.iter().cloned().chain(inside).filter(|path| path.is_file());
@@ -79,13 +83,14 @@ impl Trust {
         Trust::new(all, provider)
     }
 
-    /// `None` if none of them can be decoded.
+    /// Trusts the certificates in `all`. `None` if none of them can be decoded.
     pub(super) fn new(
         all: impl IntoIterator<Item = CertificateDer<'static>>,
         provider: &CryptoProvider,
     ) -> Option<Trust> {
         let parse = |one: CertificateDer<'static>| {
-            // A malformed one stays, so that a refusal can give the true reason.
+            // Keep a malformed CA if webpki can read it, so that a refusal can give the true
+            // reason.
             let readable = StandIn::new(&one, 0).map_or_else(|| one.clone(), |stand_in| stand_in.der);
             let anchor = anchor_from_trusted_cert(&readable).ok()?.to_owned();
             Some((anchor, one))
@@ -143,7 +148,8 @@ impl Trust {
         let algorithms =
             Vec::from_iter(algorithms.iter().map(|one| one as &dyn SignatureVerificationAlgorithm));
 
-        // After a path that fails, webpki tries the next one.
+        // When a path fails this check, webpki tries the next path. Save the reason, because
+        // webpki's error can't carry it.
         let objection = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
             self.check_signers(chain, path, side, now).map_err(|why| {
@@ -166,7 +172,8 @@ impl Trust {
         side: Side,
         now: UnixTime,
     ) -> Result<(), String> {
-        // A renewed authority has an equal anchor, but other dates.
+        // Find the anchor by its address, because a renewed CA has an equal anchor but different
+        // dates.
         let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let root = &self.certificates[index.ok_or("the certificate's authority is unknown")?];
         let root = Fields::of(root).ok_or("the certificate's authority is malformed: issue it again")?;

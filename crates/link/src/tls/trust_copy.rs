@@ -1,5 +1,5 @@
-//! A copy of the peer CAs that a member has in effect. While the member defers a new trust file,
-//! the `synod` command on its host needs the old CAs to connect to it.
+//! Saves a copy of the peer CAs that a member currently trusts. While the member defers a new trust
+//! file (see `reload`), the `synod` command on its host needs the old CAs to connect to the member.
 
 use std::path::Path;
 use std::{fs, io};
@@ -11,7 +11,7 @@ use super::crypto;
 use super::der::items;
 use super::trust::Trust;
 
-/// The certificates in DER, one after the other.
+/// The name of the copy, which holds the concatenated DER certificates.
 const FILE: &str = "trusted-cas.der";
 
 pub(super) fn read(directory: &Path) -> Option<Trust> {
@@ -20,7 +20,8 @@ pub(super) fn read(directory: &Path) -> Option<Trust> {
     Trust::new(all.iter().flat_map(Encode::to_der).map(CertificateDer::from), &*crypto::provider().ok()?)
 }
 
-/// It isn't synced, because each start writes it again.
+/// Writes the copy, unless it is up to date. The file isn't synced, because each start writes it
+/// again.
 pub(super) fn write(directory: &Path, trust: &Trust) -> io::Result<()> {
     let path = directory.join(FILE);
     let bytes = Vec::from_iter(trust.certificates().iter().flat_map(|one| one.iter().copied()));
@@ -28,6 +29,6 @@ pub(super) fn write(directory: &Path, trust: &Trust) -> io::Result<()> {
         return Ok(());
     }
 
-    // It is overwritten in place, so that a full disk can't leave a removed CA in it.
+    // Overwrite the file in place, so that a full disk can't leave a removed CA in it.
     fs::write(path, bytes)
 }
