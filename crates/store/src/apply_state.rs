@@ -1,10 +1,12 @@
-//! The scalar part of the replicated state: applied slot, state hash, revision, cluster version,
-//! time, stage, lineage and raised limit. Commands update it, and every snapshot carries it (I10).
+//! The scalar fields of the replicated state, such as the applied slot, the state hash, the
+//! revision and the cluster version. Commands update these fields, and every snapshot includes them
+//! (I10: a snapshot is the complete state at its slot).
 
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::{ClusterVersion, Lineage, Revision, Slot, Stage};
 
-/// The highest revision that a backup may have. Later mutations have the other half.
+/// The highest revision that a backup may have. The upper half of the `u64` range is left for the
+/// writes after a restore.
 pub(crate) const MAX_RESTORED_REVISION: Revision = Revision(u64::MAX / 2);
 
 /// The latest time that a state can have, some 70,000 years after 1970.
@@ -13,27 +15,29 @@ pub(crate) const MAX_TIME_US: u64 = (1 << 61) - 1;
 /// The scalar part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ApplyState {
-    /// Every slot up to here is applied.
+    /// The last applied slot.
     pub(crate) applied: Slot,
     /// The state hash at the applied slot.
     pub(crate) state_hash: u64,
     /// The revision of the last mutation.
     pub(crate) revision: Revision,
-    /// The restore under way, if any.
+    /// The restore in progress, if any.
     pub(crate) restoring: Option<RestoreState>,
-    /// The cluster version, from 3 on. Below that, each slot applies by its own header.
+    /// The cluster version, if it is 3 or higher. Below version 3, each slot is applied at the
+    /// version in its own batch header.
     pub(crate) version: Option<ClusterVersion>,
     /// Whether the cluster began with a restore that ended at cluster version 3 or higher.
     pub(crate) is_restored: bool,
-    /// What the cluster is loaded from, from cluster version 4 on.
+    /// The backup or import from which the cluster was loaded. Recorded from cluster version 4 on.
     pub(crate) lineage: Option<Lineage>,
-    /// The time of the last slot that had one, in microseconds since 1970. It is 0 below cluster
+    /// The time in the last applied batch header, in microseconds since 1970. It is 0 below cluster
     /// version 3. No command depends on it.
     pub(crate) time_us: u64,
-    /// No learner serves a state before this revision: it was compacted, or lies before a restore.
-    /// There is none below cluster version 4. No command's outcome depends on it.
+    /// The revision of the latest compaction or restore. No learner serves reads at earlier
+    /// revisions. `None` below cluster version 4. No command's outcome depends on this field.
     pub(crate) compacted: Option<Revision>,
-    /// The bytes to which the limit of a value was raised, from cluster version 6 on; else 0.
+    /// The raised limit on the size of a value, in bytes, or 0 if the limit was never raised.
+    /// Raising it requires cluster version 6.
     pub(crate) raised_value_bytes: u64,
 }
 
@@ -53,21 +57,22 @@ impl ApplyState {
     }
 }
 
-/// A restore under way.
+/// A restore in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RestoreState {
     /// The checksum of the backup. Commands that restore any other backup are refused.
     pub(crate) backup: u64,
-    /// The highest revision set so far.
+    /// The highest revision among the keys restored so far.
     pub(crate) highest: Revision,
 }
 
 impl RestoreState {
-    /// The cluster was formed to be loaded, and takes whichever backup comes first.
+    /// The state of a cluster that was formed to be loaded, before any restore has begun. The
+    /// cluster accepts the first backup that arrives.
     pub(crate) const AWAITED: RestoreState = RestoreState { backup: u64::MAX, highest: Revision::ZERO };
 }
 
-/// Whether some log could have produced this key metadata.
+/// Whether some sequence of commands could have produced this key metadata.
 pub(crate) fn is_valid_metadata(stamp: KeyMetadata) -> bool {
     let KeyMetadata { created, modified, version } = stamp;
     Revision::ZERO < created

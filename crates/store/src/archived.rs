@@ -1,13 +1,15 @@
-//! A state machine that continues from the end of an archive, for disaster recovery.
+//! Builds a state machine from the end of an archive, so that disaster recovery can apply later
+//! slots of the log to it.
 //!
-//! An archive's changes have keys, leases and users. The outcome of a command also depends on the
-//! sessions, the leases' renewals and owners, the size quota and the cluster version. At a slot for
-//! which the archive has a keyless snapshot too, the state is exactly that of the learners.
+//! An archive records the changes of keys, leases and users. But the outcome of a command also
+//! depends on the sessions, the leases' renewals and owners, the storage quota and the cluster
+//! version. A keyless snapshot holds that missing state. At a slot for which the archive has such a
+//! snapshot, the rebuilt state is exactly the learners' state.
 //!
-//! At any other slot, the rest is inferred from the log: a session that makes a call is open, and a
-//! lease that a learner proposes to expire wasn't renewed. The slots before the archive's end, as
-//! far as they survive, show which later calls are retries. That may be wrong, so the result is
-//! never called certain.
+//! At any other slot, the missing state is inferred from the log: a session that sends a request is
+//! assumed to be open, and a lease that a learner proposes to expire is assumed not to have been
+//! renewed. The surviving slots before the archive's end show which later requests are retries.
+//! These assumptions may be wrong, so recovery never reports the result as certain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,10 +32,10 @@ use crate::snapshot::{SnapshotError, SnapshotLoader};
 use crate::state_machine::{Parts, StateMachine};
 use crate::storage::Storage;
 
-/// Stands for the last renewal of a lease, while that isn't known.
+/// A placeholder for the slot of a lease's last renewal, while that slot is unknown.
 const UNKNOWN_RENEWAL: Slot = Slot::ZERO;
 
-/// Builds a state machine from what an archive has.
+/// Builds a state machine from the keys, leases and users in an archive.
 #[derive(Debug)]
 pub struct ArchiveLoader<S> {
     storage: S,
@@ -41,7 +43,8 @@ pub struct ArchiveLoader<S> {
 }
 
 impl<S: Storage> ArchiveLoader<S> {
-    /// Begins in an empty storage. Each lease comes with its time to live in milliseconds.
+    /// Starts loading into an empty storage. `granted` maps each lease to its time to live in
+    /// milliseconds.
     pub fn new(storage: S, granted: &BTreeMap<LeaseId, u64>) -> ArchiveLoader<S> {
         let mut leases = Leases::default();
         granted.iter().for_each(|(lease, ttl_ms)| _ = leases.grant(*lease, *ttl_ms, UNKNOWN_RENEWAL));
@@ -59,24 +62,29 @@ impl<S: Storage> ArchiveLoader<S> {
         }
     }
 
-    /// The exact state: these keys with the chunks of a keyless snapshot of the same slot.
+    /// Builds the exact state from the pushed keys and the chunks of a keyless snapshot of the same
+    /// slot. Fails if the snapshot and the archive have different leases.
     #[doc(hidden)]
     pub fn finish_exactly(self, limits: Limits, chunks: &[Bytes]) -> Result<StateMachine<S>, SnapshotError> {
         let mut loader = SnapshotLoader::with_stored_keys(limits, self.storage);
         chunks.iter().try_for_each(|chunk| loader.push_chunk(chunk))?;
         let mut machine = loader.finish()?;
+
         let leases = machine.sessions_and_leases().1;
         let granted =
             |leases: &Leases| Vec::from_iter(leases.iter_after(None).map(|(id, it)| (id, it.ttl_ms)));
         if granted(leases) != granted(&self.leases) {
             return Err(SnapshotError::Impossible { item: 0, what: "other leases than the archive has" });
         }
+
+        // A keyless snapshot doesn't record which keys are attached to each lease.
         self.leases.keys_after(None).for_each(|(key, lease)| leases.attach(key, Some(lease)));
         Ok(machine)
     }
 
-    /// The state after the slot `applied`, without sessions. If there are users, the leases count
-    /// as the operator's: any user may attach keys to those, and none may end one without keys.
+    /// Builds the state after the slot `applied`, without sessions. If there are users, every lease
+    /// is recorded as owned by the operator. That ownership prevents no user from attaching keys,
+    /// but only operators may revoke such a lease while it has no keys.
     pub fn finish(
         mut self,
         limits: Limits,
@@ -89,6 +97,7 @@ impl<S: Storage> ArchiveLoader<S> {
                 self.leases.owners_mut().set(lease, OPERATOR);
             }
         }
+
         let mut authorizer = Authorizer::new(rights);
         authorizer.set_quota(quota_bytes.map(|bytes| Quota::new(bytes, None)));
         let parts = Parts {
@@ -101,30 +110,34 @@ impl<S: Storage> ArchiveLoader<S> {
     }
 }
 
-/// Infers the sessions of a state from an [`ArchiveLoader`].
+/// Infers the sessions and lease renewals from the log, for a state that an [`ArchiveLoader`] has
+/// built without them.
 #[derive(Debug)]
 pub struct AssumedSessions {
     /// The last slot of the archive.
     end: Slot,
     /// The sessions that were inferred. Some may have ended since.
     seen: BTreeSet<SessionId>,
-    /// From cluster version 3 on, the version holds for later slots, whatever their batches say.
+    /// The highest cluster version seen so far, if it is 3 or higher. Such a version also applies
+    /// to all later slots, even if their batch headers name a lower one.
     version: Option<ClusterVersion>,
 }
 
 impl AssumedSessions {
-    /// For an archive whose last slot is `end`.
+    /// Starts the inference for an archive whose last slot is `end`.
     pub fn new(end: Slot) -> AssumedSessions {
         AssumedSessions { end, seen: BTreeSet::new(), version: None }
     }
 
-    /// Takes in a slot. Call it in slot order: for the slots up to the archive's end, and then for
-    /// each later one before it is applied.
+    /// Updates the sessions and leases of `machine` with what one slot reveals about them. Call
+    /// this in slot order: first for the slots up to the archive's end, and then for each later
+    /// slot before that slot is applied.
     pub fn infer<S: Storage>(&mut self, machine: &mut StateMachine<S>, slot: Slot, value: &Value) {
         let (window, is_archived) = (machine.limits().session_window, slot <= self.end);
         let version = machine.version_of(value);
         self.version = self.version.max(Some(version).filter(|version| *version >= ClusterVersion::V3));
         let version = BatchVersion::from(self.version.unwrap_or(version));
+
         let (sessions, leases) = machine.sessions_and_leases();
         for (position, command) in (0..).zip(commands(value.bytes())) {
             let Some((actor, command)) = command.and_then(Command::unsigned) else { continue };
@@ -134,8 +147,10 @@ impl AssumedSessions {
                     let opened = sessions.open(nonce, id, actor, u64::MAX);
                     self.seen.extend(opened.session);
                 }
-                // A call that its batch's version lacks is skipped, so its retry is no duplicate.
-                // A session from a later slot than its call is of an earlier cluster or history.
+                // Learners skip a request that its batch's version doesn't support, so a retry of
+                // that request is not a duplicate. A session whose id names a slot after the
+                // request belongs to an earlier cluster or history. A session opened after the
+                // archive's end needs no inference.
                 Command::Call(call)
                     if call.session.slot <= self.end.min(slot) && call.operation.is_supported_at(version) =>
                 {
@@ -147,13 +162,16 @@ impl AssumedSessions {
                             Session { nonce, actor, renewed: self.end, lowest: 1, replies },
                         );
                     }
+
+                    // Only archived slots are simulated here. Later slots are really applied.
                     let Some(mut session) = sessions.get_mut(call.session).filter(|_| is_archived) else {
                         continue;
                     };
                     if session.deduplicate(slot, call.sequence, call.lowest, window) != Dedup::New {
                         continue;
                     }
-                    // Nobody will read this reply. It only makes a retry a duplicate.
+                    // No client reads this reply. It is cached only so that a retry counts as a
+                    // duplicate.
                     session.cache_reply(call.sequence, CachedReply { slot, outcome: Outcome::Granted });
                     drop(session);
 

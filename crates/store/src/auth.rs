@@ -1,10 +1,11 @@
-//! Role-based access control, as in etcd (A7). The state machine checks each call here, and
-//! learners check each read and watch.
+//! Role-based access control, as in etcd (A7: a user can't read or change keys without permission).
+//! The state machine checks each command here, and learners check each read and watch.
 //!
-//! [`required_permissions`] is the one place that says what an operation needs: everything that it
-//! might read or write, on any branch. Otherwise its outcome, or an error, could reveal keys that
-//! the user may not read. Access to a lease counts as access to all its keys, but a put that
-//! keeps the lease of its key needs none, as with etcd's `ignore_lease`.
+//! [`required_permissions`] is the only place that defines the permissions of an operation. They
+//! cover everything that the operation might read or write, on any branch. Otherwise its outcome,
+//! or an error, could reveal keys that the user may not read. Access to a lease requires access to
+//! all keys of the lease. The exception is a put that keeps its key's current lease, as with etcd's
+//! `ignore_lease`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +62,7 @@ pub(crate) fn required_permissions<'a>(
         | Operation::Rights { .. } => {
             vec![Permission::Root]
         }
-        // These affect only the caller's own session.
+        // These operations affect only the client's own session.
         Operation::KeepAlive | Operation::Close => Vec::new(),
     }
 }
@@ -89,8 +90,9 @@ fn txn_permissions(body: &[u8], version: BatchVersion) -> Vec<Permission<'_>> {
     required
 }
 
-/// The keys that have a known lease whenever any step of this transaction runs: its outermost
-/// conditions say so, and it does nothing if they fail.
+/// The pairs of key and lease for which a put in this transaction would only keep the current
+/// lease. The outermost conditions test that the key has this lease, and the transaction does
+/// nothing if they fail.
 fn kept_leases<'a>(program: &FlatTxn<&'a [u8]>) -> BTreeSet<(&'a [u8], LeaseId)> {
     let outermost = program.blocks.first().filter(|block| block.otherwise == 0);
     let guards = program.conditions.iter().take(outermost.map_or(0, |block| block.conditions as usize));
@@ -103,7 +105,7 @@ fn kept_leases<'a>(program: &FlatTxn<&'a [u8]>) -> BTreeSet<(&'a [u8], LeaseId)>
     kept.collect()
 }
 
-/// The permission that a range query over `keys` requires, if any.
+/// The permission that a query of the kind `want` over `keys` requires, if any.
 pub fn permission_for_query<'a>(want: QueryKind, keys: &'a KeyRange) -> Option<Permission<'a>> {
     match want {
         QueryKind::Records | QueryKind::Keys | QueryKind::Count => {
@@ -112,7 +114,7 @@ pub fn permission_for_query<'a>(want: QueryKind, keys: &'a KeyRange) -> Option<P
         QueryKind::Attached(lease) => Some(Permission::Attached(lease, Access::Read)),
         // The reply shows users only themselves and their own roles.
         QueryKind::Rights => Some(Permission::User),
-        // Anyone may list the leases, but users don't see how many keys each has.
+        // Any client may list the leases, but users don't see how many keys each lease has.
         QueryKind::Leases => None,
         // Only the session's own user gets a transaction's results.
         QueryKind::Steps => None,
@@ -123,15 +125,16 @@ pub fn permission_for_query<'a>(want: QueryKind, keys: &'a KeyRange) -> Option<P
 /// The key ranges of a role, merged so that they are disjoint and sorted.
 type Intervals = Vec<KeyRange>;
 
-/// Users and roles with an index for permission checks, and the size quota.
+/// The users and roles, with an index for permission checks. Also holds the storage quota.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Authorizer {
     rights: Rights,
-    /// What each role may read, and what it may write.
+    /// For each role, the key ranges that it may read (index 0) and write (index 1).
     intervals: BTreeMap<String, [Intervals; 2]>,
-    /// The size quota, if one is set.
+    /// The storage quota, if one is set.
     quota: Option<Quota>,
-    /// The second hashes, by the ids of the first.
+    /// The bcrypt hashes of the users' passwords, for snapshots that etcd restores. The map's key
+    /// is the id of Synod's own hash of the same password.
     etcd_passwords: BTreeMap<u64, Secret>,
 }
 
@@ -145,13 +148,14 @@ impl Authorizer {
         &self.rights
     }
 
-    /// The second hashes of the users' passwords.
+    /// The bcrypt hashes of the users' passwords, which are kept for snapshots that etcd restores.
     #[doc(hidden)]
     pub fn etcd_passwords(&self) -> impl Iterator<Item = EtcdPassword> {
         self.etcd_passwords.iter().map(|(id, hash)| EtcdPassword { id: *id, hash: hash.clone() })
     }
 
-    /// Replaces each hash in `rights` by its second one, or by none.
+    /// Replaces each password hash in `rights` with the bcrypt hash of the same password, or with
+    /// `None` if there is no bcrypt hash.
     #[doc(hidden)]
     pub fn put_etcd_passwords_into(&self, rights: &mut Rights) {
         for User { password, .. } in rights.users.values_mut() {
@@ -167,30 +171,31 @@ impl Authorizer {
         }
     }
 
-    /// Drops the second hashes of passwords that no user has.
+    /// Drops the bcrypt hashes of passwords that no user has.
     pub(crate) fn drop_unused_passwords(&mut self) {
         let stored = self.rights.users.values().filter_map(|user| user.password.as_ref());
         let used = BTreeSet::from_iter(stored.map(EtcdPassword::id_of));
         self.etcd_passwords.retain(|id, _| used.contains(id));
     }
 
-    /// The size quota and its usage, if a quota is set.
+    /// The storage quota and its usage, if a quota is set.
     pub fn quota_usage(&self) -> Option<SizeQuota> {
         self.quota.as_ref().map(Quota::usage)
     }
 
-    /// Whether the quota has refused a write that still wouldn't fit.
+    /// Whether the usage exceeds the quota, or the latest refused write still wouldn't fit.
     #[doc(hidden)]
     pub fn is_out_of_quota(&self) -> bool {
         self.quota.as_ref().is_some_and(Quota::is_refusing)
     }
 
-    /// The quota has refused a write that would have led to this usage.
+    /// Records that the quota has refused a write that would have raised the usage to
+    /// `wanted_bytes`.
     pub(crate) fn note_refusal(&mut self, wanted_bytes: u64) {
         self.quota.iter_mut().for_each(|quota| quota.note_refusal(wanted_bytes));
     }
 
-    /// The size quota, if one is set.
+    /// The storage quota, if one is set.
     #[inline]
     pub(crate) fn quota(&self) -> Option<&Quota> {
         self.quota.as_ref()
@@ -235,6 +240,7 @@ impl Authorizer {
             .into_iter()
             .filter(|permission| !matches!(permission, Permission::Keys(keys, _) if keys.is_empty()));
         let Some(first) = required.next() else { return Ok(()) };
+
         let users = &self.rights.users;
         let user = match actor {
             Actor::Login { .. } | Actor::Nobody if !self.rights.login => return Ok(()),
@@ -249,6 +255,7 @@ impl Authorizer {
             }
             Actor::User(user) => users.get(user).ok_or(Refusal::Denied)?,
         };
+
         let permits = user.roles.contains(ROOT)
             || std::iter::once(first)
                 .chain(required)
@@ -274,8 +281,9 @@ impl Authorizer {
         user.roles.iter().filter_map(move |role| Some(&self.intervals.get(role)?[index]))
     }
 
-    /// The end of the permitted interval that contains `key`: `Some(None)` if it is unbounded, and
-    /// `None` if the user has no such access to `key`.
+    /// The end of the permitted interval that contains `key`. Returns `Some(None)` if the interval
+    /// is unbounded, and `None` if the user lacks this access to `key`. If several roles permit the
+    /// key, the furthest end is returned.
     fn permitted_until<'a>(
         &'a self,
         user: &'a User,
@@ -312,6 +320,8 @@ impl Authorizer {
         }
     }
 
+    /// Whether the user has this access to every key of the lease. Each step skips a whole
+    /// permitted interval, so the keys aren't checked one by one.
     fn permits_attached(&self, user: &User, lease: LeaseId, access: Access, leases: &Leases) -> bool {
         let mut from = Bytes::new();
         loop {
@@ -329,7 +339,8 @@ fn intervals(rights: &Rights) -> BTreeMap<String, [Intervals; 2]> {
     rights.roles.iter().map(|(role, grants)| (role.clone(), merge_grants(grants))).collect()
 }
 
-/// Merges a role's grants into the intervals that it may read, and those that it may write.
+/// Merges a role's grants into its readable intervals (index 0) and its writable intervals (index
+/// 1).
 fn merge_grants(grants: &Grants) -> [Intervals; 2] {
     [Access::Read, Access::Write].map(|access| {
         let mut intervals = Intervals::new();

@@ -1,5 +1,5 @@
-//! The names and methods of release 15f95a26, for programs that use them. No other code of ours
-//! does.
+//! Aliases that keep the public names and methods of release 0.1.0 (commit 15f95a26) working for
+//! external programs. Synod's own code doesn't use them.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -378,10 +378,11 @@ impl History {
     }
 }
 
-// Each of these reads all requested changes at once. The learner reads the history in slices.
+// Each of these methods reads all requested changes at once, whereas a learner reads in slices.
 impl History {
-    /// All changes after a revision, in order; for those of other keys, only the revision.
-    /// `None` if some are forgotten or can't be read. [`History::changes`] reads them in slices.
+    /// All changes after a revision, in order. For a change outside `keys`, only the revision is
+    /// given. Returns `None` if some changes were discarded or can't be read. [`History::changes`]
+    /// reads the changes in slices.
     pub fn after<'a>(
         &'a self,
         revision: Revision,
@@ -396,8 +397,9 @@ impl History {
         read.ok().map(|_| changes.into_iter())
     }
 
-    /// The changes of one key after a revision, in order. `last` is the revision of the key's
-    /// record, if it has one. `None` if some are forgotten or can't be read.
+    /// The changes of one key after a revision, in order. `last` is the revision at which the key
+    /// was last modified, if the key exists. Returns `None` if some changes were discarded or can't
+    /// be read.
     pub fn trail(&self, key: &[u8], last: Option<Revision>, revision: Revision) -> Option<Vec<Event>> {
         if revision < self.watchable_after() {
             return None;
@@ -405,8 +407,8 @@ impl History {
         self.events(Keys::one(Bytes::copy_from_slice(key)), self.unchanged_until(key, last, revision))
     }
 
-    /// The key of each change after a revision. The keys are borrowed, so this is `None` unless all
-    /// these changes are in memory. [`History::changes`] also reads those on disk.
+    /// The key of each change after a revision. The keys are borrowed, so this returns `None`
+    /// unless all these changes are in memory. [`History::changes`] also reads the changes on disk.
     pub fn keys_after(&self, revision: Revision) -> Option<impl Iterator<Item = &[u8]>> {
         let entries = self.entries_in_memory(revision).filter(|_| revision >= self.watchable_after())?;
         Some(entries.filter_map(move |entry| match entry {
@@ -415,9 +417,9 @@ impl History {
         }))
     }
 
-    /// For the keys of a range that have changed since `revision`, their records at that revision.
-    /// `None` if that revision is forgotten or can't be read.
-    /// [`UndoScans`] does this in slices.
+    /// The records at `revision` of those keys in a range that have changed since then. Returns
+    /// `None` if that revision was discarded or can't be read. [`UndoScans`] does the same in
+    /// slices.
     pub fn undo(&self, keys: &Keys, revision: Revision) -> Option<BTreeMap<Bytes, Option<Record>>> {
         if revision < self.oldest_readable() {
             return None;

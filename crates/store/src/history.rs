@@ -1,10 +1,11 @@
-//! The MVCC history: a learner's recent changes, for watches and for reads at older revisions (D9).
+//! The MVCC history: a learner's recent changes, for watches and for reads at older revisions.
+//! Requests for revisions that the history has discarded are refused (D9).
 //!
 //! Unlike etcd, which keeps every version of a key, Synod keeps only the current version and a log
 //! of changes with their before-images, like an undo log. The history is not replicated state: each
 //! learner retains as much as fits its budget. Every change is appended to a [`Page`], with the
-//! key's previous record and the time of its slot. The newest pages are in memory; a
-//! [`HistoryStore`] retains them for longer, and across restarts.
+//! key's previous record and the time of its slot. The newest pages are in memory. A
+//! [`HistoryStore`] retains pages for longer, and across restarts.
 //!
 //! An index finds the changes of a range of keys. [`UndoScans`] uses it to roll the current keys
 //! back to an older revision. [`Replay`] rolls a backup forward.
@@ -46,34 +47,36 @@ pub use replay::{RecoveryTarget, Replay, ReplayError};
 pub use undo::{ChangedKeys, OldRecord, UndoRequest};
 pub use undo::{UndoRecords, UndoScans};
 
-/// Pages that stay in memory, however small the budget is.
+/// The number of pages that stay in memory, however small the budget is.
 const MIN_PAGES: usize = 7;
-/// Bytes after which a page is closed.
+/// The size in bytes at which a page is closed.
 const PAGE_BYTES: Cap<u64> = Cap::size(64 << 10, 100..=2_000);
-/// Bytes of recent pages that stay in memory although the history store has them.
+/// The bytes of recent pages that stay in memory although the history store has them.
 const RECENT_BYTES: Cap<u64> = Cap::size(2 << 20, 1..=10_000);
-/// Bytes of the current revision that may stay in memory beyond the budget, for its waiting
-/// readers.
+/// Pages of the current revision stay in memory beyond the budget, for the readers that wait for
+/// that revision, as long as all pages together take at most this many bytes.
 const REVISION_BYTES: Cap<u64> = Cap::size(64 << 20, 1..=20_000);
 /// How many versions of one key are followed backwards. A key that changes more often is found
 /// quickly by reading forwards.
 const MAX_BACK_STEPS: Cap<usize> = Cap::size(8, 1..=3);
 
-/// A page for an archive omits previous values, but only this many times its own size of them.
-/// Reading more would keep the learner from its other clients.
+/// A page for an archive omits the keys' previous values, but they still have to be read. The page
+/// ends once the omitted bytes exceed its size limit by this factor, because reading more would
+/// delay the learner's other clients.
 const MAX_OMITTED_RATIO: u64 = 16;
 
 /// Where a read of the history begins.
 #[derive(Clone, Copy, Debug)]
 pub enum SeekTarget {
-    /// With the first change after this revision.
+    /// At the first change after this revision.
     After(Revision),
     /// At this entry offset.
     At(EntryOffset),
 }
 
 impl SeekTarget {
-    /// Whether the target lies at or after `position`, so that all earlier entries can be skipped.
+    /// Whether the target is at or after `position`, so that all entries before `position` can be
+    /// skipped.
     pub fn is_at_or_after(self, position: HistoryPosition) -> bool {
         match self {
             SeekTarget::After(revision) => position.revision <= revision,
@@ -85,48 +88,53 @@ impl SeekTarget {
 /// Why a part of the history can't be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HistoryReadError {
-    /// That part was compacted, or is no longer retained.
+    /// The requested part was compacted or discarded.
     Forgotten,
-    /// A disk read failed, or tombstone collection has not appended that part yet. A retry may
-    /// succeed.
+    /// A disk read failed, or tombstone collection has not appended the requested part yet. A retry
+    /// may succeed.
     Failed,
 }
 
-/// Keeps pages outside memory. Only lookups, such as [`HistoryStore::find`], use a disk.
+/// Stores the history's pages on disk. Only lookups, such as [`HistoryStore::find`], access the
+/// disk on the calling thread.
 pub trait HistoryStore: Debug + Send + Sync {
-    /// Appends the next page. It may wait for a writer that is far behind.
+    /// Appends the next page. May block if the store's background writer is far behind.
     fn put(&self, page: Page);
     /// Whether the store is backlogged: many pages wait in memory to be written.
     fn is_behind(&self) -> bool {
         false
     }
 
-    /// Whether so many pages wait that their source should pause. The caller has paused for
-    /// `waited_ms` since its last call; a store whose writer is stuck ends the pause.
+    /// Whether so many pages wait to be written that the caller should stop adding changes.
+    /// `waited_ms` is how long the caller has paused since its last call. The store uses it to end
+    /// the pause if its writer is stuck.
     fn is_congested(&self, _waited_ms: u64) -> bool {
         false
     }
 
-    /// How often a small or slow disk has made the store drop pages that it should retain.
+    /// How many times a small or slow disk has forced the store to drop pages that it should
+    /// retain.
     fn truncations(&self) -> u64 {
         0
     }
 
-    /// The history was compacted: no client can read the changes before `revision` any more.
+    /// Reports a compaction: clients can't read the changes before `revision` any more.
     fn compact(&self, _revision: Revision) {}
 
-    /// A list is under way at this revision, so the changes after it stay beyond the budget.
+    /// Sets the oldest revision at which a list (a paginated range read) is in progress. The store
+    /// retains the changes after that revision even beyond its budget.
     #[doc(hidden)]
     fn keep_for_lists(&self, _oldest: Option<Revision>) {}
 
-    /// Where older pages can be added. `None` if the store is empty, or has no room for them.
+    /// The position at which a backfill can add older pages. `None` if the store is empty, or has
+    /// no free space for them.
     #[doc(hidden)]
     fn older_end(&self) -> Option<OlderEnd> {
         None
     }
 
-    /// Adds consecutive pages, newest first, at the older end, as far as there is room. They can be
-    /// read once they are durable.
+    /// Adds consecutive pages before the oldest stored page, as far as there is free space. `pages`
+    /// is ordered newest first. The pages can be read once they are durable.
     #[doc(hidden)]
     fn prepend(&self, _pages: Vec<Page>) {}
 
@@ -137,8 +145,8 @@ pub trait HistoryStore: Debug + Send + Sync {
         None
     }
 
-    /// Keeps a run of the index as long as any page before `end`. Returns the run's number, or
-    /// `None` if this store keeps no runs.
+    /// Stores a run of the index, and keeps it as long as any page before `end` is retained.
+    /// Returns the run's number, or `None` if this store keeps no runs.
     #[doc(hidden)]
     fn put_index(&self, _run: Bytes, _end: EntryOffset) -> Option<u64> {
         None
@@ -156,24 +164,24 @@ pub trait HistoryStore: Debug + Send + Sync {
         false
     }
 
-    /// Whether that backlog will last, because the disk refuses writes.
+    /// Whether the backlog of runs will persist, because the disk refuses writes.
     #[doc(hidden)]
     fn is_index_stuck(&self) -> bool {
         false
     }
 
-    /// Forgets all runs.
+    /// Deletes all runs.
     #[doc(hidden)]
     fn clear_index(&self) {}
 
-    /// Forgets all pages.
+    /// Deletes all pages.
     fn clear(&self);
-    /// Where the oldest page begins.
+    /// The position at which the oldest page begins.
     fn first(&self) -> Option<HistoryPosition>;
     /// Returns the page that contains `start`.
     fn find(&self, start: SeekTarget) -> Result<Page, HistoryReadError>;
-    /// Retains the slots from `slot` on, even beyond the budget, because `archive` still lacks
-    /// them.
+    /// Retains the slots from `slot` on, even beyond the budget, because the archive with the id
+    /// `archive` doesn't have them yet.
     fn hold(&self, archive: u64, slot: Slot);
 }
 
@@ -181,13 +189,13 @@ pub trait HistoryStore: Debug + Send + Sync {
 #[derive(Clone, Debug)]
 pub struct History {
     open: OpenPage,
-    /// The newest closed pages, and their bytes.
+    /// The newest closed pages. `bytes` is their total size.
     pages: VecDeque<IndexedPage>,
     bytes: u64,
     max_bytes: u64,
     page_bytes: usize,
     resume: ResumeState,
-    /// The oldest revision at which a list is under way.
+    /// The oldest revision at which a list is in progress.
     listed: Option<Revision>,
     store: Option<Arc<dyn HistoryStore>>,
     holes: Holes,
@@ -197,7 +205,7 @@ pub struct History {
 }
 
 impl History {
-    /// An empty history that begins at `current`, and uses about `max_bytes` of memory at most.
+    /// An empty history that begins at `current`, and uses at most about `max_bytes` of memory.
     pub fn new(current: HistoryPosition, max_bytes: u64) -> History {
         let page_bytes = (max_bytes / 8).min(PAGE_BYTES.get()) as usize;
         let (open, resume) = (OpenPage::new(current), ResumeState::default());
@@ -222,7 +230,7 @@ impl History {
         self.max_bytes = self.max_bytes.min(RECENT_BYTES.get());
     }
 
-    /// Begins the next slot, and takes its time from the header of `batch`.
+    /// Begins the next slot, and reads the slot's time from the header of `batch`.
     #[inline]
     pub fn begin_slot(&mut self, batch: &[u8]) {
         self.open.to.time_us = BatchHeader::parse(batch).unwrap_or_default().time_us;
@@ -244,8 +252,9 @@ impl History {
         self.open.to.spot = (self.open.to.spot.0.next(), 0);
     }
 
-    /// Closes the open page. After a restart from a checkpoint with the state hash `chain`, the
-    /// history resumes here.
+    /// Closes the open page, and records the state hash `chain` in its header. After a restart from
+    /// a checkpoint with that state hash, the history resumes at this position. Pass 0 if the
+    /// history needn't resume here.
     pub fn close_page(&mut self, chain: u64) {
         let page = self.open.close(ResumeState { chain, ..self.resume });
         if self.holes.are_open() { self.holes.defer(page) } else { self.store_page(page) }
@@ -256,9 +265,12 @@ impl History {
             store.put(page.clone());
             self.index.on_page(&page, &**store);
         }
+
         self.poll_store(0);
         self.bytes += page.head.bytes;
         self.pages.push_back(IndexedPage::new(page));
+
+        // Evict the oldest pages from memory, but spare the revision that is still being written.
         while self.bytes > self.max_bytes && self.pages.len() > MIN_PAGES {
             let (oldest, current) = (self.pages[0].page.head, self.end_position());
             let is_under_way = (oldest.to.spot.0, oldest.to.revision) == (current.spot.0, current.revision);
@@ -273,14 +285,15 @@ impl History {
         self.index.trim(stored.fold(self.first_in_memory().spot, |first, stored| first.min(stored.spot)));
     }
 
-    /// Whether further changes should wait for the history store. It takes
-    /// [`History::poll_store`] to end that.
+    /// Whether further changes should wait for the history store. This is a cached answer, so a
+    /// waiting caller must refresh it with [`History::poll_store`].
     #[inline]
     pub fn is_congested(&self) -> bool {
         self.is_congested
     }
 
-    /// Asks the store whether it is congested, `waited_ms` after the last time.
+    /// Checks whether the store is congested. `waited_ms` is the time that the caller has paused
+    /// since the last check.
     pub fn poll_store(&mut self, waited_ms: u64) {
         self.is_congested = self.store.iter().any(|store| store.is_congested(waited_ms));
     }
@@ -319,7 +332,8 @@ impl History {
         self.store.iter().for_each(|store| store.compact(self.resume.compacted));
     }
 
-    /// Sets the oldest revision at which a list is under way.
+    /// Sets the oldest revision at which a list is in progress, so that the store retains the later
+    /// changes.
     #[doc(hidden)]
     pub fn keep_for_lists(&mut self, oldest: Option<Revision>) {
         if std::mem::replace(&mut self.listed, oldest) != oldest {
@@ -327,7 +341,7 @@ impl History {
         }
     }
 
-    /// Refuses to show the changes after a revision if some of them are compacted.
+    /// Fails if some of the changes after the revision `after` are compacted.
     fn check_not_compacted(&self, after: Revision) -> Result<(), HistoryReadError> {
         if after.next() < self.resume.compacted { Err(HistoryReadError::Forgotten) } else { Ok(()) }
     }
@@ -355,12 +369,13 @@ impl History {
         self.pages.front().map_or(self.open.from, |first| first.page.head.from)
     }
 
-    /// Where the stored pages end. The open page follows, or a hole and the pages behind it.
+    /// The position at which the stored pages end. Next comes either the open page, or a hole and
+    /// the deferred pages after it.
     fn stored_end(&self) -> HistoryPosition {
         self.pages.back().map_or(self.open.from, |last| last.page.head.to)
     }
 
-    /// The page that contains `start`, which lies before [`History::stored_end`].
+    /// The page that contains `start`, which must be before [`History::stored_end`].
     fn stored_page(&self, start: SeekTarget) -> Result<Page, HistoryReadError> {
         if start.is_at_or_after(self.first_in_memory()) {
             let place = self.pages.partition_point(|it| start.is_at_or_after(it.page.head.to));
@@ -369,7 +384,8 @@ impl History {
         self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(start)
     }
 
-    /// Reads the changes of some keys without those of the others.
+    /// Returns a reader that uses the index to find the changes of some keys without scanning the
+    /// other changes.
     #[doc(hidden)]
     pub fn index(&self) -> IndexReader<'_> {
         IndexReader { history: self }
@@ -386,7 +402,7 @@ impl History {
         is_whole.then(|| entries.map(|(_, entry)| entry))
     }
 
-    /// Every change after this revision is kept.
+    /// The revision after which every change is retained.
     fn retained_after(&self) -> Revision {
         let stored = self.store.iter().filter_map(|store| store.first());
         stored.fold(self.first_in_memory().revision, |oldest, position| oldest.min(position.revision))
@@ -398,12 +414,13 @@ impl History {
     }
 
     /// The oldest revision after which every change can be watched. As in etcd, the changes at the
-    /// compaction revision itself still can.
+    /// compaction revision itself can still be watched.
     pub fn watchable_after(&self) -> Revision {
         self.retained_after().max(Revision(self.resume.compacted.0.saturating_sub(1)))
     }
 
-    /// Visits entries until the visitor breaks. A few may lie before `start`.
+    /// Visits the entries from `start` on, until the visitor breaks. The visitor may also get a few
+    /// entries before `start`. Spans of range deletes for which `skips` returns true are not read.
     fn read(
         &self,
         mut start: SeekTarget,
@@ -415,6 +432,8 @@ impl History {
                 start = SeekTarget::At(span.to);
                 continue;
             }
+
+            // The page is deferred behind a hole, in memory, or in the store.
             let mut mark = None;
             let page = if let Some(deferred) = self.holes.deferred_page(start) {
                 let Some(page) = deferred else { break };
@@ -427,12 +446,15 @@ impl History {
             } else {
                 self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(start)?
             };
+
             let (from, offset) = mark.unwrap_or((page.head.from, 0));
             if Entries::new(from, &page.body[offset..]).try_for_each(&mut visit).is_break() {
                 return Ok(());
             }
             start = SeekTarget::At(page.head.to.spot);
         }
+
+        // Finish with the open page, skipping the slots before `start`.
         let OpenPage { from, body, slots, .. } = &self.open;
         let before = &slots[..slots.partition_point(|(position, _)| start.is_at_or_after(*position))];
         let (from, offset) = before.last().copied().unwrap_or((*from, 0));
@@ -454,8 +476,9 @@ impl History {
         self.changes_skipping(after, max_bytes, |_| false, &mut |at, change| visit(at.time_us, change))
     }
 
-    /// Like [`History::changes`], but only for `keys`, and from the watch cursor `after`. Fails
-    /// rather than skip pending deletes (D18). The visitor may narrow `keys`.
+    /// Like [`History::changes`], but only for `keys`, and from the watch cursor `after`. Fails if
+    /// deletes within `keys` are pending, because a watcher must not miss a change (D18). The
+    /// visitor may narrow `keys`.
     pub fn changes_of(
         &self,
         keys: &mut KeyRange,
@@ -465,17 +488,21 @@ impl History {
     ) -> Result<Revision, HistoryReadError> {
         self.check_not_compacted(after.revision)?;
         self.check_no_pending_deletes(keys, after.revision)?;
+
+        // The client already has the first `after.more` watched changes of the next revision.
         let (keys, known) = (RefCell::new(keys), Cell::new(after.more));
         let were_delivered = |revision, count| {
             let left = known.get().checked_sub(count).filter(|_| revision == after.revision.next());
             left.inspect(|left| known.set(*left)).is_some()
         };
+
         let skips = |KeySpan { from, to, revision, keys: span_keys }: &KeySpan| {
             let keys = keys.borrow();
             let is_within =
                 keys.first <= span_keys.first && (keys.end.is_none() || span_keys.end <= keys.end);
             !overlaps(span_keys, &keys) || is_within && were_delivered(*revision, to.1 - from.1)
         };
+
         self.changes_skipping(after.revision, max_bytes, skips, &mut |at, change| {
             let is_new = keys.borrow().contains(change.key) && !were_delivered(change.revision, 1);
             if is_new { visit(at.time_us, change, &mut keys.borrow_mut()) } else { ControlFlow::Continue(()) }
@@ -506,9 +533,10 @@ impl History {
         Ok(upto)
     }
 
-    /// A revision up to which `key` has not changed since `after`. It follows the key's versions
-    /// backwards, which avoids scanning the changes of other keys. `modified` is the revision of
-    /// the key's current record, if it has one.
+    /// Returns a revision such that `key` has no change between `after` and that revision. The
+    /// result may be `after` itself. This follows the key's versions backwards, which avoids
+    /// scanning the changes of other keys. `modified` is the revision of the key's current record,
+    /// if the key exists.
     pub fn unchanged_until(&self, key: &[u8], mut modified: Option<Revision>, after: Revision) -> Revision {
         let mut unchanged = self.end_position().revision;
         for _ in 0..MAX_BACK_STEPS.get() {
@@ -516,12 +544,15 @@ impl History {
             if changed <= after {
                 return unchanged;
             }
+
             // Each step reads a whole revision, which only pays off where the index has a gap.
             if self.index().covers(after) {
                 break;
             }
+
             unchanged = Revision(changed.0 - 1);
-            // An error can be ignored here: the caller's forward read meets it again.
+            // An error can be ignored here, because the caller's forward read will hit the same
+            // error.
             let (mut key, cursor) =
                 (KeyRange::one(Bytes::copy_from_slice(key)), WatchCursor { revision: unchanged, more: 0 });
             let _read = self.changes_of(&mut key, cursor, 0, &mut |_, change, _| {
@@ -534,12 +565,14 @@ impl History {
         after
     }
 
-    /// Builds a page for an archive, from `spot` on, which must not lie in the future. It omits the
-    /// previous values of keys. A single entry above `max_bytes` gets a page of its own.
+    /// Builds a page for an archive, starting at `spot`, which must not be beyond the end of the
+    /// history. The page omits the previous values of keys. A single entry above `max_bytes` gets a
+    /// page of its own.
     pub fn archive_page(&self, spot: EntryOffset, max_bytes: u64) -> Result<Page, HistoryReadError> {
         if self.holes.are_open() {
             return Err(HistoryReadError::Failed);
         }
+
         let (mut page, mut to) =
             (OpenPage::new(HistoryPosition { spot, ..self.end_position() }), self.end_position());
         let mut omitted_bytes = 0;
@@ -554,6 +587,9 @@ impl History {
                 {
                     omitted_bytes += std::mem::take(value).len() as u64;
                 }
+
+                // Append the entry, and remove it again if that overfills a page with earlier
+                // entries.
                 let length = page.body.len();
                 page.to = position;
                 page.push(entry);
@@ -567,6 +603,7 @@ impl History {
                 ControlFlow::Continue(())
             },
         )?;
+
         page.to = to;
         Ok(page.close(ResumeState::default()))
     }

@@ -15,7 +15,7 @@ use crate::history::{Change, History, HistoryEntry};
 pub struct TxnResults {
     /// The session that sent the transaction.
     pub session: SessionId,
-    /// The call's sequence number.
+    /// The sequence number of the transaction in its session.
     pub sequence: u64,
     /// The revision after the transaction.
     pub revision: Revision,
@@ -25,9 +25,10 @@ pub struct TxnResults {
 
 /// Observes what happens while a slot is applied.
 pub trait ApplyObserver {
-    /// The history to which changes are appended. An observer that has one must call
-    /// [`StateMachine::collect_tombstones`](crate::StateMachine::collect_tombstones). Other
-    /// observers see all deleted keys at once.
+    /// The history to which changes are appended. An observer that has a history must call
+    /// [`StateMachine::collect_tombstones`](crate::StateMachine::collect_tombstones). For an
+    /// observer without one, tombstones are collected at once, and all deleted keys are reported
+    /// immediately.
     fn past(&mut self) -> Option<&mut History> {
         None
     }
@@ -44,40 +45,41 @@ pub trait ApplyObserver {
         self.past().into_iter().for_each(|history| history.append(entry));
     }
 
-    /// A range tombstone was added: more keys are deleted at `revision` than were observed. Their
-    /// number is missing from this `step` of the next [`TxnResults`].
+    /// Reports that a range tombstone was added, so more keys are deleted at `revision` than were
+    /// observed. The result at index `step` of the next [`TxnResults`] doesn't count those keys.
     fn sweeps(&mut self, _revision: Revision, _step: Option<usize>) {}
 
-    /// The oldest uncounted range tombstone was found to cover `count` keys. A put forced its
-    /// collection, because it needed their share of the size quota.
+    /// Reports that the oldest uncounted range tombstone covers `count` keys. This is called when a
+    /// command forces the collection: a put that needs the freed storage quota, or an import that
+    /// skips revisions.
     fn counted(&mut self, _count: u64) {}
 
-    /// A restore has ended at this revision.
+    /// Reports that a restore has ended at this revision.
     fn restored(&mut self, revision: Revision) {
         self.past().into_iter().for_each(|history| history.on_restored(revision));
     }
 
-    /// The history is to be compacted at `revision`.
+    /// Compacts the history at `revision`.
     fn compact(&mut self, revision: Revision) {
         self.past().into_iter().for_each(|history| history.compact(revision));
     }
 
-    /// Whether a client waits for the read results of this session's transactions. They are
-    /// computed only if so.
+    /// Whether a client waits for the read results of this session's transactions. Read results are
+    /// normally computed only if a client waits.
     fn awaits(&self, _session: SessionId) -> bool {
         false
     }
 
-    /// The credit in bytes for the results of this session's next transaction.
+    /// The maximum size in bytes of the results of this session's next transaction.
     fn room_bytes(&self, session: SessionId) -> u64 {
         if self.awaits(session) { u64::MAX } else { 0 }
     }
 
-    /// A transaction's results have this size in bytes. If `is_reported` and the transaction was
-    /// not refused, [`ApplyObserver::done`] follows.
+    /// Reports the size of a transaction's results in bytes. If `is_reported` is set and the
+    /// transaction was not refused, a call of [`ApplyObserver::done`] follows.
     fn read(&mut self, _session: SessionId, _bytes: u64, _is_reported: bool) {}
 
-    /// Charges a user's call for fair scheduling, at this cost in bytes.
+    /// Charges a user's request for fair scheduling, at this cost in bytes.
     fn called(&mut self, _caller: CallerId, _bytes: u64) {}
 
     /// Charges a transaction's work for fair scheduling, at this cost in bytes.
@@ -86,24 +88,25 @@ pub trait ApplyObserver {
     /// Delivers the results of a transaction.
     fn done(&mut self, _results: TxnResults) {}
 
-    /// Whether a client waits for the receipts of this session's renewals. They are made only if
-    /// so.
+    /// Whether a client waits for the receipts of this session's lease renewals. Those receipts are
+    /// created only if a client waits.
     #[doc(hidden)]
     fn awaits_receipts(&self, _session: SessionId) -> bool {
         false
     }
 
-    /// Delivers the receipt of a grant, renewal, revocation, compaction or change of rights.
+    /// Delivers the receipt of a lease grant, renewal or revocation, a compaction, or a change of
+    /// users or roles.
     #[doc(hidden)]
     fn receipt(&mut self, _receipt: Receipt) {}
 
-    /// Whether writes go to the audit log.
+    /// Whether writes are recorded in the audit log.
     #[doc(hidden)]
     fn audits(&self) -> bool {
         false
     }
 
-    /// A lease has expired.
+    /// Reports that a lease has expired.
     #[doc(hidden)]
     fn lease_expired(&mut self) {}
 }

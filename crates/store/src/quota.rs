@@ -1,5 +1,5 @@
-//! The size quota: a limit on the total bytes of all keys and values, like etcd's backend quota
-//! (A8).
+//! The storage quota: a limit on the total bytes of all keys and values, like etcd's backend quota
+//! (A8: puts are refused at the quota).
 //!
 //! Engines know their size only roughly, and each measures it differently. So the replicated state
 //! counts the bytes itself, but only while a quota is set. Keys that existed before the quota are
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use synod_protocol::message::SizeQuota;
 
-/// The size quota and its usage. Snapshots encode the fields in this order.
+/// The storage quota and its usage. Snapshots encode the fields in this order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Quota {
     max_bytes: u64,
@@ -24,8 +24,9 @@ pub(crate) struct Quota {
     refused: RefusedBytes,
 }
 
-/// What the latest refused write would have added, until there is room for it. It only raises an
-/// alarm, so it is no part of the replicated state: all values are equal.
+/// The bytes that the latest refused write would have added, kept until the write would fit. This
+/// number only raises an alarm, and is not part of the replicated state. So all values of this type
+/// compare equal and hash alike.
 #[derive(Clone, Copy, Debug, Default, Eq)]
 struct RefusedBytes(u64);
 
@@ -40,7 +41,8 @@ impl Hash for RefusedBytes {
 }
 
 impl Quota {
-    /// A quota of `max_bytes`. It takes over the usage of `previous`, or else starts a new scan.
+    /// A quota of `max_bytes`. It inherits the usage of `previous`, or starts a new scan if there
+    /// is no previous quota.
     pub(crate) fn new(max_bytes: u64, previous: Option<Quota>) -> Quota {
         match previous {
             Some(previous) => Quota { max_bytes, ..previous },
@@ -63,10 +65,10 @@ impl Quota {
         self.used_bytes > self.max_bytes
     }
 
-    /// A write was refused that would have led to this usage.
+    /// Records that a write was refused that would have raised the usage to `wanted_bytes`.
     pub(crate) fn note_refusal(&mut self, wanted_bytes: u64) {
         let added = wanted_bytes.saturating_sub(self.used_bytes);
-        // No delete would make room for a larger one, so its alarm would never end.
+        // A write larger than the whole quota can never fit, so its alarm would never clear.
         if added <= self.max_bytes {
             self.refused = RefusedBytes(added);
         }
@@ -77,7 +79,8 @@ impl Quota {
         self.used_bytes.saturating_add(self.refused.0) > self.max_bytes
     }
 
-    /// Forgets a refusal for which there is room, so that later growth doesn't bring it back.
+    /// Forgets the latest refusal if that write would fit by now, so that later growth doesn't
+    /// raise its alarm again.
     pub(crate) fn forget_past_refusal(&mut self) {
         if !self.is_refusing() {
             self.refused = RefusedBytes(0);
@@ -104,8 +107,8 @@ impl Quota {
     }
 
     /// Continues the initial scan for at most `max_keys` keys and about `max_bytes` bytes. `scan`
-    /// visits each key from the given one on with the length of its value, until the visitor
-    /// breaks.
+    /// gets a start key and a visitor. It must pass each key from the start key on, with the length
+    /// of its value, until the visitor breaks.
     pub(crate) fn continue_scan(
         &mut self,
         (mut max_keys, max_bytes): (u64, u64),

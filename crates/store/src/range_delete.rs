@@ -8,8 +8,9 @@
 //! 1. It reads the keys from a snapshot, counts them, and appends their deletes to the history.
 //! 2. It drops the snapshot, purges the keys that the engine still has, and removes the tombstone.
 //!
-//! No outcome depends on that pace (S7). No state snapshot is taken meanwhile, so tombstones appear
-//! in no file and no message: after a crash, the command is applied again.
+//! No outcome depends on that pace (S7: all learners have the same state). No snapshot of the state
+//! is taken until all tombstones are collected, so tombstones appear in no file and no message.
+//! After a crash, the command is applied again.
 
 mod empty_ranges;
 mod tombstone;
@@ -43,13 +44,14 @@ pub struct RangeDeleteStorage<S: Storage> {
     tombstones: Vec<Arc<RangeTombstone>>,
     /// The progress of each tombstone's collection, in the same order.
     collections: VecDeque<Collection<S>>,
-    /// Ranges without visible keys, in which the engine may still have hidden ones. The engine is
-    /// told about them when all tombstones are collected.
+    /// Ranges without visible keys, in which the engine may still have hidden keys. They are
+    /// reported to the engine when all tombstones are collected.
     empty_ranges: EmptyRanges,
     /// The number of keys, including deleted ones that phase 1 has not finished counting.
     len: u64,
 }
 
+/// The progress of collecting one range tombstone.
 #[derive(Clone)]
 struct Collection<S: Storage> {
     /// The keys just before the tombstone was added. `None` in phase 2.
@@ -58,8 +60,8 @@ struct Collection<S: Storage> {
     next: Bytes,
     /// The number of keys that phase 1 has counted so far.
     count: u64,
-    /// The size quota at the time of the delete, which says which keys were charged to it. `None`
-    /// once none of them is.
+    /// The storage quota at the time of the delete. Its scan position determines which of the
+    /// deleted keys were charged. `None` once the current usage includes none of the deleted keys.
     quota: Option<Quota>,
 }
 
@@ -101,10 +103,12 @@ impl<S: Storage> RangeDeleteStorage<S> {
             count: 0,
             quota,
         });
+
         if lease.is_none() {
             self.engine.abandon(&keys);
             self.empty_ranges.add(keys.borrowed());
         }
+
         self.tombstones.push(Arc::new(RangeTombstone {
             keys: keys.clone(),
             lease,
@@ -114,12 +118,12 @@ impl<S: Storage> RangeDeleteStorage<S> {
         leases.begin_detach(keys, lease);
     }
 
-    /// Tells the engine that a checkpoint begins; see [`Storage::freeze`].
+    /// Notifies the engine that a checkpoint begins; see [`Storage::freeze`].
     pub(crate) fn begin_checkpoint(&mut self) {
         self.engine.freeze();
     }
 
-    /// Tells the engine that the checkpoint is durable; see [`Storage::thaw`].
+    /// Notifies the engine that the checkpoint is durable; see [`Storage::thaw`].
     pub(crate) fn end_checkpoint(&mut self) {
         self.engine.thaw();
     }
@@ -142,6 +146,7 @@ impl<S: Storage> RangeDeleteStorage<S> {
         authorizer: &mut Arc<Authorizer>,
         observer: &mut dyn ApplyObserver,
     ) -> Option<u64> {
+        // Phase 1, for the oldest tombstone that hasn't finished it.
         for (tombstone, collection) in self.tombstones.iter().zip(&mut self.collections) {
             let Some(before) = &collection.before else { continue };
             let next = tombstone.scan_hidden(before, &collection.next, max_bytes, &mut |key, record| {
@@ -162,6 +167,8 @@ impl<S: Storage> RangeDeleteStorage<S> {
                 collection.next = next;
                 return None;
             }
+
+            // All keys of this tombstone are counted.
             leases.finish_detach();
             self.len -= collection.count;
             observer.past().into_iter().for_each(|history| history.close_hole());
@@ -169,15 +176,17 @@ impl<S: Storage> RangeDeleteStorage<S> {
                 (None, None, tombstone.keys.first.clone());
             return Some(collection.count);
         }
+
         self.purge(max_bytes);
         None
     }
 
-    /// Runs one step of phase 2.
+    /// Runs one step of phase 2, which deletes the hidden keys from the engine.
     fn purge(&mut self, max_bytes: u64) {
         let Some((tombstone, collection)) = self.tombstones.first().zip(self.collections.front_mut()) else {
             return;
         };
+
         let mut hidden = Vec::new();
         let next =
             tombstone.scan_hidden(&self.engine.snapshot(), &collection.next, max_bytes, &mut |key, _| {
@@ -190,6 +199,7 @@ impl<S: Storage> RangeDeleteStorage<S> {
             collection.next = next;
             return;
         }
+
         self.tombstones.remove(0);
         self.collections.pop_front();
         if self.is_collected() {
@@ -311,7 +321,7 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
     }
 }
 
-/// Gives access to what only one engine has, such as its files.
+/// Gives access to the methods of the specific engine, such as those for its files.
 impl<S: Storage> Deref for RangeDeleteStorage<S> {
     type Target = S;
 

@@ -10,7 +10,7 @@
 //! [`StateSnapshot::chunk`] produces the chunk at any [`Cursor`], so an interrupted transfer can
 //! resume. A cursor includes the number of items before it and their digest, by which the receiver
 //! verifies that all chunks come from the same snapshot. Chunks have no checksums of their own,
-//! since files and messages do.
+//! because the files and messages that carry them have checksums.
 
 mod backup;
 mod format;
@@ -39,21 +39,21 @@ pub use loader::{SnapshotError, SnapshotLoader};
 pub use reader::{SnapshotReader, SnapshotSummary};
 pub use streaming::{KeyCount, SnapshotHead, SnapshotSplitter, SplitPart};
 
-/// The maximum bytes of tombstones and older versions that are skipped for one chunk. So a chunk
-/// may have no items.
+/// The maximum bytes of tombstones and older versions that are skipped for one chunk. Because of
+/// this limit, a chunk may have no items.
 const MAX_SKIPPED_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=500);
 
 /// A position in a snapshot, between two items. Cursors of one snapshot are ordered by position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Cursor {
     section: Section,
-    /// Items before it.
+    /// The number of items before this position.
     items: u64,
-    /// Digest of the items before it.
+    /// The digest of the items before this position.
     digest: u64,
 }
 
-/// The items before a cursor.
+/// The part of the snapshot that precedes a cursor. Each variant includes the earlier sections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 enum Section {
     /// No item yet.
@@ -65,14 +65,14 @@ enum Section {
     Sessions(Option<SessionId>),
     /// Also all sessions, and the leases up to this one.
     Leases(Option<LeaseId>),
-    /// Also all leases, and their attachments up to this key.
+    /// Also all leases, and the attachments of keys to leases up to this key.
     Attached(Option<Bytes>),
-    /// All that, and the keys up to this one.
+    /// Also all attachments, and the keys up to this key.
     Keys(Option<Bytes>),
 }
 
 impl Cursor {
-    /// Before the first item.
+    /// The position before the first item.
     pub fn start() -> Cursor {
         Cursor::default()
     }
@@ -86,25 +86,30 @@ impl Cursor {
 /// A part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Its bytes. They can be decoded without the other chunks.
+    /// The encoded items. They can be decoded without the other chunks.
     pub bytes: Bytes,
     /// The position of the next chunk. `None` after the last one.
     pub next: Option<Cursor>,
 }
 
-/// Where a snapshot comes from. That is no replicated state: only disaster recovery looks at it.
+/// The origin of a snapshot. The origin is not replicated state. Disaster recovery and restores
+/// read it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct SnapshotOrigin {
-    /// The low 32 bits of its cluster's id, which also begin the names of an archive's files.
+    /// The low 32 bits of the source cluster's id. The names of an archive's files begin with the
+    /// same bits.
     pub cluster: Option<u32>,
-    /// Whether a disaster recovery has put it together, so that no learner may ever have had it.
+    /// Whether a disaster recovery has assembled the snapshot. If so, it is possible that no
+    /// learner ever had this state.
     pub is_rescued: bool,
-    /// Its cluster's whole id: from cluster version 4 on, and in what a recovery writes.
+    /// The source cluster's full id. Present from cluster version 4 on, and in snapshots that a
+    /// recovery writes.
     pub cluster_id: Option<ClusterId>,
-    /// Whether a recovery has inferred its sessions from the log, so that some may be missing.
+    /// Whether a recovery has inferred the sessions from the log, so that some may be missing.
     pub lacks_sessions: bool,
-    /// How many revisions a cluster must skip that is loaded from it, if a recovery has said so.
+    /// The number of revisions that a cluster must skip when it is loaded from this snapshot. 0
+    /// unless a recovery has set it.
     pub skip: u64,
 }
 
@@ -118,7 +123,8 @@ pub struct StateSnapshot<T> {
 }
 
 impl<S: Storage> StateMachine<S> {
-    /// Takes a snapshot of the whole state at the applied slot. It is copy-on-write, and so cheap.
+    /// Takes a snapshot of the whole state at the applied slot. The snapshot is copy-on-write, so
+    /// this is cheap.
     ///
     /// # Panics
     /// If a range tombstone has not been collected yet.
@@ -128,8 +134,8 @@ impl<S: Storage> StateMachine<S> {
         StateSnapshot { limits: wire::hash_of(self.limits()), parts: self.parts(), keys, origin }
     }
 
-    /// The state without its keys and their leases, which an archive has already. `None` while a
-    /// range tombstone has not been collected.
+    /// A snapshot without the keys and their attachments to leases, for an archive, which already
+    /// has both. `None` while a range tombstone has not been collected.
     #[doc(hidden)]
     pub fn keyless_snapshot(&self) -> Option<StateSnapshot<KeylessSnapshot>> {
         self.storage().is_collected().then(|| {
@@ -196,21 +202,21 @@ impl<T: Snapshot> StateSnapshot<T> {
         StateSnapshot { limits: self.limits, parts: self.parts.clone(), keys, origin: self.origin }
     }
 
-    /// The snapshot with its [cluster](SnapshotOrigin::cluster).
+    /// Sets the source [cluster](SnapshotOrigin::cluster) in the snapshot's origin.
     #[must_use]
     pub fn of_cluster(mut self, cluster: Option<u32>) -> StateSnapshot<T> {
         self.origin.cluster = cluster;
         self
     }
 
-    /// The snapshot with this origin.
+    /// Sets the snapshot's origin.
     #[doc(hidden)]
     #[must_use]
     pub fn with_origin(self, origin: SnapshotOrigin) -> StateSnapshot<T> {
         StateSnapshot { origin, ..self }
     }
 
-    /// The snapshot, marked as [rescued](SnapshotOrigin::is_rescued).
+    /// Marks the snapshot as [assembled by a disaster recovery](SnapshotOrigin::is_rescued).
     #[must_use]
     pub fn rescued(mut self) -> StateSnapshot<T> {
         self.origin.is_rescued = true;
@@ -241,8 +247,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         }
     }
 
-    /// Whether the size quota was removed since `older`. The first release can't read a snapshot
-    /// with a quota, so no incremental checkpoint should build on `older`.
+    /// Whether the storage quota was removed since `older`. The first release can't read a snapshot
+    /// with a quota, so in that case no incremental checkpoint should build on `older`.
     pub fn removes_quota_of(&self, older: &DeltaBase<T>) -> bool {
         older.has_quota && self.parts.authorizer.quota().is_none()
     }
@@ -284,7 +290,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         Chunk { bytes, next }
     }
 
-    /// Writes items from `section` on. Breaks with the position where the chunk is full.
+    /// Writes items from `section` on. If the chunk fills up, breaks with the position at which the
+    /// next chunk starts.
     fn fill(
         &self,
         older: Option<&DeltaSource<T>>,
@@ -331,7 +338,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         }
     }
 
-    /// Writes users and roles, if there are any. Returns whether they fitted.
+    /// Writes the users and roles, if there are any, and the storage quota. Returns whether they
+    /// fitted.
     fn fill_rights(&self, encoder: &mut Encoder) -> bool {
         let rights = self.parts.authorizer.rights();
         (*rights == Rights::default() || encoder.rights(rights))
@@ -363,6 +371,7 @@ impl<T: Snapshot> StateSnapshot<T> {
         let (owners, rights) = (self.parts.leases.owners(), self.parts.authorizer.rights());
         let has_owners = !owners.are_lost() && !rights.users.is_empty();
         let owner_candidates: Vec<_> = owner_candidates(rights).filter(|_| has_owners).collect();
+
         for (id, lease) in self.parts.leases.iter_after(after) {
             if !encoder.lease(id, lease) {
                 return ControlFlow::Break(Section::Leases(after));
@@ -386,7 +395,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         ControlFlow::Continue(())
     }
 
-    /// Writes keys. Returns the last one written.
+    /// Writes the keys that sort after `after`. If all of them fit, continues with the last key
+    /// written.
     fn fill_keys(
         &self,
         older: Option<&DeltaSource<T>>,
@@ -411,6 +421,7 @@ impl<T: Snapshot> StateSnapshot<T> {
             any = true;
             ControlFlow::Continue(())
         };
+
         match older {
             Some(DeltaSource { difference, .. }) => self.keys.changes(difference, first.as_deref(), visit),
             None => {
@@ -423,6 +434,7 @@ impl<T: Snapshot> StateSnapshot<T> {
                 }
             }
         }
+
         if any {
             after = Some(Bytes::from(last));
         }
@@ -447,7 +459,8 @@ pub struct SnapshotDelta<T: Snapshot> {
     base: DeltaSource<T>,
 }
 
-/// The older snapshot, without its keys.
+/// The older snapshot's state without its keys, and the difference between the keys of both
+/// snapshots.
 #[derive(Clone, Debug)]
 struct DeltaSource<T: Snapshot> {
     apply_state: ApplyState,

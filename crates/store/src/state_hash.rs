@@ -1,5 +1,6 @@
-//! The state hash, for divergence detection: a hash chain with one xxh3-64 for each slot, over the
-//! slot, its commands, their replies and their mutations (S7).
+//! The state hash, which detects divergence between learners (S7: all learners have the same state
+//! at a given slot). It is a hash chain with one xxh3-64 for each slot, over the slot, its
+//! commands, their replies and their mutations.
 //!
 //! If two learners have equal hashes at a slot, they got the same log and computed the same state
 //! from it. Every part is hashed field by field, with its kind and its lengths, so that no compiler
@@ -40,7 +41,8 @@ pub(crate) mod kind {
 
 /// The hash of one slot, while the slot is applied.
 pub(crate) struct SlotHasher {
-    /// What has left the buffer. A slot that fits the buffer is hashed in one call, at its end.
+    /// The hash state of the bytes that were flushed from the buffer. `None` while the slot fits in
+    /// the buffer. Such a slot is hashed in one call, at its end.
     flushed: Option<RawHasher<&'static [u8; DEFAULT_SECRET_LENGTH]>>,
     buffer: [u8; BUFFER_BYTES],
     length: usize,
@@ -57,7 +59,7 @@ impl SlotHasher {
         slot_hash
     }
 
-    /// A key was set to this record.
+    /// Hashes that a key was set to this record.
     pub(crate) fn record(&mut self, kind: u8, key: &[u8], record: RecordRef<'_>) {
         let RecordRef { stamp: KeyMetadata { created, modified, version }, value } = record;
         self.parts([&[kind], &(key.len() as u64).to_le_bytes()]);
@@ -68,7 +70,7 @@ impl SlotHasher {
         );
     }
 
-    /// A call was answered.
+    /// Hashes the reply to a request.
     pub(crate) fn reply(&mut self, reply: &Reply) {
         let (tag, detail) = outcome_codec::parts(reply.outcome);
         let SessionId { slot, position } = reply.session;
@@ -82,56 +84,58 @@ impl SlotHasher {
         ]);
     }
 
-    /// An entry of the batch isn't a command.
+    /// Hashes that a batch entry was skipped, because it isn't a valid command at this version.
     pub(crate) fn skipped(&mut self) {
         self.add(&[kind::SKIPPED]);
     }
 
-    /// A key was removed.
+    /// Hashes the deletion of a key.
     pub(crate) fn delete(&mut self, key: &[u8], revision: Revision) {
         self.parts([&[kind::DELETE]]);
         self.bytes(key);
         self.number(revision.0);
     }
 
-    /// A command has opened a session, or was refused one.
+    /// Hashes the result of an `Open` command: the session, or a refusal.
     pub(crate) fn opened(&mut self, opened: &Opened) {
         self.parts([&[kind::OPENED, u8::from(opened.session.is_some())], &opened.nonce.to_le_bytes()]);
         self.session(opened.session.unwrap_or(SessionId { slot: Slot::ZERO, position: 0 }));
     }
 
-    /// A session has expired, or was renewed in time.
+    /// Hashes the result of a session's expiry command, which has no effect if the session was
+    /// renewed in time.
     pub(crate) fn expire(&mut self, session: SessionId, expired: bool) {
         self.parts([&[kind::EXPIRE, u8::from(expired)]]);
         self.session(session);
     }
 
-    /// A lease has expired, or was renewed in time.
+    /// Hashes the result of a lease's expiry command, which has no effect if the lease was renewed
+    /// in time.
     pub(crate) fn expire_lease(&mut self, lease: LeaseId, has_expired: bool) {
         self.parts([&[kind::EXPIRE_LEASE, u8::from(has_expired)], &lease.0.get().to_le_bytes()]);
     }
 
-    /// A key that was just set is attached to a lease.
+    /// Hashes that the key which was just set is attached to `lease`.
     pub(crate) fn attach(&mut self, lease: LeaseId) {
         self.parts([&[kind::ATTACH], &lease.0.get().to_le_bytes()]);
     }
 
-    /// A restore has ended.
+    /// Hashes the end of a restore, or an import's skip to `revision`.
     pub(crate) fn restore_end(&mut self, revision: Revision) {
         self.parts([&[kind::RESTORE_END], &revision.0.to_le_bytes()]);
     }
 
-    /// A restore has begun, or was resumed.
+    /// Hashes the lineage of a restore or import that has begun or resumed.
     pub(crate) fn lineage(&mut self, lineage: &Lineage) {
         self.parts([&[kind::LINEAGE], &lineage.checksum.to_le_bytes(), &lineage.skip.to_le_bytes()]);
     }
 
-    /// Users or roles have changed.
+    /// Hashes all users and roles, after a change.
     pub(crate) fn rights(&mut self, rights: &Rights) {
         self.parts([&[kind::RIGHTS], &wire::hash_of(rights).to_le_bytes()]);
     }
 
-    /// The usage of the size quota has changed by `delta_bytes`, modulo 2^64.
+    /// Hashes a change of the storage quota's usage by `delta_bytes`, modulo 2^64.
     pub(crate) fn quota(&mut self, delta_bytes: u64) {
         self.parts([&[kind::QUOTA], &delta_bytes.to_le_bytes()]);
     }
@@ -159,7 +163,7 @@ impl SlotHasher {
         hash.write(bytes);
     }
 
-    /// Hashes several parts, of 64 bytes at most in all.
+    /// Hashes several parts, which must have at most 64 bytes in total.
     #[inline(always)]
     fn parts<const COUNT: usize>(&mut self, parts: [&[u8]; COUNT]) {
         if self.length > BUFFER_BYTES - 64 {

@@ -1,4 +1,5 @@
-//! The replicated state machine and its apply loop: chosen values in, replies out (S7, S9).
+//! The replicated state machine. It applies chosen values in slot order (S7) and returns the
+//! replies. Each command takes effect at most once, however often it is retried (S9).
 //!
 //! The effect of each command is in [`command`](crate::command). This file has what all commands
 //! share: their order, and the deduplication of retries.
@@ -33,7 +34,7 @@ use crate::storage::{PREFETCH_KEYS, Storage};
 /// The results of one slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplyResult {
-    /// Replies to the slot's calls, in order.
+    /// Replies to the slot's requests, in order.
     pub replies: Vec<Reply>,
     /// Replies to the slot's `Open` commands, in order.
     pub opened: Vec<Opened>,
@@ -49,7 +50,7 @@ pub struct StateMachine<S: Storage> {
     sessions: Sessions,
     leases: Leases,
     authorizer: Arc<Authorizer>,
-    /// Everything but keys, sessions, leases and rights.
+    /// The scalar fields of the state, such as the applied slot and the revision.
     apply_state: ApplyState,
 }
 
@@ -69,7 +70,7 @@ impl<S: Storage> StateMachine<S> {
         StateMachine::from_parts(limits, Parts::default(), storage)
     }
 
-    /// Puts a state together from its parts.
+    /// Assembles a state machine from its parts.
     pub(crate) fn from_parts(limits: Limits, parts: Parts, storage: S) -> Self {
         let Parts { apply_state, sessions, leases, authorizer } = parts;
         StateMachine {
@@ -88,25 +89,29 @@ impl<S: Storage> StateMachine<S> {
         (limits, Parts { apply_state, sessions, leases, authorizer }, storage.into_engine())
     }
 
-    /// Sets the size quota outside the log, for a state whose own isn't known.
+    /// Sets the storage quota without a command in the log, for a recovered state whose quota is
+    /// unknown.
     #[doc(hidden)]
     pub fn assume_quota(&mut self, max_bytes: Option<u64>) {
         Arc::make_mut(&mut self.authorizer).set_quota(max_bytes.map(|bytes| Quota::new(bytes, None)));
     }
 
-    /// Raises the limit of a value outside the log, for a state that a recovery puts together.
+    /// Raises the limit on the size of a value without a command in the log, for a state that a
+    /// recovery assembles.
     #[doc(hidden)]
     pub fn assume_value_limit(&mut self, value_bytes: u64) {
         self.apply_state.raised_value_bytes = self.apply_state.raised_value_bytes.max(value_bytes);
     }
 
-    /// Opens a session outside the log, for lessons whose log holds only writes.
+    /// Opens a session without a command in the log, for the lessons of `synod-view`, whose logs
+    /// hold only writes.
     #[doc(hidden)]
     pub fn assume_session(&mut self, nonce: u128, id: SessionId) {
         self.sessions.open(nonce, id, None, self.limits.sessions);
     }
 
-    /// The tables that an archive doesn't have in full.
+    /// The sessions and leases, for disaster recovery to complete: an archive doesn't record them
+    /// in full.
     pub(crate) fn sessions_and_leases(&mut self) -> (&mut Sessions, &mut Leases) {
         (&mut self.sessions, &mut self.leases)
     }
@@ -117,15 +122,15 @@ impl<S: Storage> StateMachine<S> {
         Parts { apply_state: self.apply_state, sessions, leases, authorizer: Arc::clone(&self.authorizer) }
     }
 
-    /// The highest cluster version at which this state can apply every slot. That is version 1
-    /// while the lease owners are lost: from a pass through the first release until a slot at
-    /// version 1 is applied, or the last lease ends.
+    /// The highest cluster version at which this state can apply every slot. The result is version
+    /// 1 while the lease owners are lost. They are lost when the first release has written the
+    /// state, and stay lost until a slot at version 1 is applied or the last lease ends.
     #[inline]
     pub fn max_applicable_version(&self) -> BatchVersion {
         if self.leases.owners().are_lost() { BatchVersion::V1 } else { BatchVersion::NEWEST }
     }
 
-    /// The cluster version, if it is 3 or higher. It never falls.
+    /// The cluster version, if it is 3 or higher. It never decreases.
     pub fn cluster_version(&self) -> Option<ClusterVersion> {
         self.apply_state.version
     }
@@ -138,7 +143,7 @@ impl<S: Storage> StateMachine<S> {
     }
 
     /// Whether applying `value` is certain to give the same outcomes as on the other learners (S7).
-    /// It isn't if the lease owners are lost and a user's call depends on them.
+    /// That isn't certain if the lease owners are lost and a user's request depends on them.
     pub fn can_apply(&self, value: &Value) -> bool {
         let needs_owners = |call: Call<'_>| {
             depends_on_owners(call.operation)
@@ -163,14 +168,18 @@ impl<S: Storage> StateMachine<S> {
     ) -> ApplyResult {
         let before = self.apply_state.applied;
         assert!(slot == before.next(), "S7: slot {slot} can't be applied after slot {before}");
+
+        // Prefetch the slot's keys. Decoding transactions for that only pays off on a slow engine.
         let keys = commands(value.bytes()).filter_map(|command| prefetch_key(&command?));
         if S::IS_SLOW {
             self.storage.expect(keys.chain(commands(value.bytes()).flatten().flat_map(txn_prefetch_keys)));
         } else {
             self.storage.expect(keys);
         }
+
         let mut hash = SlotHasher::begin(self.apply_state.state_hash, slot, value.bytes());
         let mut applied = ApplyResult::default();
+
         let version = self.version_of(value);
         if version >= ClusterVersion::V3 {
             self.apply_state.version = Some(version);
@@ -179,10 +188,13 @@ impl<S: Storage> StateMachine<S> {
                 self.apply_state.time_us = header.time_us & MAX_TIME_US;
             }
         }
+
+        // The first release keeps no lease owners, so a slot at version 1 clears them everywhere.
         let batch_version = BatchVersion::from(version);
         if batch_version < BatchVersion::V2 && !value.is_noop() {
             self.leases.owners_mut().clear();
         }
+
         for (position, command) in (0..).zip(commands(value.bytes())) {
             let (actor, command) = command.and_then(Command::unsigned).unzip();
             let actor = actor.flatten();
@@ -200,10 +212,13 @@ impl<S: Storage> StateMachine<S> {
                     applied.opened.push(opened);
                 }
                 Some(Command::Expire { session, renewed }) => {
+                    // An expiry of this special session in the first slot marks a cluster that was
+                    // formed to be loaded.
                     let is_first = slot == Slot::FIRST && self.apply_state.stage() == Stage::New;
                     if session == LOAD_SESSION && is_first && batch_version >= BatchVersion::V4 {
                         self.apply_state.restoring = Some(RestoreState::AWAITED);
                     }
+
                     let expired = self.sessions.expire(session, renewed);
                     hash.expire(session, expired);
                     if expired {
@@ -228,6 +243,7 @@ impl<S: Storage> StateMachine<S> {
                 Some(Command::Call(_) | Command::Signed { .. }) | None => hash.skipped(),
             }
         }
+
         if self.is_restoring() {
             self.storage.on_bulk_load();
         }
@@ -237,7 +253,7 @@ impl<S: Storage> StateMachine<S> {
     }
 
     /// Prefetches the keys of the first few of `values`, which will be applied next. Returns the
-    /// number of slots that it covered.
+    /// number of slots whose keys were prefetched.
     pub fn prefetch(&self, values: &[Value]) -> u64 {
         let (mut keys, mut slots) = (Vec::new(), 0);
         for value in values {
@@ -253,8 +269,8 @@ impl<S: Storage> StateMachine<S> {
         slots
     }
 
-    /// The number of open sessions at which a new one is refused to `actor`: 0 if it has used up
-    /// its share.
+    /// The limit on all open sessions that applies when `actor` opens a new session. It is 0, which
+    /// refuses the session, if `actor` has used up its share.
     fn session_limit(&self, actor: Option<Actor<&str>>, batch_version: BatchVersion) -> u64 {
         let max = self.limits.sessions;
         let Some(actor) = actor else { return max };
@@ -266,7 +282,7 @@ impl<S: Storage> StateMachine<S> {
         }
     }
 
-    /// Deduplicates and executes a call. A call that was signed for a user is valid only in a
+    /// Deduplicates and executes a request. A request that was signed for a user is valid only in a
     /// session of that user.
     fn call(
         &mut self,
@@ -284,6 +300,7 @@ impl<S: Storage> StateMachine<S> {
         let Some(mut session) = self.sessions.get_mut(id).filter(|_| is_own_session) else {
             return reply(slot, Outcome::Refused(Refusal::NoSession));
         };
+
         if let Some(actor) = &session.actor {
             charge_request(actor.borrowed(), operation, observer);
         }
@@ -292,6 +309,7 @@ impl<S: Storage> StateMachine<S> {
             Dedup::Duplicate(cached) => return reply(cached.slot, cached.outcome),
             Dedup::New => {}
         }
+
         let StateMachine { limits, apply_state, leases, authorizer, storage, .. } = self;
         let audited_user =
             observer.audits().then(|| session.actor.as_ref().map_or("", |it| it.borrowed().name()));
@@ -310,6 +328,7 @@ impl<S: Storage> StateMachine<S> {
         if let (Some(_), Ok(outcome)) = (audited_user, outcome) {
             context.audit_call(operation, outcome);
         }
+
         let outcome = outcome.unwrap_or_else(Outcome::Refused);
         if outcome == Outcome::Closed {
             drop(session);
@@ -320,14 +339,14 @@ impl<S: Storage> StateMachine<S> {
         reply(slot, outcome)
     }
 
-    /// Runs one step of range tombstone collection, of about `max_bytes`, and appends the deleted
-    /// keys to `history`. Returns the number of a tombstone's keys once all of them are appended;
-    /// see [`ApplyObserver::sweeps`].
+    /// Runs one step of range tombstone collection, which reads about `max_bytes`, and appends the
+    /// deleted keys to `history`. Returns the number of a tombstone's keys once all of them are
+    /// appended; see [`ApplyObserver::sweeps`].
     pub fn collect_tombstones(&mut self, max_bytes: u64, history: &mut History) -> Option<u64> {
         self.storage.collect(max_bytes, &mut self.leases, &mut self.authorizer, history)
     }
 
-    /// Every slot up to here is applied.
+    /// The last applied slot.
     pub fn applied(&self) -> Slot {
         self.apply_state.applied
     }
@@ -342,7 +361,8 @@ impl<S: Storage> StateMachine<S> {
         self.apply_state.revision
     }
 
-    /// No learner serves a state before this revision. It is known from cluster version 4 on.
+    /// The revision of the latest compaction or restore. No learner serves reads at earlier
+    /// revisions. It is 0 below cluster version 4.
     #[doc(hidden)]
     pub fn compacted(&self) -> Revision {
         self.apply_state.compacted.unwrap_or_default()
@@ -353,23 +373,24 @@ impl<S: Storage> StateMachine<S> {
         &self.limits
     }
 
-    /// The bytes to which the limit of a value was raised, or 0 if it wasn't.
+    /// The raised limit on the size of a value in bytes, or 0 if it wasn't raised.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.apply_state.raised_value_bytes
     }
 
-    /// Whether a backup is being restored. Then the state isn't complete yet.
+    /// Whether a backup is being restored. If so, the state isn't complete yet.
     pub fn is_restoring(&self) -> bool {
         self.apply_state.restoring.is_some()
     }
 
-    /// How far the state is.
+    /// Whether the cluster is new, awaiting a load, loading, or serving.
     pub fn stage(&self) -> Stage {
         self.apply_state.stage()
     }
 
-    /// What the cluster is loaded from, if that began or ended at cluster version 4 or higher.
+    /// The backup or import from which the cluster was loaded, if the load began or ended at
+    /// cluster version 4 or higher.
     pub fn lineage(&self) -> Option<Lineage> {
         self.apply_state.lineage
     }
@@ -395,12 +416,13 @@ impl<S: Storage> StateMachine<S> {
         &self.storage
     }
 
-    /// The storage alone, to build another state in it.
+    /// Drops the rest of the state and returns the storage, so that another state can be built in
+    /// it.
     pub fn into_storage(self) -> S {
         self.storage.into_engine()
     }
 
-    /// Tells the engine that the next snapshot is a checkpoint.
+    /// Notifies the engine that the next snapshot is a checkpoint.
     pub(crate) fn begin_checkpoint(&mut self) {
         self.storage.begin_checkpoint();
     }
@@ -410,8 +432,8 @@ impl<S: Storage> StateMachine<S> {
         self.storage.end_checkpoint();
     }
 
-    /// About how many bytes of memory grow with the state: keys, leases and sessions. Users and
-    /// roles have a small limit of their own.
+    /// The approximate bytes of memory that the keys, leases and sessions use. Users and roles
+    /// aren't counted, because their size has a small limit of its own.
     #[doc(hidden)]
     pub fn memory_bytes(&self) -> u64 {
         self.storage.memory_bytes() + self.leases.memory_bytes() + self.sessions.memory_bytes()
@@ -437,7 +459,7 @@ impl<S: Storage> StateMachine<S> {
         &self.authorizer
     }
 
-    /// Adds the second hashes of passwords to a state that a recovery puts together.
+    /// Adds the bcrypt hashes of passwords, which etcd needs, to a state that a recovery assembles.
     #[doc(hidden)]
     pub fn add_etcd_passwords(&mut self, passwords: Vec<synod_protocol::rights::EtcdPassword>) {
         let authorizer = Arc::make_mut(&mut self.authorizer);
@@ -460,8 +482,8 @@ impl<S: Storage> StateMachine<S> {
         self.sessions.by_nonce(nonce)
     }
 
-    /// The cached replies to these sequences of a session, in the same order. Skips those without
-    /// one.
+    /// The cached replies for these sequence numbers of a session, in the same order. Sequence
+    /// numbers without a cached reply are skipped.
     pub fn cached_replies(&self, session: SessionId, sequences: &[u64]) -> impl Iterator<Item = Reply> {
         let found = self.sessions.get(session);
         sequences.iter().filter_map(move |sequence| {
@@ -470,7 +492,7 @@ impl<S: Storage> StateMachine<S> {
         })
     }
 
-    /// All cached replies of a session, in the order of their sequences.
+    /// All cached replies of a session, ordered by sequence number.
     pub fn all_cached_replies(&self, session: SessionId) -> impl Iterator<Item = Reply> {
         let replies = self.sessions.get(session).into_iter().flat_map(|found| found.replies.iter());
         replies.map(move |(sequence, CachedReply { slot, outcome })| Reply {

@@ -1,10 +1,12 @@
-//! Per-user counts of sessions or leases, from which their quotas are enforced (A8).
+//! Counts each user's sessions or leases, to enforce the per-user quotas (A8: no user can take all
+//! sessions or leases).
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
-/// A count for each user whose count is not zero. The empty name stands for callers without a name.
+/// A count for each user whose count is not zero. The empty name is used for clients without a user
+/// name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct UserCounts(OrdMap<Arc<str>, u64>);
 

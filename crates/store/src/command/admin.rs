@@ -1,4 +1,5 @@
-//! Administrative commands. Each exists only from its cluster version on.
+//! Dispatches the operator's administrative commands (`AdminCommand`) to their handlers. Each
+//! command is available only from the cluster version that introduced it.
 
 use synod_protocol::command::{AdminCommand, Outcome, Refusal};
 
@@ -8,7 +9,7 @@ use crate::storage::Storage;
 impl<S: Storage> ApplyContext<'_, S> {
     pub(super) fn administer(&mut self, command: &AdminCommand) -> Result<Outcome, Refusal> {
         match command {
-            // `AdminCommand::decode` has compared the versions.
+            // `AdminCommand::decode` has already checked that the slot has at least this version.
             AdminCommand::ConfirmVersion(_) => Ok(Outcome::RightsChanged),
             AdminCommand::BeginLoad(lineage) => self.begin_load(*lineage),
             AdminCommand::BeginImport(lineage) => self.begin_import(*lineage),

@@ -1,7 +1,8 @@
 //! The audit log: one `tracing` event for each write that takes effect.
 //!
-//! It runs after retries are deduplicated (S9), and only reads the replicated state. So every
-//! learner logs the same lines, also when it applies a slot again after a restart.
+//! Logging happens after retries are deduplicated (S9: a command takes effect at most once), and
+//! only reads the replicated state. So every learner logs the same lines, even when it applies a
+//! slot again after a restart.
 
 use synod_protocol::command::{AdminCommand, Operation, Outcome};
 use synod_protocol::request_log::{AUDIT_TARGET, LoggedKeys, loggable};
@@ -10,11 +11,11 @@ use synod_protocol::{LeaseId, Revision};
 use super::ApplyContext;
 use crate::storage::Storage;
 
-/// What a line says about a write. It has no place for a value.
+/// The fields of one audit log line. The line never includes the written value.
 #[derive(Default)]
 struct Line {
     operation: &'static str,
-    /// The revision at which it has changed keys, if it has.
+    /// The revision of the write, if the write changed any keys.
     revision: Option<Revision>,
     keys: Option<LoggedKeys>,
     value_bytes: Option<usize>,
@@ -22,8 +23,8 @@ struct Line {
 }
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// Logs a successful call. Puts, range deletes and the ends of leases are logged where they are
-    /// executed, because several commands can cause them.
+    /// Logs a successful request. Puts, range deletes, and lease revocations and expiries are
+    /// instead logged where they are executed, because several commands can cause them.
     #[cold]
     pub(crate) fn audit_call(&self, operation: Operation<&[u8]>, outcome: Outcome) {
         let operation = match (operation, outcome) {

@@ -14,18 +14,21 @@ use synod_protocol::{LeaseId, Revision};
 use super::ApplyContext;
 use crate::storage::{PREFETCH_KEYS, Storage};
 
-/// The limits on keys, and on a range's value bytes, that are deleted one by one. They affect the
-/// state hash, and so are part of cluster version 2.
+/// The maximum number of keys that are deleted one by one, and for a range also the maximum bytes
+/// of their values. These limits affect the state hash, so they are part of the definition of
+/// cluster version 2.
 const INLINE_KEYS: Cap<usize> = Cap::size(512, 1..=3);
 const INLINE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=200);
 /// After a delete of this many keys, the engine gets a hint that scans can skip the range.
 const EMPTY_RANGE_MIN_KEYS: Cap<u64> = Cap::size(100, 1..=4);
-/// Bytes per step of tombstone collection while a command waits for it. No outcome depends on this.
+/// The bytes that one step of tombstone collection reads while a command waits for it. No outcome
+/// depends on this value.
 const COLLECT_STEP_BYTES: Cap<u64> = Cap::size(64 << 10, 1..=1_000);
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// Deletes the keys of a range. Returns their number, without those that tombstone collection
-    /// counts later for the transaction's `step`.
+    /// Deletes the keys of a range, and returns their number. The number excludes keys that
+    /// tombstone collection counts later. `step` is the index of the transaction result to which
+    /// that later count belongs.
     pub(super) fn remove_range(
         &mut self,
         keys: KeyRange<&[u8]>,
@@ -43,6 +46,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             first.push(key);
             ControlFlow::Continue(())
         });
+
         let count = first.iter().filter(|key| self.remove(key, revision)).count() as u64;
         let count = count + rest.map_or(0, |rest| self.remove_by_tombstone(rest, None, revision, step));
         if count >= EMPTY_RANGE_MIN_KEYS.get() {
@@ -51,7 +55,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         count
     }
 
-    /// Removes the keys of a lease. Returns whether it had any.
+    /// Deletes the keys of a lease. Returns whether the lease had any.
     pub(super) fn remove_attached(&mut self, lease: LeaseId, revision: Revision) -> bool {
         let max_inline = if self.may_use_tombstone() { INLINE_KEYS.get() } else { usize::MAX };
         let mut keys = self.leases.keys_of(lease, Bytes::new());
@@ -60,6 +64,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             first: next.clone(),
             end: KeyRange::one(keys.last().unwrap_or(next).clone()).end,
         });
+
         for some in first.chunks(PREFETCH_KEYS.get()) {
             self.storage.expect(some.iter().map(|key| &key[..]));
             some.iter().for_each(|key| _ = self.remove(key, revision));
@@ -75,7 +80,8 @@ impl<S: Storage> ApplyContext<'_, S> {
     }
 
     /// Covers `keys` with a range tombstone. If the observer has no history, collects the tombstone
-    /// at once and returns the number of its keys. Otherwise returns 0.
+    /// at once and returns the number of deleted keys. Otherwise the keys are counted later, and
+    /// this returns 0.
     fn remove_by_tombstone(
         &mut self,
         keys: KeyRange,
@@ -90,11 +96,13 @@ impl<S: Storage> ApplyContext<'_, S> {
             self.leases,
             self.authorizer.quota().cloned(),
         );
+
         if let Some(history) = self.observer.past() {
             history.open_hole(keys);
             self.observer.sweeps(revision, step);
             return 0;
         }
+
         let mut count = 0;
         while !self.storage.is_collected() {
             count = self.collect_step().unwrap_or(count);
@@ -102,8 +110,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         count
     }
 
-    /// Runs one step of tombstone collection. Returns the number of a tombstone's keys once they
-    /// are all counted.
+    /// Runs one step of tombstone collection. If this step finishes counting a tombstone's keys,
+    /// returns their number.
     pub(super) fn collect_step(&mut self) -> Option<u64> {
         self.storage.collect(COLLECT_STEP_BYTES.get(), self.leases, self.authorizer, self.observer)
     }

@@ -1,7 +1,7 @@
-//! The commands with which an import follows another store, revision by revision.
+//! The commands with which an import mirrors a running etcd, revision by revision.
 //!
-//! Calls of one session may take effect in any order. So one command carries many revisions, and
-//! names the one that they follow.
+//! The requests of one session may take effect in any order. To keep the revisions in order, one
+//! command carries many of them, and can name the revision at which the store must be beforehand.
 
 use synod_protocol::command::{FollowStep, Outcome, Refusal, prolonged_at};
 use synod_protocol::{LeaseId, Revision, Slot};
@@ -11,6 +11,8 @@ use crate::apply_state::MAX_RESTORED_REVISION;
 use crate::storage::Storage;
 
 impl<S: Storage> ApplyContext<'_, S> {
+    /// Applies `steps` in order until one is refused. The outcome is the number of applied steps.
+    /// If `after` is set, the store must be at that revision.
     pub(super) fn follow(
         &mut self,
         after: Option<Revision>,
@@ -21,10 +23,12 @@ impl<S: Storage> ApplyContext<'_, S> {
         if after.is_some_and(|after| after != revision) {
             return Err(Refusal::NotEmpty { revision });
         }
+
         for (taken, step) in (0..).zip(steps) {
             match self.take_step(step) {
                 Ok(()) => {}
-                // A refused command changes nothing.
+                // A refused command must change nothing, so only the first step can refuse the
+                // command.
                 Err(refusal) if taken == 0 => return Err(refusal),
                 Err(_) => return Ok(Outcome::number(taken)),
             }
@@ -45,11 +49,15 @@ impl<S: Storage> ApplyContext<'_, S> {
         }
     }
 
+    /// Renews up to 64 leases. Each lease comes with the renewal slot that the importer expects it
+    /// to have. Bit `i` of the outcome is set if lease `i` has a different renewal slot, or has
+    /// ended.
     pub(super) fn prolong(&mut self, leases: &[(LeaseId, Slot)]) -> Result<Outcome, Refusal> {
         self.check_no_restore()?;
         if leases.len() > u64::BITS as usize {
             return Err(Refusal::Unsound);
         }
+
         let mut others = 0;
         for (bit, (lease, mark)) in leases.iter().enumerate() {
             let renewed = self.leases.get(*lease).map(|found| found.renewed);
@@ -61,13 +69,16 @@ impl<S: Storage> ApplyContext<'_, S> {
         Ok(Outcome::number(others))
     }
 
+    /// Advances the store to `revision`, unless it is there already, and compacts the older
+    /// revisions.
     pub(super) fn skip_to(&mut self, revision: Revision) -> Result<Outcome, Refusal> {
         self.check_no_restore()?;
         if revision > MAX_RESTORED_REVISION {
             return Err(Refusal::BadRevision);
         }
         if revision > self.apply_state.revision {
-            // The history begins anew, so no delete may still be on its way into it.
+            // The history is about to be reset, so all pending deletes must be appended to it
+            // first.
             while !self.storage.is_collected() {
                 self.collect_step().into_iter().for_each(|keys| self.observer.counted(keys));
             }

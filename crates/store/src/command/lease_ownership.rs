@@ -1,9 +1,9 @@
-//! Lease ownership: a lease's creator may renew or revoke it, and so may a user who can write all
-//! its keys (A8).
+//! Lease ownership: a lease may be renewed or revoked by its creator, and by a user who can write
+//! all its keys (A8: no user can keep alive or end another user's lease).
 //!
 //! Owners are recorded from cluster version 2 on, in clusters that have users. A lease with neither
-//! owner nor keys belongs to every user who may write anything. An operator may grant a lease on
-//! behalf of a user, who gains control of it by attaching its first key.
+//! owner nor keys may be managed by any user who has some write permission. An operator may grant a
+//! lease on behalf of a user. That user gains control of the lease by attaching its first key.
 
 use synod_protocol::LeaseId;
 use synod_protocol::command::{BatchVersion, Operation, Refusal, decode_lease_ids};
@@ -34,6 +34,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         {
             return Ok(());
         }
+
         let (user_name, owners) = (actor.borrowed().name(), self.leases.owners());
         let is_permitted = |permission| self.authorizer.check(actor, [permission], self.leases).is_ok();
         let may_manage = |lease| match owners.get(lease) {
@@ -42,6 +43,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             _ if self.has_keys(lease) => is_permitted(Permission::Attached(lease, Access::Write)),
             owner => owner.is_none() && is_permitted(Permission::AnyWrite),
         };
+
         let owned = owners.count_of(user_name);
         let is_allowed = match operation {
             Operation::Grant { .. }

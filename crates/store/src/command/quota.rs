@@ -1,11 +1,12 @@
-//! Sets and enforces the [size quota](crate::quota): puts that would exceed it are refused (A8).
+//! Sets and enforces the [storage quota](crate::quota). Puts that would exceed the quota are
+//! refused (A8).
 //!
 //! Keys that existed before the quota are counted in key order, one batch with each `Limit` command
 //! and each put. So no command takes long, however many keys there are.
 //!
-//! Keys under a range tombstone stay in the usage until collection reaches them. A put that doesn't
-//! fit drives the collection until it fits, or until the usage is exact. So no outcome depends on a
-//! learner's pace of collection (S7).
+//! Keys under a range tombstone count towards the usage until tombstone collection reaches them. A
+//! put that doesn't fit runs the collection until the put fits, or until the usage is exact. So no
+//! outcome depends on how fast a learner collects (S7: all learners have the same state).
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,13 +19,15 @@ use super::ApplyContext;
 use crate::quota::Quota;
 use crate::storage::Storage;
 
-/// The keys and bytes that one `Limit` command scans.
+/// The maximum number of keys, and about the maximum bytes, that one `Limit` command counts.
 const SCAN_BATCH: (u64, u64) = (8_192, 8 << 20);
-/// The keys and bytes that one put scans, so that the scan ends even if the operator's command was
-/// interrupted.
+/// The same limits for one put. Puts continue the count so that it finishes even if the operator's
+/// command was interrupted.
 const PUT_SCAN_BATCH: (u64, u64) = (16, 16 << 10);
 
 impl<S: Storage> ApplyContext<'_, S> {
+    /// Sets the quota, or removes it if `max_bytes` is 0. The outcome shows whether some existing
+    /// keys remain to be counted.
     pub(super) fn set_quota(&mut self, max_bytes: u64) -> Outcome {
         let previous = self.authorizer.quota().cloned();
         let quota = (max_bytes > 0).then(|| self.continue_scan(Quota::new(max_bytes, previous), SCAN_BATCH));
@@ -36,8 +39,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         if is_scanning { Outcome::LIMIT_COUNTING } else { Outcome::LIMIT_SET }
     }
 
-    /// Charges puts of distinct keys to the quota, or refuses them. On success the caller must
-    /// execute them.
+    /// Charges puts of distinct keys to the quota, or refuses them all. On success the caller must
+    /// execute the puts.
     #[inline]
     pub(super) fn charge_puts<'k>(
         &mut self,
@@ -54,6 +57,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         let Some(quota) = self.authorizer.quota().cloned() else { return Ok(()) };
         let (mut quota, mut has_puts) = (self.continue_scan(quota, PUT_SCAN_BATCH), false);
         quota.forget_past_refusal();
+
         for (key, value) in puts {
             let mut before = 0;
             let _all = self.scan(&KeyRange::one(Bytes::copy_from_slice(key)).borrowed(), &mut |_, record| {
@@ -64,6 +68,8 @@ impl<S: Storage> ApplyContext<'_, S> {
             quota.charge(quota.cost(key, value.len()));
             has_puts = true;
         }
+
+        // The usage may include keys under range tombstones. Collect those before refusing.
         while has_puts && quota.is_exceeded() {
             if !self.storage.may_release_quota() {
                 Arc::make_mut(self.authorizer).note_refusal(quota.used_bytes());
@@ -73,6 +79,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             self.collect_step().into_iter().for_each(|keys| self.observer.counted(keys));
             quota.release(before - self.used_bytes());
         }
+
         self.store_quota(Some(quota));
         Ok(())
     }
@@ -97,8 +104,9 @@ impl<S: Storage> ApplyContext<'_, S> {
         quota
     }
 
-    /// Stores the quota, and hashes the change in usage so that divergence is detected at once
-    /// (S7). The usage itself depends on the pace of tombstone collection, and can't be hashed.
+    /// Stores the quota, and adds the change in usage to the state hash, so that divergence between
+    /// learners is detected at once (S7). The total usage can't be hashed, because it depends on
+    /// each learner's progress in tombstone collection.
     fn store_quota(&mut self, quota: Option<Quota>) {
         let delta_bytes =
             quota.as_ref().map_or(0, |quota| quota.used_bytes().wrapping_sub(self.used_bytes()));

@@ -1,8 +1,8 @@
 //! Measures a transaction: its cost for fair scheduling, and the size of its read results.
 //!
 //! The results must fit into one message. Each record is counted before it is copied, and results
-//! that exceed the limit are dropped. The transaction is executed all the same, so no replicated
-//! state depends on this (S7).
+//! that exceed the limit are dropped. The transaction is still executed, so the measurement doesn't
+//! affect the replicated state (S7: all learners have the same state).
 
 use synod_protocol::fair_scheduling::KEY_BYTES;
 use synod_protocol::metamorphic::Cap;
@@ -40,7 +40,8 @@ impl TxnMeter {
         }
     }
 
-    /// Allows small results although no client waits for them yet.
+    /// Allows small results to be computed although no client waits for them, because the client
+    /// may attach to this learner later.
     pub(super) fn retain_for_late_client(&mut self) {
         self.max_bytes = RETAINED_BYTES.get();
     }
@@ -50,7 +51,7 @@ impl TxnMeter {
         self.bytes <= self.max_bytes && self.scanned_bytes <= MAX_SCANNED_BYTES
     }
 
-    /// The size of the results so far, in bytes of a message.
+    /// The size that the results so far would have in a message, in bytes.
     pub(super) fn result_bytes(&self) -> u64 {
         self.bytes
     }

@@ -1,5 +1,6 @@
-//! A transaction's read with a [`Selection`]: it counts the range, and copies only the selected
-//! records. Like all read results, these are not replicated state (S7).
+//! Executes a transaction's range read that has a [`Selection`], which describes the records that
+//! the client will use. The whole range is counted, but only the selected records are copied. Like
+//! all read results, these are not part of the replicated state (S7).
 
 use std::ops::{Bound, ControlFlow};
 
@@ -12,14 +13,15 @@ use super::ApplyContext;
 use super::txn_meter::TxnMeter;
 use crate::storage::{RecordRef, Snapshot, Storage};
 
-/// Bytes that an engine on disk may read for one count, before the remaining keys are scanned.
+/// The bytes that the disk engine may read for one count. Any remaining keys are then counted by a
+/// scan.
 const MAX_COUNT_BYTES: u64 = 512 << 10;
-/// The usual cost of such a count, in bytes.
+/// The typical cost of a count by the disk engine, in bytes. It is charged to the meter.
 const COUNT_BYTES: usize = 32 << 10;
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// The selected records, and the number of all keys in the range. Both are incomplete if the
-    /// results don't fit `meter` afterwards.
+    /// Returns the selected records, and the total number of keys in the range. Both are incomplete
+    /// if `meter` is over its limit afterwards.
     pub(super) fn read_selected(
         &self,
         keys: KeyRange<&[u8]>,
@@ -44,6 +46,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         });
         selection.retain(&mut found);
 
+        // Values are fetched only for the records that remain after the selection.
         for KeyValue { key, record } in &mut found {
             if !meter.fits() {
                 break;
@@ -60,7 +63,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         (found, if has_stopped { self.count_metered(keys, meter) } else { scanned })
     }
 
-    /// Counts a range from the engine's index, and scans what that leaves.
+    /// Counts a range with the engine's index, and scans any part that the engine doesn't count.
     fn count_metered(&self, keys: KeyRange<&[u8]>, meter: &mut TxnMeter) -> u64 {
         if let Some(count) = self.storage.count(keys) {
             return count;
@@ -83,7 +86,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         count
     }
 
-    /// Visits the keys of a range for as long as `meter` allows. Unwanted values are empty.
+    /// Visits the keys of a range for as long as `meter` allows. Unless `wants_values` is set, the
+    /// visitor gets empty values.
     fn scan_metered(
         &self,
         keys: KeyRange<&[u8]>,

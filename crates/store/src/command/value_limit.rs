@@ -1,4 +1,5 @@
-//! Raises the limit of a value. It never falls, so every stored value stays within it (I10).
+//! The command that raises the limit on the size of a value. The limit is never lowered, so every
+//! stored value stays within it, and every snapshot can be loaded (I10).
 
 use synod_protocol::MAX_VALUE_BYTES;
 use synod_protocol::cluster::Limits;
@@ -10,12 +11,15 @@ use crate::history::RaisedLimit;
 use crate::storage::Storage;
 
 impl<S: Storage> ApplyContext<'_, S> {
+    /// The limits from the cluster's formation, with the value limit raised if a command has raised
+    /// it.
     #[inline]
     pub(super) fn limits_in_force(&self) -> Limits {
         self.limits.raised_to(self.apply_state.raised_value_bytes)
     }
 
-    /// A loading cluster takes it too, since a restore raises the limit before it sends the keys.
+    /// Raises the value limit to `value_bytes`, unless it is that high already. A loading cluster
+    /// accepts this command too, because a restore raises the limit before it sends the keys.
     pub(super) fn raise_value_limit(&mut self, value_bytes: u64) -> Result<Outcome, Refusal> {
         if value_bytes > MAX_VALUE_BYTES {
             return Err(Refusal::ValueTooLong { limit: MAX_VALUE_BYTES });
@@ -28,7 +32,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             info!(slot = %self.apply_state.applied.next(), value_bytes, "raised the limit of a value");
         }
 
-        // The state hash covers the outcome, and so the limit (S7).
+        // The outcome includes the limit, so the state hash covers the limit too (S7).
         Ok(Outcome::number(self.limits_in_force().value_bytes))
     }
 }

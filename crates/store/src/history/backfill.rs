@@ -1,26 +1,29 @@
-//! The history's two ends of a backfill: reading pages backwards for a peer, and putting a peer's
-//! pages before the own ones. Nothing that was compacted is passed on (D9).
+//! Both sides of a backfill, in which a learner copies missing older history from a peer. The peer
+//! reads its pages backwards, and the receiver prepends them to its own. Compacted changes are
+//! never sent (D9).
 
 use synod_protocol::Revision;
 use synod_protocol::metamorphic::Cap;
 
 use super::{EntryOffset, History, HistoryPosition, HistoryReadError, Page, SeekTarget};
 
-/// The most pages that are read at once. Each costs a read of the disk, however small it is.
+/// The maximum number of pages that one request reads. Each page costs a disk read, however small
+/// it is.
 const MAX_PAGES: Cap<usize> = Cap::size(64, 2..=5);
 
-/// The older end of a history store that has room for more.
+/// The start of the oldest page in a history store that has free space for older pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OlderEnd {
-    /// Where the next pages must end.
+    /// The position at which the next prepended pages must end.
     pub position: HistoryPosition,
-    /// Whether the pages before are still being written. Until then the store takes no others.
+    /// Whether previously prepended pages are still being written. The store accepts no further
+    /// pages until they are written.
     pub is_writing: bool,
 }
 
 impl History {
-    /// About `max_bytes` of the pages that end at `end`, newest first, without the changes up to
-    /// the revision `floor`. There is at least one.
+    /// Returns about `max_bytes` of consecutive pages that end at `end`, newest first. Changes up
+    /// to the revision `floor` are omitted. On success there is at least one page.
     #[doc(hidden)]
     pub fn pages_before(
         &self,
@@ -34,7 +37,7 @@ impl History {
             let page = match self.page_before(end, floor) {
                 Ok(page) => page,
                 Err(error) if pages.is_empty() => return Err(error),
-                // The next request meets this error again.
+                // Return the pages so far. The next request will hit this error again.
                 Err(_) => return Ok(pages),
             };
             end = page.head.from.spot;

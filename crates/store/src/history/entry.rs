@@ -1,5 +1,5 @@
-//! The entries of the MVCC history: everything that a slot does and that a watch, a historical read
-//! or a point-in-time restore must see again.
+//! The entries of the MVCC history. They record each effect of a slot that a watch, a read at an
+//! older revision or a point-in-time restore needs.
 
 use bytes::Bytes;
 use synod_protocol::command::Record;
@@ -24,7 +24,7 @@ pub struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// About how many bytes it takes in a message.
+    /// The approximate size of this change in a message, in bytes.
     pub fn bytes(&self) -> u64 {
         let value = |record: Option<RecordRef<'_>>| record.map_or(0, |record| record.value.len());
         (128 + self.key.len() + value(self.before) + value(self.after)) as u64
@@ -45,15 +45,15 @@ impl Change<'_> {
     }
 }
 
-/// Something that a slot does, and that a restore must bring back.
+/// One effect of a slot, which a point-in-time restore must replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HistoryEntry<'a> {
     /// A key changes.
     Change(Change<'a>),
     /// A lease is granted, with this time to live in milliseconds.
     Granted(LeaseId, u64),
-    /// A lease has ended. Its keys are gone already.
+    /// A lease has ended. Its keys were deleted by earlier entries.
     Ended(LeaseId),
-    /// Users or roles change: the bytes of a [`Change`](synod_protocol::rights::RightsChange).
+    /// Users or roles change. Holds an encoded [`Change`](synod_protocol::rights::RightsChange).
     Rights(&'a [u8]),
 }

@@ -1,9 +1,10 @@
 //! Holes: ranges of the history that are reserved for the keys under a [range
 //! tombstone](crate::RangeDeleteStorage).
 //!
-//! Tombstone collection appends those entries late, but they belong to the slot of the delete, so
-//! that all learners have the same history (I23). The pages after a hole are deferred in memory
-//! until it is filled. Readers of other keys skip the hole.
+//! Tombstone collection appends the entries for these deletes late. But the entries belong to the
+//! slot of the delete command, so that all learners have the same history (I23: an archive holds a
+//! single history). The pages after a hole are deferred in memory until the hole is filled. Readers
+//! of other keys skip the hole.
 
 use std::collections::VecDeque;
 
@@ -25,7 +26,7 @@ const SPAN_PAGES: Cap<usize> = Cap::size(8, 1..=3);
 pub(super) struct Holes {
     /// The open holes, oldest first. Only the oldest is being filled.
     open: VecDeque<Hole>,
-    /// The pages after the first hole, and their bytes.
+    /// The closed pages after the first hole. `deferred_bytes` is their total size.
     deferred: VecDeque<Page>,
     deferred_bytes: u64,
     /// The spans of filled holes, in order. They are lost at a restart, which only costs time.
@@ -37,12 +38,12 @@ struct Hole {
     keys: KeyRange,
     from: HistoryPosition,
     filling: OpenPage,
-    /// The current span: where it begins, its first key, and its number of pages so far.
+    /// The span that is being filled: its start, its first key, and its number of pages so far.
     span: (EntryOffset, Bytes, usize),
 }
 
-/// Consecutive pages of a filled hole, with their key range. One revision may have gigabytes, so
-/// readers skip the spans that they don't need.
+/// Consecutive pages of a filled hole, with their key range. The deletes of one revision may take
+/// gigabytes, so readers skip the spans that they don't need.
 #[derive(Clone, Debug)]
 pub(super) struct KeySpan {
     pub(super) from: EntryOffset,
@@ -69,8 +70,8 @@ impl Holes {
         self.deferred.push_back(page);
     }
 
-    /// If `start` lies after the first hole, returns its deferred page, or `Some(None)` for the
-    /// open page.
+    /// If `start` is after the first hole, returns the deferred page that contains `start`, or
+    /// `Some(None)` if `start` is in the open page. Otherwise returns `None`.
     pub(super) fn deferred_page(&self, start: SeekTarget) -> Option<Option<&Page>> {
         let is_deferred = start.is_at_or_after(self.open.front()?.filling.from);
         is_deferred.then(|| {
@@ -90,6 +91,7 @@ impl History {
         self.close_page(0);
         let (from, forgotten) = (self.end_position(), self.retained_after());
         self.holes.spans.retain(|span| span.revision > forgotten);
+
         let span = (from.spot, keys.first.clone(), 0);
         self.holes.open.push_back(Hole { keys, from, filling: OpenPage::new(from), span });
         self.open =
@@ -103,6 +105,7 @@ impl History {
         if hole.filling.body.len() < self.page_bytes {
             return;
         }
+
         let page = hole.filling.close(self.resume);
         hole.filling.body.reserve(self.page_bytes + self.page_bytes / 8);
         hole.span.2 += 1;
@@ -125,6 +128,9 @@ impl History {
         self.close_page(0);
         let Hole { from, mut filling, .. } =
             self.holes.open.pop_front().expect("each range tombstone has a hole");
+
+        // The later entries of the hole's slot were numbered as if the hole had the placeholder
+        // size.
         let unused = PLACEHOLDER_ENTRIES - (filling.to.spot.1 - from.spot.1);
         let pages =
             self.holes.deferred.iter_mut().flat_map(|it| [&mut it.head.from.spot, &mut it.head.to.spot]);
@@ -133,6 +139,7 @@ impl History {
         });
         let later = pages.chain(holes).chain([&mut self.open.from.spot, &mut self.open.to.spot]);
         later.filter(|spot| spot.0 == from.spot.0).for_each(|spot| spot.1 -= unused);
+
         self.store_page(filling.close(self.resume));
         let next = self.holes.open.front().map_or(self.end_position(), |hole| hole.from).spot;
         while self.holes.deferred.front().is_some_and(|page| page.head.to.spot <= next)
@@ -143,12 +150,13 @@ impl History {
         }
     }
 
-    /// Whether deletes within `keys` after this revision have not been appended yet.
+    /// Whether deletes within `keys` after the revision `after` are still waiting to be appended by
+    /// tombstone collection.
     pub fn has_pending_deletes(&self, keys: &KeyRange, after: Revision) -> bool {
         self.holes.open.iter().any(|hole| hole.from.revision > after && overlaps(&hole.keys, keys))
     }
 
-    /// Bytes of later changes that wait in memory until holes are filled.
+    /// The bytes of later changes that wait in memory until the holes before them are filled.
     #[inline]
     pub fn deferred_bytes(&self) -> u64 {
         self.holes.deferred_bytes

@@ -1,12 +1,13 @@
-//! The index from key to changes, which lets readers of the history skip other keys (D14, D18).
+//! The history's index from key to changes. It lets lists at older revisions (D14) and watches
+//! (D18) skip the changes of other keys.
 //!
-//! It is a size-tiered LSM tree. Each closed page becomes a sorted [run], and small runs that
-//! are adjacent in the history are merged. The oldest runs move to the history store, which bounds
-//! the memory (I14).
+//! The index is a size-tiered LSM tree. Each closed page becomes a sorted [run], and small runs
+//! that are adjacent in the history are merged. The oldest runs move to the history store, which
+//! keeps the memory bounded (I14).
 //!
 //! The index is derived data, and may have gaps: after a restart or a backfill, where a run was
 //! corrupt, and where writes arrived faster than [`Pacer`] allows. A reader fills the gaps that it
-//! meets, one slice per request, and all later readers benefit.
+//! encounters, one slice per request, and all later readers benefit.
 
 mod changes;
 mod entry;
@@ -31,22 +32,24 @@ pub use values::ValueReader;
 const FAN_IN: Cap<usize> = Cap::size(8, 2..=4);
 /// A run of this many bytes isn't merged again, so that no merge takes long.
 const FULL_RUN_BYTES: Cap<u64> = Cap::size(256 << 10, 200..=3_000);
-/// Bytes of runs that stay in memory.
+/// The bytes of runs that stay in memory.
 const RESIDENT_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=4_000);
 /// Watches scan this many of the newest pages, which is as quick as using the index.
 const RECENT_PAGES: Cap<usize> = Cap::size(32, 0..=32);
 /// The cost of indexing or reporting one change, expressed as bytes read.
 const CHANGE_COST_BYTES: u64 = 256;
-/// Any request may fill this many bytes of a gap, since a retry would cost more.
+/// Any request may read this many bytes to fill a gap, even beyond its own limit, since a retry
+/// would cost more.
 const MIN_SLICE_BYTES: Cap<u64> = Cap::size(64 << 10, 0..=3_000);
 /// A slice grows up to this many bytes to complete one revision, so that a watch gets some events.
 const REVISION_SLICE_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=6_000);
-/// Changes per second that are indexed as they are written. They take about 1 % of a core.
+/// The number of changes per second that are indexed as they are written. This rate takes about 1 %
+/// of a core.
 const EAGER_CHANGES_PER_S: u64 = 20_000;
 /// The number of changes by which a burst may exceed that rate.
 const EAGER_BURST_CHANGES: Cap<u64> = Cap::size(100_000, 0..=30);
-/// More small writes than this per slot show that the cluster is saturated, however slow its
-/// machines are. Such writes are so cheap that the index would add much to their cost.
+/// More revisions per slot than this indicate small writes in a saturated cluster, however slow its
+/// machines are. Small writes are so cheap that indexing would add much to their cost.
 const SATURATED_BATCH: u64 = 16;
 /// Checksumming this many bytes of values costs as much as indexing one change.
 const BYTES_PER_CHANGE: u64 = 4 << 10;
@@ -57,20 +60,20 @@ pub(super) struct Index(Mutex<IndexState>);
 
 #[derive(Debug, Default)]
 struct IndexState {
-    /// Disjoint, and in the order of the history.
+    /// The runs, which are disjoint and in the order of the history.
     runs: VecDeque<Arc<Run>>,
-    /// Where the runs in memory begin, in the order in which they were built.
+    /// The start positions of the runs in memory, in the order in which the runs were built.
     resident: VecDeque<EntryOffset>,
     resident_bytes: u64,
     pacer: Pacer,
-    /// The pages from which values were read last.
+    /// The pages from which values were read most recently.
     cached_pages: VecDeque<Page>,
 }
 
 /// A leaky bucket that keeps the index from slowing down writes.
 #[derive(Debug, Default)]
 struct Pacer {
-    /// Changes that haven't drained yet.
+    /// The level of the bucket, in changes. It drains at `EAGER_CHANGES_PER_S`.
     level: u64,
     time_us: u64,
     is_paused: bool,
@@ -90,7 +93,8 @@ impl Pacer {
             self.level = burst + 1;
         }
 
-        // Two thresholds keep the gaps few, since runs can't be merged across a gap.
+        // Pausing and resuming at different levels keeps the number of gaps low. That matters
+        // because runs can't be merged across a gap.
         self.is_paused = self.level > if self.is_paused { burst / 2 } else { burst };
         if self.is_paused {
             self.charge(page, revisions);
@@ -128,7 +132,7 @@ impl Index {
         }
     }
 
-    /// Drops the runs whose pages all lie before `first`.
+    /// Drops the runs that end at or before `first`.
     pub(super) fn trim(&self, first: EntryOffset) {
         let mut state = self.lock();
         while state.runs.front().is_some_and(|run| run.to.spot <= first) {
@@ -138,7 +142,7 @@ impl Index {
 }
 
 impl IndexState {
-    /// The place of the first run that ends after `start`.
+    /// The index in `runs` of the first run that ends after `start`.
     fn place_of(&self, start: SeekTarget) -> usize {
         self.runs.partition_point(|run| start.is_at_or_after(run.to))
     }
@@ -164,9 +168,11 @@ impl IndexState {
         self.runs.insert(place, Arc::new(run));
     }
 
-    /// Indexes the page of `start`, which lies in a gap. Returns the number of its changes.
+    /// Indexes the page that contains `start`, which must be in a gap of the index. Returns the
+    /// number of indexed changes.
     fn add(&mut self, start: SeekTarget, page: &Page, store: Option<&dyn HistoryStore>) -> u64 {
-        // A backfilled page may reach beyond the gap, because learners cut pages differently.
+        // A backfilled page may extend beyond the gap, because each learner has its own page
+        // boundaries.
         let mut place = self.place_of(start);
         let PageHeader { from, to, .. } = page.head;
         let gap_from = place.checked_sub(1).map(|earlier| self.runs[earlier].to);
@@ -184,6 +190,7 @@ impl IndexState {
             place = first;
         }
 
+        // Move the oldest runs in memory to the store.
         while self.resident_bytes > RESIDENT_BYTES.get() {
             let oldest = self.place_of(SeekTarget::At(self.resident[0]));
             let Some(spilled) = store.and_then(|store| self.runs[oldest].spill(store)) else { break };
@@ -193,7 +200,8 @@ impl IndexState {
         changes
     }
 
-    /// The first of enough small, adjacent runs for a merge that includes the run at `place`.
+    /// Looks for `FAN_IN` small, adjacent runs that include the run at `place`. Returns the index
+    /// of the first of them.
     fn mergeable_around(&self, place: usize) -> Option<usize> {
         let tier = self.runs[place].tier;
         let is_small = |run: &Run| run.is_resident() && run.tier <= tier && run.bytes < FULL_RUN_BYTES.get();
@@ -219,12 +227,13 @@ pub struct IndexReader<'a> {
 pub(super) struct Coverage {
     /// The runs that may have changes of the wanted keys, oldest first.
     pub(super) runs: Vec<Arc<Run>>,
-    /// If a gap remains: the last revision that lies completely before it.
+    /// If the index still has a gap, the last revision that is completely before the gap.
     pub(super) gap_after: Option<Revision>,
 }
 
 impl<'a> IndexReader<'a> {
-    /// Whether the changes after a revision are so few that a watch scans them.
+    /// Whether the changes after the revision `after` are so few that a watch scans them instead of
+    /// using the index.
     pub fn is_recent(self, after: Revision) -> bool {
         self.is_within_pages(after, RECENT_PAGES.get())
     }
@@ -248,7 +257,7 @@ impl<'a> IndexReader<'a> {
         ValueReader::new(self.history)
     }
 
-    /// Whether at most `count` stored pages have changes after a revision, and those are in memory.
+    /// Whether all stored changes after a revision are within the newest `count` pages in memory.
     pub(super) fn is_within_pages(self, after: Revision, count: usize) -> bool {
         let pages = &self.history.pages;
         let first = pages.get(pages.len().saturating_sub(count));
@@ -299,7 +308,7 @@ impl<'a> IndexReader<'a> {
         Ok(Coverage { runs, gap_after })
     }
 
-    /// Drops the runs on disk, because one of them can't be read. Later requests build them again.
+    /// Drops all runs on disk, after one of them couldn't be read. Later requests rebuild them.
     fn on_unreadable(self) -> HistoryReadError {
         self.history.index.lock().runs.retain(|run| run.is_resident());
         if let Some(store) = &self.history.store {

@@ -10,8 +10,9 @@
 //! | granted, ended | a lease and its time to live; a lease |
 //! | rights | a length, and the change of users or roles |
 //!
-//! The revision and key metadata of a change are derived from what precedes it. Each page can be
-//! decoded on its own. Learners cut pages at different positions, but all have the same entries.
+//! The revision and the new key metadata of a change aren't stored. They are derived from the
+//! previous entry's revision and the key's previous record. Each page can be decoded on its own.
+//! Learners have different page boundaries, but all have the same entries.
 
 use std::num::NonZeroU64;
 use std::sync::OnceLock;
@@ -24,13 +25,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::entry::{Change, HistoryEntry};
 use crate::storage::RecordRef;
 
-/// Its last letter is the version of this format.
+/// The first bytes of a page. The last character is the version of this format.
 const MAGIC: u64 = u64::from_le_bytes(*b"SYNODPG1");
 
-/// The index of a page has fewer marks than this. They take 2 % of a full page.
+/// The sparse index of a page has fewer marks than this. The marks take 2 % of the size of a full
+/// page.
 const MARKS_PER_PAGE: usize = 32;
 
-/// Kinds of entries. Those below `SLOT` are changes, with a bit for each property.
+/// Kinds of entries. A kind below `SLOT` is a change, with a bit for each property.
 mod kind {
     pub(super) const NEXT_REVISION: u8 = 1;
     pub(super) const BEFORE: u8 = 2;
@@ -50,7 +52,7 @@ pub type EntryOffset = (Slot, u64);
 pub struct HistoryPosition {
     /// The entry offset: the slot, and the index of the next entry in it.
     pub spot: EntryOffset,
-    /// The revision of the last change before it.
+    /// The revision of the last change before this position.
     pub revision: Revision,
     /// The time of the slot that began last, in microseconds since 1970; 0 if unknown.
     pub time_us: u64,
@@ -63,7 +65,7 @@ impl HistoryPosition {
     }
 }
 
-/// What a learner needs to resume its history after this page, following a restart.
+/// The state that a learner needs to resume its history after this page, following a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResumeState {
     /// The state hash, if a checkpoint began where the page ends.
@@ -77,18 +79,19 @@ pub struct ResumeState {
 /// The header of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageHeader {
-    /// Where its entries begin.
+    /// The position at which the page's entries begin.
     pub from: HistoryPosition,
-    /// Where they end, and the next page begins.
+    /// The position at which the entries end, and the next page begins.
     pub to: HistoryPosition,
     /// The resume state. It has its default value in an archive.
     pub bookmark: ResumeState,
-    /// Bytes of the whole page.
+    /// The size of the whole page in bytes, including this header.
     pub bytes: u64,
 }
 
 impl PageHeader {
-    /// Bytes of a header: 13 numbers, the checksum of the entries, and its own.
+    /// The size of a header in bytes: 13 numbers, the checksum of the entries, and the checksum of
+    /// the header.
     pub const BYTES: usize = 15 * 8;
 
     /// Reads the header that `bytes` begin with. Returns `None` if it is truncated or corrupt.
@@ -113,12 +116,12 @@ impl PageHeader {
     }
 }
 
-/// Consecutive entries.
+/// A page of the history: a header and consecutive entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     /// The page's header.
     pub head: PageHeader,
-    /// Its entries.
+    /// The encoded entries.
     pub body: Bytes,
 }
 
@@ -131,7 +134,7 @@ impl Page {
         bytes.starts_with(&page.header_bytes()).then_some(page)
     }
 
-    /// The bytes before its body.
+    /// The encoded header, including both checksums.
     pub fn header_bytes(&self) -> [u8; PageHeader::BYTES] {
         let PageHeader { from, to, bookmark: ResumeState { chain, compacted, is_restored }, bytes } =
             self.head;
@@ -139,6 +142,7 @@ impl Page {
             .map(|HistoryPosition { spot, revision, time_us }| [spot.0.0, spot.1, revision.0, time_us]);
         let checksum = Value::new(self.body.clone()).digest() as u64;
         let rest = [chain, compacted.0, u64::from(is_restored), bytes, checksum];
+
         let mut head = [0; PageHeader::BYTES];
         let (covered, checksum) = head.split_at_mut(PageHeader::BYTES - 8);
         let mut out = &mut *covered;
@@ -147,7 +151,7 @@ impl Page {
         head
     }
 
-    /// All its bytes.
+    /// The encoded page: header and body.
     pub fn to_bytes(&self) -> Bytes {
         [&self.header_bytes()[..], &self.body].concat().into()
     }
@@ -157,15 +161,16 @@ impl Page {
         Entries::new(self.head.from, &self.body)
     }
 
-    /// Whether a page that begins at `next` follows this one. Learners may differ in the times of
-    /// one position.
+    /// Whether a page that begins at `next` directly follows this page. Times aren't compared,
+    /// because learners may record different times for the same position.
     #[doc(hidden)]
     pub fn ends_at(&self, next: HistoryPosition) -> bool {
         self.head.to.spot == next.spot && self.head.to.revision == next.revision
     }
 
-    /// The part after the revision `floor` and before `end`, which lies within this page. It has no
-    /// resume state, since that belongs to one learner's checkpoints.
+    /// The part of this page after the revision `floor` and before `end`, which must be within this
+    /// page. The result has no resume state, because a resume state is valid only for one learner's
+    /// checkpoints.
     pub(super) fn cut(&self, floor: Revision, end: EntryOffset) -> Page {
         let mut from = self.head.from;
         let mut to = from;
@@ -190,7 +195,7 @@ impl Page {
 }
 
 /// A page in memory with a sparse index, like the restart points in LevelDB's blocks. The first
-/// read builds it, so writes don't pay for it.
+/// read builds the index, so writes don't pay for it.
 #[derive(Clone, Debug)]
 pub(super) struct IndexedPage {
     pub(super) page: Page,
@@ -203,7 +208,7 @@ impl IndexedPage {
         IndexedPage { page, marks: OnceLock::new() }
     }
 
-    /// The last mark up to which a read may skip the entries.
+    /// The last mark that satisfies `may_skip`. A read can start at that mark.
     pub(super) fn last_mark(
         &self,
         may_skip: impl Fn(HistoryPosition) -> bool,
@@ -241,7 +246,7 @@ impl OpenPage {
         OpenPage { from, to: from, body: Vec::new(), slots: Vec::new() }
     }
 
-    /// Appends an entry of the slot that `to` names.
+    /// Appends an entry at the position `self.to`.
     #[inline(always)]
     pub(super) fn push(&mut self, entry: HistoryEntry<'_>) {
         if self.to.spot.1 == 0 || self.body.is_empty() {
@@ -273,11 +278,13 @@ impl OpenPage {
             | bit(after.is_some(), kind::AFTER)
             | bit(leases != [None; 2], kind::LEASES);
         self.to.revision = revision;
+
         let (value, mut prefix) = (after.map_or(&[][..], |after| after.value), [kind; 9]);
         prefix[1..].copy_from_slice(&(key.len() as u64 | (value.len() as u64) << 32).to_le_bytes());
         self.body.extend_from_slice(&prefix);
         self.body.extend_from_slice(key);
         self.body.extend_from_slice(value);
+
         if let Some(RecordRef { stamp, value }) = before {
             let numbers = [stamp.created.0, stamp.modified.0, stamp.version, value.len() as u64];
             self.body.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
@@ -301,7 +308,7 @@ impl OpenPage {
     }
 }
 
-/// Reads entries.
+/// An iterator that decodes the entries of a page body.
 pub(super) struct Entries<'a> {
     at: HistoryPosition,
     rest: ByteReader<'a>,
@@ -334,7 +341,8 @@ impl<'a> Iterator for Entries<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let mut kind = self.rest.bytes(1)?[0];
         if kind == kind::SLOT {
-            // The slot may have begun in the page before.
+            // The slot may have begun in the previous page, in which case the entry index
+            // continues.
             self.at.spot = self.at.spot.max((Slot(self.rest.number()?), 0));
             self.at.time_us = self.rest.number()?;
             kind = self.rest.bytes(1)?[0];
@@ -351,7 +359,7 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Bytes that aren't read yet.
+/// Decodes fields from the front of a byte slice.
 struct ByteReader<'a>(&'a [u8]);
 
 impl<'a> ByteReader<'a> {

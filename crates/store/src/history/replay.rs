@@ -1,5 +1,5 @@
-//! Point-in-time recovery: replays the pages of an archive on top of a backup, up to a target
-//! (I23).
+//! Point-in-time recovery: replays the pages of an archive on top of a backup, up to a target (I23:
+//! every moment in an archive is restored with its keys, leases and users).
 //!
 //! The last record of each changed key is kept in memory. The backup's own keys are streamed.
 
@@ -19,7 +19,7 @@ use super::{HistoryPosition, Page};
 pub enum RecoveryTarget {
     /// The state right after the command that made this revision.
     Revision(Revision),
-    /// Before the first slot with a later time, in microseconds since 1970.
+    /// The state before the first slot whose time is later than this, in microseconds since 1970.
     Time(u64),
     /// The last state that the archive has.
     Latest,
@@ -28,12 +28,12 @@ pub enum RecoveryTarget {
 /// Why the archive's pages don't lead to the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// A page is missing, or doesn't fit.
+    /// A page after this revision is missing, or is inconsistent with the earlier pages.
     #[error(
         "changes after revision {0} are missing: bring back the file that has them, or name a moment up to there"
     )]
     Hole(Revision),
-    /// A slot has no time.
+    /// The target is a time, but the slots after this revision have no timestamp.
     #[error(
         "changes after revision {0} have no time, since a proposer of an earlier release led: name a revision"
     )]
@@ -50,12 +50,13 @@ pub struct Replay {
     is_past_target: bool,
     /// The last slot to replay, if the target is a slot.
     last_slot: Option<Slot>,
-    /// The slot and the former lease of the key that the last entry deleted.
+    /// If the last entry deleted a key that had a lease: the entry's slot, and that lease.
     emptied_lease: Option<(Slot, LeaseId)>,
-    /// The first revision after which changes had no time, unless a later one had.
+    /// The revision after which the replayed entries have no timestamp. `None` if the last replayed
+    /// entry had a timestamp.
     untimed: Option<Revision>,
-    /// Pages that end within a slot. They wait for the rest of it, since half a transaction is no
-    /// valid state.
+    /// Pages that end within a slot. They wait for the rest of that slot, because half a
+    /// transaction is not a valid state.
     partial_slot: Vec<Page>,
     changed: BTreeMap<Bytes, Option<Record>>,
     raised_value_bytes: u64,
@@ -66,7 +67,8 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Begins with a backup that was made at `base`.
+    /// Starts a replay on top of a backup that was made at `base`, and that has these leases, users
+    /// and roles.
     pub fn new(
         base: HistoryPosition,
         leases: BTreeMap<LeaseId, u64>,
@@ -94,8 +96,8 @@ impl Replay {
         Replay { target: RecoveryTarget::Latest, last_slot: Some(slot), ..self }
     }
 
-    /// Replays the next page. Pages from before the backup are ignored. Returns whether more are
-    /// needed.
+    /// Replays the next page. Pages from before the backup are ignored. Returns whether more pages
+    /// are needed.
     pub fn push_page(&mut self, page: Page) -> Result<bool, ReplayError> {
         let (from, to) = (page.head.from, page.head.to);
         if self.is_past_target || to.spot < self.reached.spot {
@@ -104,10 +106,13 @@ impl Replay {
         if from.spot > self.partial_slot.last().map_or(self.reached, |last| last.head.to).spot {
             return Err(ReplayError::Hole(self.reached.revision));
         }
+
+        // Only complete slots are replayed.
         self.partial_slot.push(page);
         if to.spot.1 > 0 && to.spot.0 == from.spot.0 {
             return Ok(true);
         }
+
         let mut pages = std::mem::take(&mut self.partial_slot);
         let whole = self.reached.spot..(to.spot.0, 0);
         for (position, entry) in
@@ -118,7 +123,9 @@ impl Replay {
                 return Ok(false);
             }
         }
-        // More slots may have the time at which the page ends.
+
+        // Later slots may have the same time as the end of this page, so that time isn't complete
+        // yet.
         self.reached.time_us = self.reached.time_us.max(to.time_us.saturating_sub(1));
         self.reached.spot = whole.end;
         self.partial_slot.extend(pages.pop().filter(|_| to.spot.1 > 0));
@@ -130,6 +137,7 @@ impl Replay {
         if position.revision != self.reached.revision {
             return Err(hole);
         }
+
         let (slot, emptied_lease) = (position.spot.0, self.emptied_lease.take());
         self.is_past_target = match self.target {
             // Users, roles and leases change without a revision of their own. Only the end of a
@@ -147,8 +155,10 @@ impl Replay {
         if self.is_past_target {
             return Ok(());
         }
+
         self.untimed = self.untimed.or(Some(position.revision)).filter(|_| position.time_us == 0);
         self.reached.time_us = self.reached.time_us.max(position.time_us);
+
         match entry {
             HistoryEntry::Change(change) => {
                 self.reached.revision = change.revision;
@@ -170,7 +180,8 @@ impl Replay {
         Ok(())
     }
 
-    /// The bytes to which the replayed slots have raised the limit of a value, or 0.
+    /// The limit on the size of a value, in bytes, if the replayed slots have raised it. Otherwise
+    /// 0.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.raised_value_bytes
@@ -197,6 +208,7 @@ impl Replay {
             let rest = std::mem::take(&mut self.changed);
             return (!rest.is_empty()).then(|| rest.into_iter().filter_map(live).collect());
         };
+
         let mut new = Vec::new();
         for (key, record) in old {
             while let Some(earlier) = self.changed.first_entry().filter(|earlier| *earlier.key() < key) {

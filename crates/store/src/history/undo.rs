@@ -1,9 +1,10 @@
-//! Reads at an older revision: the current keys, with each key's first change since then undone
-//! (D14).
+//! Reads at an older revision (D14: a list shows all keys as they were at one moment). For each key
+//! that has changed since that revision, the first such change holds the key's old record. This
+//! module finds those records, and the caller lays them over the current keys.
 //!
 //! The index's runs are merged by key, as in an LSM tree, but the oldest change wins. A request
 //! does bounded work and leaves no state behind: the client continues by pagination. Values are
-//! read separately, once the caller knows which of them fit its page.
+//! read separately, once the caller knows which of them fit into its reply.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -21,30 +22,33 @@ use super::{History, HistoryEntry, HistoryReadError, SeekTarget};
 
 /// The maximum number of keys in one result.
 const MAX_PAGE_KEYS: Cap<usize> = Cap::size(2_000, 1..=4);
-/// If no more pages than this have the changes since a revision, they are scanned.
+/// If the changes since a revision fill at most this many pages, those pages are scanned without
+/// the index.
 const SCANNED_PAGES: Cap<usize> = Cap::size(2, 0..=3);
 
-/// What a read at an older revision needs.
+/// The parameters of a read at an older revision.
 #[derive(Clone, Copy, Debug)]
 pub struct UndoRequest<'a> {
     /// The keys to read.
     pub keys: &'a KeyRange,
-    /// The revision. It may be compacted: only the caller knows who may still read it (D9).
+    /// The revision at which to read. A compacted revision isn't refused here, because only the
+    /// caller knows which clients may still read it (D9).
     pub revision: Revision,
-    /// A count needs only the keys that were created or deleted, and only whether they existed.
+    /// The kind of query. A count needs only the keys that were created or deleted, and only
+    /// whether they existed.
     pub want: QueryKind,
     /// The result may end after this many keys that existed at the revision.
     pub limit: u64,
-    /// About how many bytes may be read.
+    /// The approximate limit on the bytes read.
     pub max_bytes: u64,
 }
 
 /// A record as it was at an older revision.
 #[derive(Clone, Debug)]
 pub struct OldRecord {
-    /// The record. Its value is empty if it has a location.
+    /// The record. Its value is empty if `location` is set.
     pub record: Record,
-    /// Where the history has the value.
+    /// The location of the value in the history, if the value hasn't been read yet.
     pub location: Option<ValueLocation>,
 }
 
@@ -58,8 +62,9 @@ pub struct ChangedKeys {
 }
 
 impl IndexReader<'_> {
-    /// Returns the first keys of a range that have changed since a revision. Returns `None` if this
-    /// call has only extended the index; the caller then asks again.
+    /// Returns the first keys of a range that have changed since a revision, with their old
+    /// records. Returns `None` if this call has only extended the index. The caller should then
+    /// call again.
     pub fn undo(self, request: UndoRequest<'_>) -> Result<Option<ChangedKeys>, HistoryReadError> {
         let UndoRequest { keys, revision, max_bytes, .. } = request;
         let history = self.history;
@@ -71,7 +76,8 @@ impl IndexReader<'_> {
         }
         history.check_no_pending_deletes(keys, revision)?;
 
-        // On a full disk the index can't grow, but retention keeps the history short.
+        // On a full disk the index can't grow. A scan is acceptable then, because the history is
+        // kept short.
         let is_stuck = history.store.as_ref().is_some_and(|store| store.is_index_stuck());
         if self.is_within_pages(revision, SCANNED_PAGES.get()) || is_stuck && !self.covers(revision) {
             return self.undo_scanned(request, SeekTarget::After(revision), ChangedKeys::default()).map(Some);
@@ -80,7 +86,8 @@ impl IndexReader<'_> {
         let Coverage { mut runs, gap_after } = self.cover(keys, revision, max_bytes)?;
         runs.retain(|run| request.want != QueryKind::Count || !run.has_only_updates);
 
-        // Nothing after the first change of a single key matters, not even a gap.
+        // For a single key, only its first change matters. Once that change is found, a later gap
+        // in the index is irrelevant.
         if keys.single().is_some() {
             for run in std::mem::take(&mut runs) {
                 let changed = self.undo_indexed(request, &[run])?;
@@ -150,7 +157,8 @@ impl IndexReader<'_> {
         Ok(ChangedKeys { records: records.into_iter().collect(), next })
     }
 
-    /// Adds the keys that have first changed from `start` on, without the index.
+    /// Scans the history from `start` on, without the index, and adds the changed keys that aren't
+    /// in the result yet.
     fn undo_scanned(
         self,
         UndoRequest { keys, revision, want, max_bytes, .. }: UndoRequest<'_>,
@@ -175,7 +183,8 @@ impl IndexReader<'_> {
                 let record = change.record_before().map(|record| OldRecord { record, location: None });
                 records.insert(Bytes::copy_from_slice(change.key), record);
 
-                // Many megabytes may wait behind a hole (I14).
+                // The pages deferred behind a hole may hold many megabytes, so drop the highest
+                // keys to keep the result bounded (I14).
                 while (records.len() > MAX_PAGE_KEYS.get() || bytes > max_bytes && records.len() > 1)
                     && let Some((key, dropped)) = records.pop_last()
                 {
@@ -197,7 +206,7 @@ fn record_before(entry: RawEntry<'_>) -> Option<OldRecord> {
     })
 }
 
-/// Keys that have changed since a revision, as they were at it.
+/// The keys that have changed since a revision, with their records at that revision.
 #[derive(Clone, Debug, Default)]
 pub struct UndoRecords {
     /// The records at that revision. `None` for a key that didn't exist then.
@@ -213,8 +222,9 @@ pub struct UndoScans {
 }
 
 impl UndoScans {
-    /// Returns the first keys of a range that have changed since `revision`. Reads about
-    /// `slice_bytes`. Returns `None` if there is more to read; the caller then asks again.
+    /// Returns the first keys of a range that have changed since `revision`, with their old
+    /// records. Reads about `slice_bytes`. Returns `None` if more must be read before there is a
+    /// result. The caller should then call again.
     pub fn undo(
         &mut self,
         history: &History,
@@ -227,7 +237,7 @@ impl UndoScans {
     }
 
     /// Like [`UndoScans::undo`], but the values in the records may be empty. Counts and lists of
-    /// keys need none.
+    /// keys don't need values.
     pub fn undo_keys(
         &mut self,
         history: &History,
@@ -239,7 +249,8 @@ impl UndoScans {
         read_records(history, UndoRequest { keys, revision, want, limit: u64::MAX, max_bytes: slice_bytes })
     }
 
-    /// Returns whether anything is cached, which is never the case: the history owns its index.
+    /// Does nothing and returns `false`. This type caches nothing, because the history owns its
+    /// index.
     pub fn evict_idle(&mut self) -> bool {
         false
     }

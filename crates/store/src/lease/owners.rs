@@ -1,13 +1,14 @@
-//! The lease-owner table: which user created each lease (A8).
+//! The lease-owner table, which records the user who created each lease (A8: no user can keep alive
+//! or end another user's lease).
 //!
-//! The first release has no such table, and a learner may be downgraded to it. S7 holds all the
-//! same:
+//! The first release has no such table, and a learner may be downgraded to that release. Three
+//! rules ensure that all learners still have the same state (S7):
 //!
 //! 1. Applying a slot at cluster version 1 clears the table on every learner.
 //! 2. A snapshot with users has an owner item for each lease, even for a lease without an owner.
-//!    The first release drops these items. So a state that passed through that release is
-//!    recognized: its owners are *lost*, until all learners clear their tables.
-//! 3. Such a state applies no slot whose outcome depends on owners; see
+//!    The first release drops these items, which makes a state that it has written recognizable.
+//!    The owners of that state count as *lost* until all learners clear their tables.
+//! 3. A state with lost owners applies no slot whose outcome depends on owners; see
 //!    [`can_apply`](crate::StateMachine::can_apply).
 
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use synod_protocol::rights::Rights;
 use crate::footprint::entry_bytes;
 use crate::user_counts::UserCounts;
 
-/// The owner's name for leases of operators. No user can have this name.
+/// The owner name that is recorded for an operator's leases. No user can have this name.
 pub(crate) const OPERATOR: &str = "";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -1,8 +1,9 @@
-//! The memory of one block of the arena: bytes that are appended, up to a fixed capacity.
+//! The backing memory for one block of the memory engine's arena: an append-only byte buffer with a
+//! fixed capacity.
 //!
-//! The C library returns only the top of its heap to the system, so one small allocation can pin
-//! gigabytes of freed blocks. A mapped buffer is an anonymous memory mapping of its own, which
-//! returns to the system when it is dropped.
+//! The C library's allocator returns only the top of its heap to the operating system, so one small
+//! allocation can pin gigabytes of freed blocks. A mapped buffer avoids that. It has its own
+//! anonymous memory mapping, which is returned to the operating system when the buffer is dropped.
 
 use std::ops::{Deref, DerefMut};
 
@@ -20,8 +21,8 @@ impl Buffer {
         Buffer::Heap(Vec::with_capacity(capacity))
     }
 
-    /// Falls back to the heap if the system has no mapping to give. All pages are faulted in by one
-    /// call, which is cheaper than one fault for each.
+    /// Allocates a mapped buffer, or a heap buffer if the mapping fails. All pages are faulted in
+    /// by one system call, which is cheaper than one fault per page.
     pub(super) fn mapped(capacity: usize) -> Buffer {
         let mapping = MmapOptions::new().len(capacity).populate().map_anon();
         mapping.map_or_else(|_| Buffer::on_heap(capacity), |mapping| Buffer::Mapped(mapping, 0))

@@ -1,9 +1,10 @@
 //! The ordered index of the memory engine: a copy-on-write B+ tree with subtree sizes.
 //!
-//! A clone shares all nodes, and a change copies only the shared nodes on its path (I10). Each
-//! branch knows how many keys each of its children has, so the keys of any range are counted in
-//! O(log n) without visiting them: an order-statistic tree (Cormen et al., "Introduction to
-//! Algorithms"). imbl's ordered set can't count.
+//! A clone shares all nodes, and a change copies only the shared nodes on its path, so a snapshot
+//! is cheap and never changes (I10). Each branch stores the number of keys under each of its
+//! children. So the keys of any range are counted in O(log n) without visiting them: this is an
+//! order-statistic tree (Cormen et al., "Introduction to Algorithms"). The ordered set of the
+//! `imbl` crate can't count ranges.
 
 use std::ops::Bound;
 use std::slice;
@@ -29,18 +30,19 @@ enum Node {
     Branch(Vec<Child>),
 }
 
-/// A subtree, as its parent sees it.
+/// A branch's entry for one subtree.
 #[derive(Clone)]
 struct Child {
-    /// The separator: the keys of earlier children are below it, and this child's are not. That of
-    /// a branch's first child is the branch's own, which no search compares.
+    /// The separator key. The keys of earlier children are less than the separator, and the keys of
+    /// this child are not. A branch's first child has the separator of the branch itself, which
+    /// searches never compare.
     first: OrderedKey,
     /// The number of keys in the subtree.
     len: usize,
     node: Arc<Node>,
 }
 
-/// The child whose subtree has `key`, or would have it.
+/// The index of the child whose subtree contains `key`, or would contain it.
 fn child_for(children: &[Child], key: LookupKey<'_>) -> usize {
     children[1..].partition_point(|child| key.compare(&child.first).is_ge())
 }
@@ -50,14 +52,14 @@ fn position(keys: &[OrderedKey], key: LookupKey<'_>) -> usize {
     keys.partition_point(|other| key.compare(other).is_gt())
 }
 
-/// Copies a node's entries, with space for the one that is about to be added.
+/// Copies a node's entries, with capacity for one more, since an insert may follow.
 fn copy_with_space<T: Clone>(entries: &[T]) -> Vec<T> {
     let mut copy = Vec::with_capacity(entries.len() + 1);
     copy.extend_from_slice(entries);
     copy
 }
 
-/// Moves the upper half of a node's entries out of it.
+/// Removes and returns the upper half of a node's entries.
 fn split_entries<T>(entries: &mut Vec<T>) -> Vec<T> {
     let mut upper = Vec::with_capacity(FANOUT.get() + 1);
     upper.extend(entries.drain(entries.len() / 2..));
@@ -76,7 +78,7 @@ impl Clone for Node {
 }
 
 impl Node {
-    /// The number of its own keys or children.
+    /// The number of keys in this leaf, or of children in this branch.
     fn width(&self) -> usize {
         match self {
             Node::Leaf(keys) => keys.len(),
@@ -84,7 +86,7 @@ impl Node {
         }
     }
 
-    /// Describes this node, which isn't empty, for its parent.
+    /// Wraps this node, which must not be empty, in an entry for its parent.
     fn into_child(self) -> Child {
         let (first, len) = match &self {
             Node::Leaf(keys) => (keys[0].clone(), keys.len()),
@@ -103,7 +105,8 @@ impl Node {
         Some(upper.into_child())
     }
 
-    /// Adds a key that isn't there yet. Returns the new sibling if that splits this node.
+    /// Adds a key, which must not be present. Returns the new sibling if the insert splits this
+    /// node.
     fn insert(&mut self, lookup: LookupKey<'_>, key: OrderedKey) -> Option<Child> {
         match self {
             Node::Leaf(keys) => keys.insert(position(keys, lookup), key),
@@ -118,7 +121,7 @@ impl Node {
         self.split_if_full()
     }
 
-    /// Removes a key that is there.
+    /// Removes a key, which must be present.
     fn remove(&mut self, key: LookupKey<'_>) {
         match self {
             Node::Leaf(keys) => {
@@ -137,7 +140,8 @@ impl Node {
     }
 }
 
-/// Merges the child `at` into the one before it. If they are too wide together, splits them evenly.
+/// Merges the child at index `at` into the previous child. If the merged node is too wide, splits
+/// it evenly.
 fn merge(children: &mut Vec<Child>, at: usize) {
     let Child { first, len, node: right } = children.remove(at);
     let left = &mut children[at - 1];
@@ -151,6 +155,7 @@ fn merge(children: &mut Vec<Child>, at: usize) {
         }
         _ => unreachable!("all leaves are at the same depth"),
     }
+
     if let Some(sibling) = node.split_if_full() {
         left.len -= sibling.len;
         children.insert(at, sibling);
@@ -168,7 +173,7 @@ impl OrderedIndex {
         self.len
     }
 
-    /// Adds a key that isn't there yet.
+    /// Adds a key, which must not be present.
     pub(super) fn insert(&mut self, key: &[u8], cell: u32) {
         self.len += 1;
         let root = Arc::make_mut(&mut self.root);
@@ -178,7 +183,7 @@ impl OrderedIndex {
         }
     }
 
-    /// Removes a key that is there.
+    /// Removes a key, which must be present.
     pub(super) fn remove(&mut self, key: &[u8]) {
         self.len -= 1;
         Arc::make_mut(&mut self.root).remove(LookupKey::new(key));
@@ -215,6 +220,7 @@ impl OrderedIndex {
             Bound::Included(key) | Bound::Excluded(key) => key,
             Bound::Unbounded => &[],
         });
+
         let (mut node, mut path) = (&*self.root, Vec::new());
         loop {
             match node {
@@ -244,6 +250,7 @@ impl OrderedIndex {
                     (older.leaf, newer.leaf) = (&[], &[]);
                     continue;
                 }
+
                 let Some(order) = new.first().map(|new| new.cmp(&old[0])).filter(|order| order.is_le())
                 else {
                     return older.next();
@@ -259,14 +266,15 @@ impl OrderedIndex {
 
 /// Yields keys in order.
 pub(super) struct Iter<'a> {
-    /// For each branch above the current leaf, its children that are still to come.
+    /// For each branch above the current leaf, the children that haven't been visited yet.
     path: Vec<slice::Iter<'a, Child>>,
-    /// The keys of the current leaf that are still to come.
+    /// The keys of the current leaf that haven't been returned yet.
     leaf: &'a [OrderedKey],
 }
 
 impl<'a> Iter<'a> {
-    /// The next keys that lie in one leaf: at least one, or `None` at the end.
+    /// The remaining keys of the current leaf, after advancing to the next leaf if none remain.
+    /// `None` at the end.
     fn rest_of_leaf(&mut self) -> Option<&'a [OrderedKey]> {
         while self.leaf.is_empty() {
             match self.path.last_mut()?.next().map(|child| &*child.node) {

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use synod_protocol::message::KeyRange;
 
-/// At this size, the cache is cleared (I14).
+/// The cache is cleared when it exceeds this many bytes, which keeps its memory bounded (I14).
 const MAX_BYTES: usize = 2 << 20;
-/// The memory of a range beside its bounds.
+/// The estimated memory for one range, excluding the bytes of its bounds.
 const RANGE_BYTES: usize = 128;
 
-/// Ranges that neither overlap nor touch. A clone shares the memory.
+/// A set of empty key ranges, which neither overlap nor touch. A clone shares the memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EmptyRanges {
     by_first: OrdMap<Bytes, KeyRange>,
@@ -18,7 +18,7 @@ pub struct EmptyRanges {
 }
 
 impl EmptyRanges {
-    /// The range in which `key` lies.
+    /// The empty range that contains `key`, if any.
     pub fn containing(&self, key: &[u8]) -> Option<&KeyRange> {
         self.by_first.get_prev(key).map(|(_, range)| range).filter(|range| range.contains(key))
     }
@@ -44,7 +44,7 @@ impl EmptyRanges {
         self.insert(new);
     }
 
-    /// Splits the range that contains `key`, which was just put.
+    /// Records that `key` was just put, by splitting the empty range that contains it.
     pub fn fill(&mut self, key: &[u8]) {
         let Some(range) = self.containing(key).cloned() else { return };
         self.remove(&range);

@@ -1,5 +1,5 @@
-//! A range tombstone, and the snapshot filter that hides the records which an engine still has
-//! under one.
+//! A range tombstone, and a snapshot filter that hides the deleted records which the engine hasn't
+//! removed yet.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -25,9 +25,9 @@ pub(super) struct RangeTombstone {
     pub(super) keys: KeyRange,
     /// If set, only the keys that were attached to this lease are deleted.
     pub(super) lease: Option<LeaseId>,
-    /// The command's revision. Later records aren't hidden.
+    /// The command's revision. Records that were written at this revision or later aren't hidden.
     pub(super) revision: Revision,
-    /// The leases before the step.
+    /// The lease table as it was before the delete.
     pub(super) leases: Leases,
 }
 
@@ -70,6 +70,7 @@ impl RangeTombstone {
             bytes += (more_bytes + key.len() + record.map_or(0, |record| record.value.len())) as u64;
             stop_if(bytes >= max_bytes, key, &mut last)
         };
+
         let stopped_at = match self.lease {
             None => {
                 snapshot.slice(Bound::Included(first), self.keys.end.as_deref(), max_bytes, |key, record| {
@@ -87,7 +88,8 @@ impl RangeTombstone {
     }
 }
 
-/// Stops a scan after `key` if `is_enough`, and then stores that key in `last`.
+/// If `is_enough`, stops the scan after `key` and stores that key in `last`. Otherwise clears
+/// `last`.
 fn stop_if(is_enough: bool, key: &[u8], last: &mut Option<Bytes>) -> ControlFlow<()> {
     *last = is_enough.then(|| Bytes::copy_from_slice(key));
     if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -135,6 +137,7 @@ impl<T: Snapshot> Snapshot for FilteredSnapshot<T> {
                 if empty.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
 
+            // If the scan stopped in a range that is known to be empty, continue after that range.
             let Some(empty) = empty else { return stopped_at.or(last) };
             from = Bound::Included(empty.end.as_deref().filter(|next| end.is_none_or(|end| *next < end))?);
             hidden_bytes += LOOKUP_BYTES as u64;

@@ -1,8 +1,15 @@
-//! The items of a snapshot, as bytes: little-endian, written by hand.
+//! The binary format of a snapshot's items, and its encoder. Numbers are little-endian.
 //!
-//! A chunk is `[items before it: u64][their digest: u64]`, then items. Each item begins with its
-//! kind. The digest is xxh3-64 of an item's bytes, seeded with the digest of the items before it.
-//! The decoder trusts no length: it allocates only for bytes that are present (I14).
+//! A chunk is `[items before it: u64][their digest: u64]`, followed by items. Each item begins with
+//! its kind. The digest is xxh3-64 of an item's bytes, seeded with the digest of the items before
+//! it. The decoder trusts no length: it allocates only for bytes that are present (I14: memory
+//! stays bounded).
+//!
+//! Older releases refuse unknown kinds of items. So newer data is disguised as items for the end of
+//! a session, which those releases ignore. Such an item has a session id that consists of a slot
+//! and a 32-bit position. The slot is one of the `_SLOT` constants below, or an offset from one,
+//! and identifies the data. For example, cluster version 4 is written as the end of the session
+//! with the slot `VERSION_SLOT` and the position 4.
 
 mod decoder;
 
@@ -27,22 +34,23 @@ const FORMAT_VERSION: u32 = 1;
 /// A lease's owner is encoded as the end of a session at or above this slot, which no log reaches.
 /// The first release ignores such an item, but would refuse one of a new kind.
 const OWNER_SLOT: u64 = 3 << 62;
-/// The cluster version is written in the same way, between the sessions and the leases. So clients
+/// The cluster version is encoded in the same way, between the sessions and the leases. So clients
 /// and gateways of older releases still read the snapshots and backups of an upgraded cluster.
 const VERSION_SLOT: u64 = 2 << 62;
-/// This one follows it if the cluster began with a restore.
+/// This item follows the cluster version if the cluster began with a restore.
 const RESTORED_SLOT: u64 = VERSION_SLOT + 1;
-/// These two carry the [`SnapshotOrigin`].
+/// These two items carry parts of the [`SnapshotOrigin`].
 const CLUSTER_SLOT: u64 = VERSION_SLOT + 2;
 const RESCUED_SLOT: u64 = VERSION_SLOT + 3;
-/// Longer records follow, four bytes in each item. A record has [`RECORD_ITEMS`] slots from its own
-/// on, and its last item takes the last of them.
+/// Next come the longer records, split into items of four bytes. Each kind of record has a range of
+/// [`RECORD_ITEMS`] slots, and the first range starts here. A record's last item uses the last slot
+/// of its range, which marks the end of the record.
 const RECORD_SLOT: u64 = VERSION_SLOT + RECORD_ITEMS;
 const RECORD_ITEMS: u64 = 256;
-/// Then comes the compacted revision: its high half as an offset from this slot, and its low half
-/// as the position.
+/// Next comes the compacted revision. Its high 32 bits are an offset from this slot, and its low 32
+/// bits are the position.
 const COMPACTED_SLOT: u64 = TIME_SLOT - (1 << 32);
-/// Then comes the state's time, as an offset from this slot.
+/// Last comes the state's time, as an offset from this slot.
 const TIME_SLOT: u64 = OWNER_SLOT - 1 - MAX_TIME_US;
 
 /// Kinds of items.
@@ -58,17 +66,18 @@ mod kind {
     pub(super) const RIGHTS: u8 = 9;
     /// A session that was opened for a user.
     pub(super) const USER_SESSION: u8 = 10;
-    /// The size quota. Only present if the cluster has one.
+    /// The storage quota. Only present if the cluster has one.
     pub(super) const QUOTA: u8 = 11;
 }
 
-/// Kinds of longer records. A reader skips those that it doesn't know.
+/// Kinds of longer records. A reader skips unknown kinds.
 pub(crate) mod record {
     pub(crate) const CLUSTER_ID: u64 = 0;
     pub(crate) const SKIP: u64 = 1;
     pub(crate) const LINEAGE: u64 = 2;
     pub(crate) const RAISED_VALUE_BYTES: u64 = 3;
-    /// Each second hash of a password takes the next of these: its id, and then its text.
+    /// Each bcrypt hash of a password uses the next kind in this range. The record holds the id of
+    /// Synod's own hash, followed by the text of the bcrypt hash.
     pub(crate) const ETCD_PASSWORDS: std::ops::Range<u64> = 1 << 16..1 << 17;
 }
 
@@ -81,9 +90,9 @@ pub(crate) struct Header {
     pub(crate) apply_state: ApplyState,
     /// The state on which a delta builds. `None` in a full snapshot.
     pub(crate) base: Option<Base>,
-    /// Open sessions of the state.
+    /// The number of open sessions in the state.
     pub(crate) sessions: u64,
-    /// Keys of the state.
+    /// The number of keys in the state.
     pub(crate) keys: u64,
 }
 
@@ -124,13 +133,13 @@ pub(crate) enum Item<'a> {
     Owner(u32),
     Session(SessionId, Session),
     SessionEnded(SessionId),
-    /// A lease; its keys aren't counted yet.
+    /// A lease without its keys, which follow as `Attached` items.
     Lease(LeaseId, Lease),
     /// A key's lease.
     Attached(&'a [u8], LeaseId),
     Key(&'a [u8], RecordRef<'a>),
     KeyDeleted(&'a [u8]),
-    /// The number of items before it, and their digest.
+    /// The last item, with the number of items before it and their digest.
     End(u64, u64),
 }
 
@@ -139,7 +148,8 @@ pub(crate) fn digest(before: u64, item: &[u8]) -> u64 {
     xxh3_64_with_seed(item, before)
 }
 
-/// The slots and positions of the items that carry a longer record. It is padded with zeros.
+/// Splits a longer record into items, and returns the slot and position of each. The last item is
+/// padded with zeros.
 fn record_items(kind: u64, bytes: &[u8]) -> Vec<(u64, u32)> {
     let (first, count) = (RECORD_SLOT + kind * RECORD_ITEMS, bytes.len().div_ceil(4) as u64);
     let item = |(index, part): (u64, &[u8])| {
@@ -155,6 +165,8 @@ const MAX_PREALLOCATED_BYTES: u64 = 1 << 20;
 /// Writes one chunk. Each method returns whether the item fitted. The first item always fits.
 pub(crate) struct Encoder {
     out: Vec<u8>,
+    /// Whether the next item is written even if it exceeds `max_bytes`. Set for the first item of a
+    /// chunk, and for items that must stay in the chunk of their predecessor.
     first: bool,
     items: u64,
     digest: u64,
@@ -162,7 +174,7 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// Begins a chunk that comes after `items` items with this digest.
+    /// Begins a chunk that follows `items` earlier items, whose digest is `digest`.
     pub(crate) fn new(items: u64, digest: u64, max_bytes: u64) -> Encoder {
         // Allocate up front. Most chunks are filled, and a growing one would be copied
         // several times.
@@ -192,14 +204,14 @@ impl Encoder {
         self.item(kind::RIGHTS, |encoder| encoder.encoded(rights))
     }
 
-    /// Follows the rights in their chunk, even if that is full.
+    /// Writes the quota into the same chunk as the users and roles, even if that chunk is full.
     pub(crate) fn quota(&mut self, quota: &Quota) -> bool {
         self.first = true;
         self.item(kind::QUOTA, |encoder| encoder.encoded(quota))
     }
 
-    /// Writes the origin, and the parts of `state` that the header lacks. They follow the sessions
-    /// in their chunk, even if that is full.
+    /// Writes the origin, the bcrypt hashes, and the parts of `state` that the header lacks. They
+    /// are added to the current chunk after the sessions, even if that chunk is full.
     pub(crate) fn header_extensions(
         &mut self,
         state: ApplyState,
@@ -212,6 +224,7 @@ impl Encoder {
         let compacted = state.compacted.map(|Revision(it)| (COMPACTED_SLOT + (it >> 32), it as u32));
         let rescued = origin.is_rescued.then_some((RESCUED_SLOT, origin.lacks_sessions.into()));
         let time = state.time().map(|time_us| (TIME_SLOT + time_us, 0));
+
         let records = [
             origin.cluster_id.map(|id| record_items(record::CLUSTER_ID, &id.0.to_le_bytes())),
             (origin.skip > 0).then(|| record_items(record::SKIP, &origin.skip.to_le_bytes())),
@@ -223,6 +236,7 @@ impl Encoder {
             record::ETCD_PASSWORDS.zip(passwords).flat_map(|(kind, EtcdPassword { id, hash })| {
                 record_items(kind, &[&id.to_le_bytes(), hash.0.as_bytes()].concat())
             });
+
         let marks = [version, restored, cluster, rescued].into_iter().flatten();
         for (slot, position) in
             marks.chain(records.into_iter().flatten().flatten()).chain(passwords).chain(compacted).chain(time)
@@ -232,7 +246,8 @@ impl Encoder {
         }
     }
 
-    /// Follows a lease in its chunk, even if that is full.
+    /// Writes a lease's owner into the same chunk as the lease, even if that chunk is full.
+    /// `position` is the owner's index among the possible owners.
     pub(crate) fn owner(&mut self, position: u32) -> bool {
         self.first = true;
         self.session_ended(SessionId { slot: Slot(OWNER_SLOT | self.items), position })

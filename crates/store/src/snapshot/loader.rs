@@ -1,4 +1,5 @@
-//! Rebuilds a state from the chunks of a snapshot, and validates them (I10).
+//! Rebuilds a state from the chunks of a snapshot, and validates them (I10: a snapshot is the
+//! complete state at its slot).
 //!
 //! Chunks must arrive in order. Each names the number and the digest of the items before it, so the
 //! loader detects a chunk that is missing, repeated or from another snapshot. It also refuses items
@@ -31,25 +32,25 @@ pub enum SnapshotError {
     /// Bytes that aren't a chunk of this release's format.
     #[error("item {item} of the snapshot can't be read: it is damaged, or from another release")]
     Malformed {
-        /// How many items came before it.
+        /// The number of items before the unreadable one.
         item: u64,
     },
-    /// A chunk that doesn't continue those before it.
+    /// A chunk that doesn't continue the previous chunks.
     #[error(
         "expected the chunk after item {expected}, got the one after item {got}: a chunk is missing, repeated or from another snapshot"
     )]
     OutOfOrder {
-        /// Items taken so far.
+        /// The number of items loaded so far.
         expected: u64,
-        /// Items that the chunk says come before it.
+        /// The number of preceding items that the chunk claims.
         got: u64,
     },
     /// An item that no valid snapshot has at this position.
     #[error("item {item} of the snapshot is impossible: {what}")]
     Impossible {
-        /// How many items came before it.
+        /// The number of items before the invalid one.
         item: u64,
-        /// What is wrong with it.
+        /// What is wrong with the item.
         what: &'static str,
     },
     /// The snapshot was made under other limits.
@@ -63,16 +64,16 @@ pub enum SnapshotError {
         /// The applied slot of this state.
         ours: Slot,
     },
-    /// The digest differs: bytes were changed.
+    /// The digest of the items is wrong, so some bytes are corrupt.
     #[error("the snapshot's digest differs after {items} items: it is damaged")]
     Digest {
-        /// Items taken so far.
+        /// The number of items loaded so far.
         items: u64,
     },
-    /// The last chunk hasn't come.
+    /// The last chunk is missing.
     #[error("the snapshot ends after {items} items, before its last chunk")]
     Incomplete {
-        /// Items taken so far.
+        /// The number of items loaded so far.
         items: u64,
     },
 }
@@ -91,22 +92,22 @@ enum Stage {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotLoader<S> {
     limits: Limits,
-    /// Whether to take snapshots that were made under other limits.
+    /// Whether to accept snapshots that were made under other limits.
     any_limits: bool,
-    /// Whether the snapshot only counts its keys.
+    /// Whether the snapshot has no keys, although its header counts them.
     is_keyless: bool,
-    /// Whether sessions and leases are left to the caller.
+    /// Whether sessions and leases are skipped, because the caller handles them.
     skips_tables: bool,
     /// The state on which a delta must build. It is the empty state for a full snapshot.
     base: Base,
     sessions: Sessions,
     leases: Leases,
     authorizer: Authorizer,
-    /// The possible lease owners, and the number of leases whose owner item has arrived.
+    /// The possible lease owners. `owners` counts the leases whose owner item has arrived.
     owner_candidates: Vec<Option<String>>,
     owners: u64,
     origin: SnapshotOrigin,
-    /// The bytes of a longer record that has come in part.
+    /// The bytes so far of a longer record that is split over several items.
     record: Vec<u8>,
     storage: S,
     stage: Stage,
@@ -163,33 +164,33 @@ impl<S: Storage> SnapshotLoader<S> {
         SnapshotLoader { any_limits: true, ..SnapshotLoader::new(limits, storage) }
     }
 
-    /// Reads a snapshot that counts its keys, but has none.
+    /// Expects a keyless snapshot, whose header counts the keys but which contains none.
     pub(crate) fn expecting_no_keys(self) -> SnapshotLoader<S> {
         SnapshotLoader { is_keyless: true, ..self }
     }
 
-    /// From here on, sessions and leases are neither kept nor counted.
+    /// Makes the loader skip all further sessions and leases, without keeping or counting them.
     pub(crate) fn skip_tables(&mut self) {
         self.skips_tables = true;
     }
 
-    /// [`StateMachine::memory_bytes`] of what has come so far.
+    /// [`StateMachine::memory_bytes`] of the state that has been loaded so far.
     #[doc(hidden)]
     pub fn memory_bytes(&self) -> u64 {
         self.storage.memory_bytes() + self.leases.memory_bytes() + self.sessions.memory_bytes()
     }
 
-    /// The leases that have come so far: all of them, once the first key has.
+    /// The leases loaded so far. They are complete once the first key has been loaded.
     pub(crate) fn leases(&self) -> &Leases {
         &self.leases
     }
 
-    /// Every user and role that has come so far.
+    /// The users and roles loaded so far.
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.authorizer
     }
 
-    /// Where the snapshot comes from; known once the first key has come.
+    /// The snapshot's origin. It is complete once the first key has been loaded.
     pub(crate) fn origin(&self) -> SnapshotOrigin {
         self.origin
     }
@@ -199,13 +200,13 @@ impl<S: Storage> SnapshotLoader<S> {
         &mut self.storage
     }
 
-    /// The keys that have come so far.
+    /// The storage with the keys loaded so far.
     #[doc(hidden)]
     pub fn storage(&self) -> &S {
         &self.storage
     }
 
-    /// Whether the storage must write to disk before it can take more.
+    /// Whether the storage must write to disk before more chunks are pushed.
     pub fn is_full(&self) -> bool {
         self.storage.is_full()
     }
@@ -215,7 +216,7 @@ impl<S: Storage> SnapshotLoader<S> {
         self.storage.relieve();
     }
 
-    /// Takes the next chunk.
+    /// Validates and loads the next chunk.
     pub fn push_chunk(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
         let malformed = |item| SnapshotError::Malformed { item };
         let (mut decoder, items, digest) = Decoder::new(chunk).ok_or(malformed(self.items))?;
@@ -223,6 +224,7 @@ impl<S: Storage> SnapshotLoader<S> {
             return Err(SnapshotError::OutOfOrder { expected: self.items, got: items });
         }
         self.compare(digest)?;
+
         while !decoder.is_empty() {
             let (item, bytes) = decoder.item().ok_or(malformed(self.items))?;
             self.item(item)?;
@@ -242,12 +244,15 @@ impl<S: Storage> SnapshotLoader<S> {
         }
     }
 
-    /// The state, equal to the one from which the snapshot was taken.
+    /// Returns the loaded state, which equals the state from which the snapshot was taken. Fails if
+    /// the last chunk is missing.
     pub fn finish(self) -> Result<StateMachine<S>, SnapshotError> {
         let Stage::Ended(header) = self.stage else {
             return Err(SnapshotError::Incomplete { items: self.items });
         };
         let SnapshotLoader { limits, sessions, mut leases, authorizer, storage, owners, .. } = self;
+
+        // The first release drops the owner items (see `lease::owners`).
         let are_lost = owners < leases.len() && !authorizer.rights().users.is_empty();
         leases.owners_mut().set_lost(are_lost);
         let parts =
@@ -315,11 +320,13 @@ impl<S: Storage> SnapshotLoader<S> {
         if !self.any_limits && header.limits != wire::hash_of(&self.limits) {
             return Err(SnapshotError::OtherLimits);
         }
+
         let ours = self.base;
         let theirs = header.base.unwrap_or(Base { applied: Slot::ZERO, state_hash: 0 });
         if theirs != ours {
             return Err(SnapshotError::OtherBase { theirs: theirs.applied, ours: ours.applied });
         }
+
         let ApplyState { applied, revision, restoring, .. } = header.apply_state;
         self.check(applied >= ours.applied, "changes that end before the state to which they belong")?;
         self.check(restoring.is_none() || revision.0 == 0, "a restore under way in a state with mutations")?;
@@ -340,7 +347,7 @@ impl<S: Storage> SnapshotLoader<S> {
         self.check(is_supported, "a cluster version that this release doesn't support")
     }
 
-    /// Takes an item that follows the cluster version.
+    /// Loads an item that extends the header, which is valid only after the cluster version.
     fn extend_header(&mut self, extend: impl FnOnce(&mut ApplyState)) -> Result<(), SnapshotError> {
         let Stage::Sessions(header, _) = &mut self.stage else {
             return self.check(false, "a time or a restore in the wrong place");
@@ -349,7 +356,7 @@ impl<S: Storage> SnapshotLoader<S> {
         self.check(self.apply_state().version.is_some(), "a time or a restore without a cluster version")
     }
 
-    /// Takes the longer record whose last part has come.
+    /// Loads the longer record of this kind, whose last part has just arrived.
     fn record(&mut self, kind: u64) -> Result<(), SnapshotError> {
         let (bytes, malformed) =
             (std::mem::take(&mut self.record), SnapshotError::Malformed { item: self.items });
@@ -379,7 +386,8 @@ impl<S: Storage> SnapshotLoader<S> {
         }
     }
 
-    /// It needs no cluster version, which a state that was recovered from an archive may lack.
+    /// Loads the raised value limit. Unlike `extend_header`, this requires no cluster version,
+    /// because a state that was recovered from an archive may have none.
     fn raised_limit(&mut self, value_bytes: u64) -> Result<(), SnapshotError> {
         let Stage::Sessions(header, _) = &mut self.stage else {
             return self.check(false, "a raised limit in the wrong place");
@@ -413,6 +421,7 @@ impl<S: Storage> SnapshotLoader<S> {
         self.check(slots, "a session used at slots that the state hasn't applied")?;
         let replies = session.replies.iter().all(|(_, cached)| cached.slot <= apply_state.applied);
         self.check(replies, "a reply of a slot that the state hasn't applied")?;
+
         self.sessions.end(id);
         let nonce_free = self.sessions.set(id, session);
         self.check(nonce_free, "two sessions of one nonce")
@@ -492,7 +501,7 @@ impl<S: Storage> SnapshotLoader<S> {
         Ok(())
     }
 
-    /// The scalar part of the state: all of it, once the first key has come.
+    /// The scalar part of the state. It is complete once the first key has been loaded.
     pub(crate) fn apply_state(&self) -> ApplyState {
         match self.stage {
             Stage::Header => ApplyState::default(),

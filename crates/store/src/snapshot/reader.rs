@@ -1,7 +1,8 @@
 //! Streams the records of a snapshot chunk by chunk, without building a state. Backups use it.
 //!
-//! Only the records of one chunk are in memory at a time, along with all open sessions. It makes
-//! the same checks as [`SnapshotLoader`], except for the limits, which the reader may not know.
+//! Only the records of one chunk are in memory at a time, along with all open sessions. The reader
+//! makes the same checks as [`SnapshotLoader`], except for the cluster's limits, which it may not
+//! know.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use crate::storage::{KeylessSnapshot, RecordRef, Storage};
 #[derive(Debug)]
 pub struct SnapshotReader(SnapshotLoader<RecordSink>);
 
-/// What is known of a snapshot once all of it was read.
+/// The summary of a snapshot that has been read completely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotSummary {
     /// The slot of the state.
@@ -29,7 +30,8 @@ pub struct SnapshotSummary {
     pub revision: Revision,
     /// How many keys there are.
     pub keys: u64,
-    /// Whether a backup was being restored. Then the state isn't complete.
+    /// Whether a backup was being restored when the snapshot was taken. If so, the state is
+    /// incomplete.
     pub restoring: bool,
 }
 
@@ -39,13 +41,13 @@ impl SnapshotReader {
         SnapshotReader(SnapshotLoader::without_limits(RecordSink::default()))
     }
 
-    /// Reads a [keyless snapshot](crate::StateMachine::keyless_snapshot) instead.
+    /// A reader that expects a [keyless snapshot](crate::StateMachine::keyless_snapshot).
     #[doc(hidden)]
     pub fn keyless() -> SnapshotReader {
         SnapshotReader(SnapshotLoader::without_limits(RecordSink::default()).expecting_no_keys())
     }
 
-    /// Takes the next chunk. Returns its keys and records, in order.
+    /// Reads the next chunk. Returns its keys and records, in order.
     pub fn read_chunk(&mut self, chunk: &[u8]) -> Result<Vec<(Bytes, Record)>, SnapshotError> {
         self.0.push_chunk(chunk)?;
         let mut records = std::mem::take(&mut self.0.storage_mut().records);
@@ -53,52 +55,54 @@ impl SnapshotReader {
         Ok(records)
     }
 
-    /// Every lease with its time to live in milliseconds; known once the first key has come.
+    /// Every lease with its time to live in milliseconds. Known once the first key has been read.
     pub fn leases(&self) -> BTreeMap<LeaseId, u64> {
         self.0.leases().iter_after(None).map(|(id, lease)| (id, lease.ttl_ms)).collect()
     }
 
-    /// Every user and role; known once the first key has come.
+    /// Every user and role. Known once the first key has been read.
     pub fn rights(&self) -> &Rights {
         self.0.authorizer().rights()
     }
 
-    /// The second hashes of the passwords; known once the first key has come.
+    /// The bcrypt hashes of the passwords, for snapshots that etcd restores. Known once the first
+    /// key has been read.
     #[doc(hidden)]
     pub fn etcd_passwords(&self) -> Vec<synod_protocol::rights::EtcdPassword> {
         self.0.authorizer().etcd_passwords().collect()
     }
 
-    /// The size quota in bytes, if one is set; known once the first key has come.
+    /// The storage quota in bytes, if one is set. Known once the first key has been read.
     pub fn quota_bytes(&self) -> Option<u64> {
         self.0.authorizer().quota_usage().map(|total| total.most_bytes)
     }
 
-    /// The bytes to which the limit of a value was raised, or 0; known once the first key has come.
+    /// The raised limit on the size of a value in bytes, or 0 if it wasn't raised. Known once the
+    /// first key has been read.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.0.apply_state().raised_value_bytes
     }
 
-    /// See [`StateMachine::time_us`](crate::StateMachine::time_us); known once the first key has
-    /// come.
+    /// See [`StateMachine::time_us`](crate::StateMachine::time_us). Known once the first key has
+    /// been read.
     pub fn time_us(&self) -> Option<u64> {
         self.0.apply_state().time()
     }
 
-    /// Where the snapshot comes from; known once the first key has come.
+    /// The snapshot's origin. Known once the first key has been read.
     pub fn origin(&self) -> SnapshotOrigin {
         self.0.origin()
     }
 
-    /// See [`StateMachine::lineage`](crate::StateMachine::lineage); known once the first key has
-    /// come.
+    /// See [`StateMachine::lineage`](crate::StateMachine::lineage). Known once the first key has
+    /// been read.
     pub fn lineage(&self) -> Option<Lineage> {
         self.0.apply_state().lineage
     }
 
-    /// See [`StateMachine::is_restored`](crate::StateMachine::is_restored); known once the first
-    /// key has come.
+    /// See [`StateMachine::is_restored`](crate::StateMachine::is_restored). Known once the first
+    /// key has been read.
     pub fn is_restored(&self) -> bool {
         self.0.apply_state().is_restored
     }
@@ -114,7 +118,7 @@ impl SnapshotReader {
         self.0.apply_state().revision
     }
 
-    /// A summary of the snapshot. An error if the last chunk is missing.
+    /// Returns a summary of the snapshot. Fails if the last chunk is missing.
     pub fn finish(self) -> Result<SnapshotSummary, SnapshotError> {
         let machine = self.0.finish()?;
         Ok(SnapshotSummary {

@@ -1,5 +1,6 @@
-//! A k-way merge of the sessions in a snapshot and its deltas, each of which lists them in order.
-//! Chunks are read on demand, so only the next few sessions of each list are in memory (I14).
+//! A k-way merge of the sessions in a snapshot and its deltas. The snapshot and each delta hold one
+//! sorted list of sessions. Chunks are read on demand, so only the next few sessions of each list
+//! are in memory (I14: memory stays bounded).
 
 use std::collections::BTreeMap;
 
@@ -11,13 +12,14 @@ use super::format::{Decoder, Item};
 
 /// The bytes that are read ahead in all lists together.
 const READ_AHEAD_BYTES: Cap<usize> = Cap::size(512 << 10, 1..=500);
-/// A very long chain reads further ahead, so that no chunk is read more often than this.
+/// Bounds how often one chunk is read. With very many deltas, the read-ahead exceeds
+/// `READ_AHEAD_BYTES` to stay within this bound.
 const MAX_READS_PER_CHUNK: usize = 32;
 
 /// Returns the chunk with this number, unless the read fails.
 pub(super) type Reread<'a> = dyn FnMut(usize) -> Option<Bytes> + 'a;
 
-/// What one chunk says about one session.
+/// The state of one session according to one chunk.
 enum Entry {
     /// The chunk must be read from this session on.
     Unread,
@@ -43,8 +45,9 @@ impl SessionMerge {
         self.queue.insert((first, number), Entry::Unread);
     }
 
-    /// Removes the next open session, if it sorts before `changed`. That session itself is dropped,
-    /// since the caller has a later state of it.
+    /// Removes and returns the next open session, if it sorts before `changed` or if `changed` is
+    /// `None`. Entries for `changed` itself are dropped, because the caller has a later state of
+    /// that session. Also returns `None` if `reread` fails.
     pub(super) fn next_before(
         &mut self,
         changed: Option<SessionId>,

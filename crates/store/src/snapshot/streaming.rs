@@ -1,6 +1,7 @@
-//! Reads a snapshot and its deltas without building their state, for an engine that loads them in
-//! bulk (I14). The loader checks order and digests. The engine must compare the number of keys at
-//! the end. Sessions and leases are validated when its store is opened.
+//! Reads a snapshot and its deltas without building their state in memory (I14: memory stays
+//! bounded), for an engine that loads them in bulk. The loader checks the order and the digests of
+//! the chunks. The engine must check the number of keys at the end. Sessions and leases are
+//! validated later, when the engine's store is opened.
 
 use bytes::Bytes;
 use synod_protocol::command::{KeyMetadata, Record};
@@ -11,13 +12,13 @@ use super::loader::{SnapshotError, SnapshotLoader};
 use super::session_merge::{Reread, SessionMerge};
 use crate::storage::{KeylessSnapshot, RecordRef, Storage};
 
-/// What the first bytes of a snapshot or a delta say of its state.
+/// The facts about a state that the header of a snapshot or delta gives.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotHead {
-    /// Its slot.
+    /// The state's applied slot.
     pub applied: Slot,
-    /// Its number of keys.
+    /// The number of keys in the state.
     pub keys: u64,
 }
 
@@ -30,12 +31,13 @@ impl SnapshotHead {
     }
 }
 
-/// A storage that drops all keys, and has the number that the last snapshot claims.
+/// A storage that discards all keys. It reports the number of keys from the latest header, so that
+/// the loader's check of that number passes.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyCount(u64);
 
-/// What a [`SnapshotSplitter`] produces.
+/// One output of a [`SnapshotSplitter`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub enum SplitPart<'a> {
@@ -43,17 +45,18 @@ pub enum SplitPart<'a> {
     Version(ClusterVersion),
     /// The next chunk of the final state [without its keys](crate::StateSnapshot::without_keys).
     Metadata(Bytes),
-    /// A change of a key. A deleted one has no record.
+    /// A change of a key. A deleted key has no record.
     Key(&'a [u8], Option<RecordRef<'a>>),
 }
 
-/// Splits a snapshot and its deltas into changes of keys, and the rest of their final state.
+/// Splits a snapshot and its deltas into a stream of key changes, and the metadata: everything in
+/// the final state except the keys.
 ///
-/// The last delta has all of that rest except for the unchanged sessions. Those are read again from
-/// its predecessors, a few at a time.
+/// The last delta holds all metadata except the unchanged sessions. Those sessions are read again
+/// from the earlier deltas and the snapshot, a few at a time.
 #[doc(hidden)]
 pub struct SnapshotSplitter {
-    /// The number of snapshots and deltas that haven't begun.
+    /// The number of snapshots and deltas whose header hasn't been pushed yet.
     remaining: usize,
     earlier_sessions: SessionMerge,
     /// The number of chunks that were pushed.
@@ -63,7 +66,7 @@ pub struct SnapshotSplitter {
 }
 
 impl SnapshotSplitter {
-    /// For a chain of `length` snapshots and deltas.
+    /// A splitter for a chain of `length` parts: one snapshot and its deltas.
     pub fn new(length: usize, metadata_chunk_bytes: u64) -> SnapshotSplitter {
         let encoder = Some(Encoder::new(0, 0, metadata_chunk_bytes));
         SnapshotSplitter {
@@ -74,10 +77,10 @@ impl SnapshotSplitter {
         }
     }
 
-    /// Has `loader` check the next chunk, and passes its parts to `emit`.
+    /// Validates the next chunk with `loader`, and passes the chunk's parts to `emit`.
     ///
     /// `reread` returns a chunk of an earlier snapshot or delta. Chunks are numbered from zero
-    /// across the chain. If it fails, the caller must discard all parts.
+    /// across the chain. If `reread` fails, the caller must discard all emitted parts.
     pub fn push(
         &mut self,
         loader: &mut SnapshotLoader<KeyCount>,
@@ -118,7 +121,7 @@ impl SnapshotSplitter {
         Ok(())
     }
 
-    /// Adds an item of the chain's last member to the metadata.
+    /// Adds an item of the last snapshot or delta in the chain to the metadata.
     fn merge_last(
         &mut self,
         item: &Item<'_>,

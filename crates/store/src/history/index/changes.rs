@@ -1,4 +1,5 @@
-//! Reads the changes of a range in the order of the history, for a watch that catches up (D18).
+//! Uses the history's index to read the changes of a key range, for a watch that catches up (D18: a
+//! watcher receives each change once and in order).
 
 use std::ops::ControlFlow;
 
@@ -16,8 +17,9 @@ type Visitor<'a> = dyn FnMut(u64, Change<'_>) -> ControlFlow<()> + 'a;
 
 impl IndexReader<'_> {
     /// Like [`History::changes_of`](crate::history::History::changes_of), but without reading the
-    /// changes of other keys. Old values may be empty unless they are wanted. If this call has only
-    /// extended the index, it returns the cursor's revision, and the caller should ask again.
+    /// changes of other keys. Old values may be empty unless `wants_old_values` is set. If this
+    /// call has only extended the index, it returns the cursor's revision, and the caller should
+    /// call again.
     pub fn changes_of(
         self,
         keys: &KeyRange,
@@ -28,7 +30,7 @@ impl IndexReader<'_> {
     ) -> Result<Revision, HistoryReadError> {
         let history = self.history;
 
-        // On a full disk the index can't grow, but a scan still gets on.
+        // On a full disk the index can't grow, but a scan still makes progress.
         let is_backlogged = history.store.as_ref().is_some_and(|store| store.is_index_backlogged());
         if self.is_recent(after.revision) || is_backlogged && !self.covers(after.revision) {
             return history.changes_of(&mut keys.clone(), after, max_bytes, &mut |time_us, change, _| {
@@ -70,20 +72,22 @@ struct CatchUp<'a> {
     reader: IndexReader<'a>,
     values: ValueReader<'a>,
     keys: &'a KeyRange,
-    /// The client's cursor. It counts the delivered changes that haven't been skipped yet.
+    /// The client's cursor. `more` counts down as the changes that the client already has are
+    /// skipped.
     after: WatchCursor,
     wants_old_values: bool,
-    /// The revision that is being read. The limit of bytes never interrupts it.
+    /// The revision that is being read. `max_bytes` never ends the result within a revision.
     current: Revision,
     /// The last revision of the result.
     last: Revision,
-    /// The cost so far, without that of values.
+    /// The cost so far in bytes, excluding the reads of values.
     bytes: u64,
     max_bytes: u64,
 }
 
 impl CatchUp<'_> {
-    /// Moves on to a revision, or ends the result before it.
+    /// Advances to `revision`. Breaks if the result ends before that revision, for example because
+    /// `max_bytes` is used up.
     fn reach(&mut self, revision: Revision) -> ControlFlow<()> {
         if revision > self.current {
             self.current = revision;
@@ -98,7 +102,8 @@ impl CatchUp<'_> {
         self.last = self.last.min(Revision(self.current.0 - 1));
     }
 
-    /// Skips the next `count` changes, all of this revision, if the client has them already.
+    /// Returns whether the client already has the next `count` changes, which must all belong to
+    /// `revision`. If so, counts them as skipped.
     fn skip_delivered(&mut self, revision: Revision, count: u64) -> bool {
         let are_delivered = revision == self.after.revision.next() && count <= self.after.more;
         if are_delivered {
@@ -112,7 +117,8 @@ impl CatchUp<'_> {
             return Ok(ControlFlow::Break(()));
         }
 
-        // One large delete may fill many runs, and takes many requests.
+        // One large delete may fill many runs, and takes many requests to deliver. So a run that
+        // the client already has is skipped without being read.
         let is_uniform = run.from.revision == run.to.revision && run.is_within(self.keys);
         if is_uniform && self.skip_delivered(run.to.revision, run.changes) {
             return Ok(ControlFlow::Continue(()));
@@ -130,7 +136,8 @@ impl CatchUp<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// The wanted changes of a run, oldest first.
+    /// The changes in a run that are within the watched keys and after the cursor's revision,
+    /// oldest first.
     fn changes_in(&mut self, run: &Run) -> Result<Vec<(Bytes, IndexedChange)>, HistoryReadError> {
         let mut changes = Vec::new();
         let mut cursor = Cursor::new(self.reader, run, &self.keys.first)?;
@@ -167,7 +174,8 @@ impl CatchUp<'_> {
         ))
     }
 
-    /// Scans the open page, and the pages that wait behind a hole.
+    /// Scans the pages that the index doesn't cover yet: the open page, and the pages that are
+    /// deferred behind a hole.
     fn read_unstored(&mut self, visit: &mut Visitor<'_>) -> Result<(), HistoryReadError> {
         let history = self.reader.history;
         history.read(

@@ -1,7 +1,9 @@
-//! An entry of the index: everything about one change except its values, which stay in the page.
+//! The entries of the history's index. An entry holds everything about one change except its
+//! values, which stay in the page.
 //!
-//! The encoding is the key's length, the key, a byte with the length of the rest, and numbers.
-//! Lengths and numbers are LEB128. It never outlives the process, so it has no version.
+//! An entry is encoded as the key's length, the key, one byte with the length of the rest, and a
+//! list of numbers. The key's length and the numbers are LEB128. Entries never outlive the process,
+//! so the encoding has no version.
 
 use std::num::NonZeroU64;
 
@@ -14,18 +16,18 @@ use crate::history::{Change, EntryOffset, HistoryPosition};
 
 /// A value of at most this many bytes has a checksum, so that it can be read without its page.
 pub(super) const MAX_CHECKED_BYTES: Cap<u64> = Cap::size(32 << 10, 0..=200);
-/// Flags for the records that a change has.
+/// Flags that show whether a change has a previous record and a new record.
 const BEFORE: u64 = 1;
 const AFTER: u64 = 2;
 
-/// Where the history has a value. The order of locations is that of the history.
+/// The location of a value in the history. Locations sort in the order of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ValueLocation {
-    /// The change that has the value.
+    /// The position of the change that holds the value.
     pub(super) at: EntryOffset,
-    /// Whether it is the value that the change has replaced.
+    /// Whether this is the change's previous value rather than its new value.
     pub(super) is_old: bool,
-    /// The offset in the body of that change's page.
+    /// The value's offset in the body of the page that contains the change.
     pub(super) offset: usize,
     /// The length of the value.
     pub bytes: usize,
@@ -60,7 +62,7 @@ pub(crate) struct RawEntry<'a> {
 }
 
 impl<'a> RawEntry<'a> {
-    /// The entry with which `bytes` begin. They must be intact.
+    /// The entry at the start of `bytes`, which must not be corrupt.
     pub(super) fn first(bytes: &'a [u8]) -> RawEntry<'a> {
         let mut rest = bytes;
         let key_bytes = take_number(&mut rest) as usize;
@@ -77,7 +79,8 @@ impl<'a> RawEntry<'a> {
         })
     }
 
-    /// The first number. For a change, that is its revision.
+    /// The entry's first number: the revision for a change, or the block's offset for an entry of a
+    /// run's directory.
     pub(super) fn number(mut self) -> u64 {
         take_number(&mut self.numbers)
     }
@@ -86,7 +89,7 @@ impl<'a> RawEntry<'a> {
         Revision(self.number())
     }
 
-    /// Whether the change leaves the number of keys as it is.
+    /// Whether the change overwrites an existing key, rather than creating or deleting a key.
     pub(crate) fn is_update(mut self) -> bool {
         take_number(&mut self.numbers);
         self.number() == BEFORE | AFTER
@@ -143,7 +146,7 @@ pub(super) fn put_change(out: &mut Vec<u8>, at: HistoryPosition, change: Change<
     put_entry(out, key, common.into_iter().chain(records));
 }
 
-/// Appends an entry of at most 25 numbers.
+/// Appends an entry. It may have at most 25 numbers, so that their length fits in one byte.
 pub(super) fn put_entry(out: &mut Vec<u8>, key: &[u8], numbers: impl Iterator<Item = u64>) {
     put_number(out, key.len() as u64);
     out.extend_from_slice(key);

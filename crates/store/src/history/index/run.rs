@@ -1,8 +1,9 @@
-//! A run of the index: the changes of consecutive pages, sorted by key and then by time.
+//! A run of the history's index: the changes of consecutive pages, sorted by key and then by time.
 //!
-//! Like an SSTable, it consists of blocks of entries and a directory. The directory is one more
-//! block, with the last key and the offset of each of the others. A block begins with its length
-//! and its checksum, which is verified whenever it comes from disk (I12).
+//! Like an SSTable, a run consists of blocks of entries and a directory. The directory is one more
+//! block, which lists the last key and the offset of every other block. A block begins with its
+//! length and its checksum. The checksum is verified whenever the block is read from disk (I12:
+//! corruption is detected).
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use super::entry::{RawEntry, checksum, put_change, put_entry};
 use crate::history::holes::overlaps;
 use crate::history::{HistoryEntry, HistoryPosition, HistoryReadError, HistoryStore, Page};
 
-/// Bytes after which a block is closed.
+/// The size in bytes at which a block is closed.
 const BLOCK_BYTES: Cap<usize> = Cap::size(4 << 10, 1..=200);
 const HEADER_BYTES: usize = 16;
 
@@ -23,12 +24,13 @@ const HEADER_BYTES: usize = 16;
 pub(crate) struct Run {
     pub(super) from: HistoryPosition,
     pub(super) to: HistoryPosition,
-    /// The number of merges that have led to this run.
+    /// The run's level in the LSM tree: 0 for a single page, and otherwise one more than the
+    /// highest tier that was merged into it.
     pub(super) tier: u32,
     pub(super) changes: u64,
     /// Whether no change creates or deletes a key.
     pub(crate) has_only_updates: bool,
-    /// The smallest range that contains all its keys.
+    /// The smallest range that contains all keys of the run.
     keys: KeyRange,
     pub(super) bytes: u64,
     /// The offset of the directory.
@@ -39,12 +41,12 @@ pub(crate) struct Run {
 #[derive(Clone, Debug)]
 enum Contents {
     Resident(Bytes),
-    /// The history store has them under this number.
+    /// The history store holds the contents under this number.
     Spilled(u64),
 }
 
 impl Run {
-    /// Indexes the changes of a page that lie between two positions.
+    /// Indexes the changes of a page between the positions `from` and `to`.
     pub(super) fn of_page(page: &Page, from: HistoryPosition, to: HistoryPosition) -> Run {
         let mut encoded = Vec::new();
         for (at, entry) in page.entries().filter(|(at, _)| (from.spot..to.spot).contains(&at.spot)) {
@@ -112,7 +114,8 @@ impl Run {
         matches!(self.contents, Contents::Resident(_))
     }
 
-    /// The same run in the store, if the store takes it.
+    /// Writes this run to the store, and returns a copy that refers to the stored contents. `None`
+    /// if the store keeps no runs, or the run isn't in memory.
     pub(super) fn spill(&self, store: &dyn HistoryStore) -> Option<Run> {
         let Contents::Resident(contents) = &self.contents else { return None };
         let number = store.put_index(contents.clone(), self.to.spot)?;
@@ -158,7 +161,7 @@ fn put_block(contents: &mut Vec<u8>, entries: &[u8]) {
     contents.extend_from_slice(entries);
 }
 
-/// The length of the block with which `bytes` begin, including its header.
+/// The length of the block at the start of `bytes`, including its header.
 fn block_bytes(mut bytes: &[u8]) -> usize {
     bytes.get_u64_le() as usize
 }
@@ -170,7 +173,7 @@ pub(crate) struct Cursor<'a> {
     /// The rest of the current block. It is empty only at the end of the run.
     entries: Bytes,
     next_block: usize,
-    /// Bytes of the blocks that it has read.
+    /// The total size of the blocks that this cursor has read.
     pub(crate) read_bytes: u64,
 }
 
@@ -196,7 +199,8 @@ impl<'a> Cursor<'a> {
         self.entry_in(keys).map(|entry| self.entries.slice_ref(entry.key))
     }
 
-    /// Moves to the next wanted entry, or else to the next block, whatever that begins with.
+    /// Moves to the next entry in this block that satisfies `is_wanted`. If there is none, moves to
+    /// the first entry of the next block, even if that entry isn't wanted.
     pub(crate) fn advance(
         &mut self,
         is_wanted: impl Fn(RawEntry<'_>) -> bool,

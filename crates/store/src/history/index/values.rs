@@ -1,4 +1,5 @@
-//! Reads the values to which the index refers. A few values are read without their whole page.
+//! Reads the values to which the history's index refers. If only a few values of a page on disk are
+//! needed, they are read individually instead of reading the whole page.
 
 use bytes::Bytes;
 
@@ -12,13 +13,13 @@ const READ_COST_BYTES: u64 = 4 << 10;
 /// The number of pages that are kept for later requests.
 const CACHED_PAGES: usize = 4;
 
-/// Reads values for one request. It is quickest if their locations are in order.
+/// Reads values for one request. Reading is fastest if the locations are in ascending order.
 #[derive(Debug)]
 pub struct ValueReader<'a> {
     history: &'a History,
     /// The last page that was read whole.
     page: Option<Page>,
-    /// The last page of which single values were read, and their number.
+    /// The last page from which values were read individually, and the number of those values.
     parts: Option<(PageHeader, usize)>,
     /// The cost of all reads so far.
     pub(super) read_bytes: u64,
@@ -28,7 +29,8 @@ fn contains(page: &PageHeader, location: ValueLocation) -> bool {
     (page.from.spot..page.to.spot).contains(&location.at)
 }
 
-/// The offset is only a hint, since a backfill may have replaced the page with one of a peer.
+/// Finds a value in its page. The location's offset is only a hint, because a backfill may have
+/// replaced the page with a peer's page, which has different boundaries.
 fn value_in(page: &Page, location: ValueLocation) -> Option<Bytes> {
     if location.checksum != 0
         && let Some(value) = page.body.get(location.offset..location.offset + location.bytes)
@@ -48,7 +50,7 @@ impl<'a> ValueReader<'a> {
         ValueReader { history, page: None, parts: None, read_bytes: 0 }
     }
 
-    /// Returns a value. It may share the memory of a whole page, so copy it to keep it.
+    /// Returns a value. The result may keep a whole page in memory, so copy it before storing it.
     pub fn read(&mut self, location: ValueLocation) -> Result<Bytes, HistoryReadError> {
         if location.bytes == 0 {
             return Ok(Bytes::new());
@@ -72,7 +74,9 @@ impl<'a> ValueReader<'a> {
         self.history.index.lock().cached_pages.iter().find(|page| contains(&page.head, location)).cloned()
     }
 
-    /// `None` if the whole page should be read. That read also reports errors and corruption.
+    /// Reads one value from the store without its page. Returns `None` if the caller should read
+    /// the whole page instead. That includes errors and corruption, which the read of the page then
+    /// reports.
     fn read_part(&mut self, location: ValueLocation) -> Option<Bytes> {
         let count = self.parts.filter(|(page, _)| contains(page, location)).map_or(0, |(_, count)| count);
         if location.checksum == 0 || count == MAX_PARTS_PER_PAGE {
