@@ -1,4 +1,5 @@
-//! [`TestCluster`]: lays the members out, forms the cluster, and stops and starts its members.
+//! [`TestCluster`]: a cluster for tests that runs in real time on loopback ports. It allocates the
+//! ports, forms the cluster, and stops and starts members.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
@@ -17,14 +18,15 @@ use crate::member::Member;
 
 /// How long a start may take on an overloaded machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// About how many more files a member opens besides its port: for its runtime and its connections.
+/// The approximate number of files that a member opens besides its port, for its runtime and its
+/// connections.
 const FILES_PER_MEMBER: u64 = 10;
 
-/// A running cluster without keys. Dropping it stops all members.
+/// A running cluster for tests, which starts without keys. Dropping it stops all members.
 ///
-/// Its methods block only for moments, so they suit synchronous and asynchronous tests alike. They
-/// panic if something fails, as a test would. Its members run in real time: a test with a paused
-/// clock takes a [`VirtualCluster`](crate::VirtualCluster).
+/// Its methods block only briefly, so they suit both synchronous and asynchronous tests. They panic
+/// if something fails, as a test would. The members run in real time, so a test with a paused clock
+/// needs a [`VirtualCluster`](crate::VirtualCluster).
 #[derive(Debug)]
 #[must_use = "dropping a cluster stops it"]
 pub struct TestCluster {
@@ -44,13 +46,15 @@ impl TestCluster {
         TestCluster::with_settings((acceptors, proposers, learners), "")
     }
 
-    /// Starts a cluster whose file has these further tables.
+    /// Starts a cluster with `settings` added to its cluster file. `members` holds the numbers of
+    /// acceptors, proposers and learners.
     pub(crate) fn with_settings(members: (u16, u16, u16), settings: &str) -> TestCluster {
         if is_clock_paused() {
             eprintln!(
                 "WARNING: tokio's clock is paused, so calls to a TestCluster time out: use a VirtualCluster"
             );
         }
+
         file_limit::raise_limit();
         let mut ports = BTreeMap::new();
         let members = tables(members, |node| {
@@ -59,6 +63,7 @@ impl TestCluster {
             ports.insert(node, port);
             address.to_string()
         });
+
         // The kernel hands out the lowest free descriptor, so at least this many are in use.
         let open = ports.values().map(|port| port.as_raw_fd().unsigned_abs()).max().unwrap_or(0);
         assert!(
@@ -66,18 +71,22 @@ impl TestCluster {
             "too many open files for another test cluster: raise the hard limit (ulimit -Hn), run fewer tests at once \
              (--test-threads), or use a VirtualCluster, which needs none"
         );
+
         let cluster = Cluster::parse(&format!("name = 'test'\n{settings}\n{members}"), &[])
             .unwrap_or_else(|error| panic!("{error}"));
         let member = |(node, port)| (node, Mutex::new(Member::new(node, cluster.clone(), port)));
         let members = ports.into_iter().map(member).collect();
         let started = TestCluster { cluster, members };
-        // The caller's thread may belong to a runtime, which forbids another one.
+
+        // The caller's thread may be inside a tokio runtime, where another runtime can't be
+        // started.
         let formed = std::thread::scope(|scope| scope.spawn(|| started.form()).join());
         formed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         started
     }
 
-    /// Forms the cluster before the other members start, so that none of them has to back off.
+    /// Starts the acceptors and forms the cluster. The other members start only afterwards, so that
+    /// they don't have to back off and retry.
     fn form(&self) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a tokio runtime starts").block_on(async {
@@ -85,7 +94,7 @@ impl TestCluster {
             bootstrap::form(&self.cluster, STARTUP_TIMEOUT, |_, _| {}).await.expect("the cluster is formed");
             self.members().for_each(|node| self.start(node));
             let client = self.client().with_deadline(STARTUP_TIMEOUT);
-            // This passes through the log, and changes no key.
+            // This sends a command through the log without changing any key.
             client.settle().await.expect("the cluster serves");
             client.close().await.expect("the cluster serves");
         });
@@ -108,7 +117,7 @@ impl TestCluster {
         Vec::from_iter(self.cluster.learners.values().map(String::as_str)).join(",")
     }
 
-    /// What the cluster's file would say, for [`Client::connect`].
+    /// The cluster's configuration, as a cluster file would give it, for [`Client::connect`].
     pub fn config(&self) -> &Cluster {
         &self.cluster
     }
@@ -119,7 +128,8 @@ impl TestCluster {
     }
 
     /// Crashes a member, such as `AcceptorId(1)`, unless it is stopped already. An acceptor keeps
-    /// its votes, as if on a disk. A proposer or a learner loses its state, and learns it again.
+    /// its votes, as if on a disk. A proposer or a learner loses its state, and rebuilds it from
+    /// the other members after a restart.
     #[track_caller]
     pub fn stop(&self, member: impl Into<NodeId>) {
         self.member(member.into()).stop();
@@ -142,7 +152,7 @@ impl TestCluster {
     }
 }
 
-/// Whether the caller's runtime has a clock that stands still.
+/// Whether tokio's clock is paused in the caller's runtime.
 pub(crate) fn is_clock_paused() -> bool {
     let before = tokio::time::Instant::now();
     std::thread::sleep(Duration::from_micros(10));

@@ -20,17 +20,18 @@
 //! }
 //! ```
 //!
-//! The members are the real roles in the daemons' event loop, each on a thread of its own, and they
-//! talk over loopback ports that the system picks. So many tests can run at once. Only the
-//! disks are replaced, by memory. The log is never truncated, so a cluster's memory grows with all
-//! that is written to it. A cluster takes about 80 open files, so it raises the process's soft
-//! limit of them to the hard one.
+//! The members are the real roles in the daemons' event loop, each on its own thread. They
+//! communicate over loopback ports that the operating system picks, so many tests can run at once.
+//! Only the disks are replaced, by memory. The log is never truncated, so a cluster's memory grows
+//! with every write. A cluster needs about 80 open files, so it raises the process's soft limit on
+//! open files to the hard limit.
 //!
 //! # In virtual time
 //!
-//! A [`VirtualCluster`] runs the same code on the test's own thread, over a network in memory. With
-//! tokio's clock paused (its feature `test-util`), waiting costs only the members' heartbeats, no
-//! timeout depends on the machine's load, and the same seed gives the same run.
+//! A [`VirtualCluster`] runs the same code on the test's own thread, over an in-memory network. If
+//! tokio's clock is paused (which needs tokio's `test-util` feature), waiting costs only the CPU
+//! time for the members' heartbeats. No timeout depends on the machine's load, and the same seed
+//! gives the same run.
 //!
 //! ```
 //! use std::time::Duration;
@@ -59,7 +60,7 @@ mod tests;
 mod virtual_cluster;
 
 pub use cluster::TestCluster;
-/// The client, for tests that have no such dependency of their own.
+/// The client crate, re-exported for tests that don't depend on it directly.
 pub use synod_client;
 /// Names a host for clients in a [`VirtualCluster`].
 pub use synod_protocol::ClientId;

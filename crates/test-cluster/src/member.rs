@@ -1,7 +1,9 @@
-//! One member of a test cluster: a role on a thread of its own, with memory for a disk.
+//! One member of a `TestCluster`: a role that runs on its own thread, with memory in place of a
+//! disk.
 //!
-//! The member keeps its port while it is stopped, so that no other test gets it. Meanwhile it
-//! closes each connection at once, and peers fail as quickly as they do at a dead process.
+//! The member keeps its port while it is stopped, so that no other test gets the port. A stopped
+//! member closes each connection at once, so its peers fail as quickly as they would with a dead
+//! process.
 
 use std::net::TcpListener;
 use std::thread::JoinHandle;
@@ -18,7 +20,7 @@ pub(crate) struct Member {
     node: NodeId,
     cluster: Cluster,
     port: TcpListener,
-    /// An acceptor's disk, from its first start on.
+    /// An acceptor's in-memory disk, which is created at its first start.
     votes: Option<Votes>,
     is_running: bool,
     /// The thread that serves the port. It ends when the sender is dropped.
@@ -26,7 +28,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// A member that hasn't started. Connections to it wait until it does.
+    /// A member that hasn't started. Incoming connections wait until it starts.
     pub(crate) fn new(node: NodeId, cluster: Cluster, port: TcpListener) -> Member {
         port.set_nonblocking(true).expect("a port can be made non-blocking");
         Member { node, cluster, port, votes: None, is_running: false, thread: None }
@@ -36,6 +38,7 @@ impl Member {
         if std::mem::replace(&mut self.is_running, true) {
             return;
         }
+
         let (node, cluster) = (self.node, self.cluster.clone());
         match node {
             NodeId::Acceptor(id) => {

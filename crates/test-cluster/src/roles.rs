@@ -1,4 +1,5 @@
-//! The three roles as they start with memory for a disk.
+//! Constructs acceptors, proposers and learners for test clusters, with memory in place of their
+//! disks.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +21,8 @@ pub(crate) fn learner(id: LearnerId, cluster: &Cluster) -> Learner {
     Learner::new(synod_learner::Config::new(id, random_u64(), cluster), new_storage())
 }
 
-/// What an acceptor has persisted. It outlives the acceptor, and has no other state of it.
+/// An acceptor's in-memory disk: the persisted promise and votes, and the cluster version. It
+/// survives a crash of the acceptor, and holds none of the acceptor's volatile state.
 #[derive(Clone, Debug)]
 pub(crate) struct Votes(Arc<Mutex<(Durable, Option<ClusterVersion>)>>);
 
@@ -67,8 +69,8 @@ impl Maintenance<Acceptor> for Votes {
     }
 }
 
-/// A learner's missing disk. Without checkpoints, acceptors keep the whole log, from which a
-/// restarted learner recovers.
+/// The persistence of a learner that has no disk. Without checkpoints, acceptors keep the whole
+/// log, from which a restarted learner recovers.
 pub(crate) struct NoCheckpoints;
 
 fn new_storage() -> MemoryStorage {

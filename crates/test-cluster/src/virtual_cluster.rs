@@ -1,4 +1,5 @@
-//! [`VirtualCluster`]: a cluster on the test's own thread, with a host for each member and client.
+//! [`VirtualCluster`]: a cluster for tests that runs in virtual time on the test's own thread.
+//! Members and clients run on simulated hosts, which an in-memory network connects.
 
 mod link;
 mod machine;
@@ -29,8 +30,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks whether a member has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The layout of a [`VirtualCluster`]. By default it has 3 acceptors, 2 proposers and 2 learners,
-/// with memory for their disks, and the seed 0.
+/// Configures a [`VirtualCluster`]. By default the cluster has 3 acceptors, 2 proposers and 2
+/// learners, with memory in place of their disks, and the seed 0.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Builder {
@@ -47,65 +48,68 @@ impl Builder {
         Builder { members: (acceptors, proposers, learners), ..self }
     }
 
-    /// Sets the seed of all that Synod and the network leave to chance. The clusters of one test
-    /// share a network, and the seed of the first: give each seed a runtime of its own, one after
-    /// the other.
+    /// Sets the seed for all random choices of Synod and of the network. All clusters in one
+    /// runtime share a network, and use the seed of the first cluster. To try several seeds, give
+    /// each seed its own runtime, and run those one after the other.
     ///
-    /// Keys of [TLS](Builder::tls), salts and tokens are random all the same. So is what tokio
-    /// draws for the test's own code: the branch of a `select!` without `biased;`, and the order in
-    /// which a `watch` channel wakes its receivers.
+    /// The keys for [TLS](Builder::tls), salts and tokens stay random regardless of the seed. So do
+    /// tokio's random choices in the test's own code: the branch of a `select!` without `biased;`,
+    /// and the order in which a `watch` channel wakes its receivers.
     pub fn seed(self, seed: u64) -> Builder {
         Builder { seed, ..self }
     }
 
     /// Adds lines to the cluster file, such as a table `[tuning]` or `[limits]`. As in any TOML
-    /// file, a table may stand only once.
+    /// file, a table may appear only once.
     pub fn settings(self, lines: &str) -> Builder {
         Builder { settings: format!("{}{lines}\n", self.settings), ..self }
     }
 
-    /// Gives each member a real data directory below this one, with a daemon's journal, checkpoints
-    /// and history. The directories stay when the cluster is dropped, and the next cluster goes on
-    /// from them. So a run repeats only from the same files. If an acceptor's was
-    /// [wiped](VirtualCluster::wipe), the cluster can't be formed again: call [`Builder::build`], and
-    /// start the members.
+    /// Gives each member a real data directory below `directory`, with a daemon's journal,
+    /// checkpoints and history. The directories remain when the cluster is dropped, and the next
+    /// cluster resumes from them. So a run is reproducible only from the same files. If an
+    /// acceptor's directory was [wiped](VirtualCluster::wipe), the cluster can't be formed again.
+    /// In that case, call [`Builder::build`] and start the members yourself.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.disks.directory = Some(directory.into());
         self
     }
 
-    /// Lets a learner keep its keys on disk, as `--engine disk` does, also one that joins later.
-    /// It needs a [directory](Builder::directory).
+    /// Makes a learner keep its keys on disk, as `--engine disk` does. This also works for a
+    /// learner that joins later. It requires a [directory](Builder::directory).
     pub fn disk_engine(mut self, learner: LearnerId) -> Builder {
         self.disks.disk_engines.insert(learner);
         self
     }
 
-    /// Encrypts all connections, with certificates that are made in this directory.
+    /// Encrypts all connections, with certificates that are generated in the directory `keys`.
     pub fn tls(self, keys: impl Into<PathBuf>) -> Builder {
         Builder { keys: Some(keys.into()), ..self }
     }
 
-    /// Starts all members, and forms the cluster. Returns when it serves.
+    /// Starts all members, and forms the cluster. Returns when the cluster serves requests.
     pub async fn start(self) -> VirtualCluster {
         let cluster = self.build();
         cluster.form().await;
         cluster
     }
 
-    /// Lays the cluster out, and starts nothing. Call this within a tokio runtime that has one
-    /// thread. From then on, all of Synod's code in that runtime uses the network in memory.
+    /// Creates the hosts and the configuration, but starts no member. Call this within a
+    /// single-threaded tokio runtime. From then on, all of Synod's code in that runtime uses the
+    /// in-memory network.
     pub fn build(self) -> VirtualCluster {
         assert!(
             self.disks.disk_engines.is_empty() || self.disks.directory.is_some(),
             "the disk engine needs a directory"
         );
+
         host::virtualize(self.seed);
-        // With the same chance, new clients would pass for those of an earlier run, and their
-        // writes for retries.
+        // With the same random numbers, new clients would be mistaken for the clients of an earlier
+        // run in this directory, and their writes for retries.
         if let Some(earlier @ 1..) = self.disks.directory.as_deref().map(count_start) {
             host::salt_chance(earlier);
         }
+
         let mut machines = BTreeMap::from([(OWN_HOST, Machine::new(Host::current(), None))]);
         let members =
             tables(self.members, |node| machines.entry(node).or_insert(self.disks.machine(node)).address());
@@ -116,6 +120,7 @@ impl Builder {
             certificates::make(&cluster, &keys, SystemTime::now()).unwrap_or_else(|error| panic!("{error}"));
             cluster.protection = Protection::Tls(keys);
         }
+
         VirtualCluster {
             cluster,
             settings,
@@ -126,7 +131,7 @@ impl Builder {
     }
 }
 
-/// Records that a cluster uses this directory. Returns how many have done so before.
+/// Records that a cluster uses this directory. Returns how many clusters have used it before.
 fn count_start(directory: &Path) -> u64 {
     let file = directory.join("starts");
     let earlier = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok()).unwrap_or(0_u64);
@@ -138,10 +143,11 @@ fn count_start(directory: &Path) -> u64 {
 /// A cluster in virtual time, for a test with `#[tokio::test(start_paused = true)]`. Dropping it
 /// crashes all its hosts.
 ///
-/// Each member has a host of its own, which its id names. Any [`ClientId`] names a further host for
-/// clients, and `ClientId(0)` the one on which the test itself runs. Only Synod's own async code in
-/// this runtime reaches these hosts: no blocking client, other thread or other program does. The
-/// time of day begins at 2026-01-01 00:00 UTC. Computing and disks take no time.
+/// Each member has its own host, which is identified by the member's id. Any [`ClientId`]
+/// identifies an additional host for clients, and `ClientId(0)` is the host on which the test
+/// itself runs. Only Synod's own async code in this runtime can reach these hosts. Blocking
+/// clients, other threads and other programs can't. The wall clock starts at 2026-01-01 00:00 UTC.
+/// Computation and disk I/O take no virtual time.
 ///
 /// Its methods panic if something fails, as a test would.
 #[derive(Debug)]
@@ -151,17 +157,17 @@ pub struct VirtualCluster {
     settings: Settings,
     disks: Disks,
     machines: Mutex<BTreeMap<NodeId, Machine>>,
-    /// Whether it has isolated the test's own host, which it shares with other clusters.
+    /// Whether this cluster has isolated the test's own host, which is shared with other clusters.
     isolates_own_host: AtomicBool,
 }
 
 impl VirtualCluster {
-    /// Starts the [default](Builder) cluster. Returns when it serves.
+    /// Starts the [default](Builder) cluster. Returns when the cluster serves requests.
     pub async fn new() -> VirtualCluster {
         VirtualCluster::builder().start().await
     }
 
-    /// Begins to describe another cluster.
+    /// Returns a builder for a cluster with a custom configuration.
     pub fn builder() -> Builder {
         Builder { members: (3, 2, 2), seed: 0, settings: String::new(), disks: Disks::default(), keys: None }
     }
@@ -173,12 +179,13 @@ impl VirtualCluster {
         self.check_started(formed);
         self.members().for_each(|node| self.start(node));
         let client = self.client().with_deadline(STARTUP_TIMEOUT);
-        // This passes through the log, and changes no key.
+        // This sends a command through the log without changing any key.
         self.check_started(client.settle().await);
         self.check_started(client.close().await);
     }
 
-    /// Panics after a step of the start has failed, with the errors of the members that have ended.
+    /// Panics if a startup step has failed. The message includes the errors of the members that
+    /// have exited.
     fn check_started<T>(&self, result: Result<T, impl std::fmt::Display>) {
         if let Err(error) = result {
             let failure =
@@ -190,17 +197,18 @@ impl VirtualCluster {
         }
     }
 
-    /// What the cluster's file would say, for [`Client::connect`].
+    /// The cluster's configuration, as a cluster file would give it, for [`Client::connect`].
     pub fn config(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Changes that file, for the members and clients that start from now on.
+    /// Gives mutable access to the configuration. Changes affect only the members and clients that
+    /// start afterwards.
     pub fn config_mut(&mut self) -> &mut Cluster {
         &mut self.cluster
     }
 
-    /// The file's table `[settings]`.
+    /// The `[settings]` table of the cluster file.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
@@ -215,15 +223,15 @@ impl VirtualCluster {
         self.cluster.nodes().map(|(node, _)| node)
     }
 
-    /// Where a member listens. One that the cluster file doesn't have can be started too, and then
-    /// be added to the cluster at this address.
+    /// The address at which a member listens. A member that isn't in the cluster file can be
+    /// started too, and then be added to the cluster at this address.
     pub fn address(&self, host: impl Into<NodeId>) -> String {
         self.with(host.into(), |machine| machine.address())
     }
 
-    /// Gives a member another address from its next start on, and returns it. The member keeps its
-    /// host and disk. The others learn of it only by a reconfiguration, or from a
-    /// [changed cluster file](Self::config_mut).
+    /// Gives a member a new address from its next start on, and returns that address. The member
+    /// keeps its host and disk. Other members learn the new address only through a reconfiguration,
+    /// or from a [changed cluster file](Self::config_mut).
     #[doc(hidden)]
     #[track_caller]
     pub fn relocate(&self, member: impl Into<NodeId>) -> String {
@@ -235,8 +243,8 @@ impl VirtualCluster {
         self.with(member.into(), |machine| machine.directory.clone())
     }
 
-    /// A new client with the default deadline, on the calling code's host. That is the test's own,
-    /// except within [`run_on`](Self::run_on) and [`spawn_on`](Self::spawn_on).
+    /// A new client with the default deadline, on the host of the calling code. That is the test's
+    /// own host, except within [`run_on`](Self::run_on) and [`spawn_on`](Self::spawn_on).
     pub fn client(&self) -> Client {
         Client::connect(self.cluster.clone(), Options::default())
     }
@@ -246,7 +254,7 @@ impl VirtualCluster {
         self.host(host.into()).enter(|| self.client())
     }
 
-    /// Runs a future on this host: the clients that it connects are there.
+    /// Runs a future on this host. Clients that the future connects are on this host too.
     pub fn run_on<H: Into<NodeId>, F: Future>(
         &self,
         host: H,
@@ -256,8 +264,9 @@ impl VirtualCluster {
         std::future::poll_fn(move |context| host.enter(|| future.as_mut().poll(context)))
     }
 
-    /// Spawns a task on this host. It is paused and stopped with the host. A task of
-    /// `tokio::spawn` is never paused or stopped, and its clients are on the test's own host.
+    /// Spawns a task on this host. The task is paused and stopped with the host. In contrast, a
+    /// task from `tokio::spawn` is never paused or stopped, and its clients are on the test's own
+    /// host.
     pub fn spawn_on<F>(&self, host: impl Into<NodeId>, future: F) -> JoinHandle<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
@@ -265,7 +274,7 @@ impl VirtualCluster {
         self.host(host.into()).spawn(future)
     }
 
-    /// How many tasks run on a host. It shows leaks.
+    /// The number of tasks that run on a host. Use it to detect leaked tasks.
     #[track_caller]
     pub fn tasks_on(&self, host: impl Into<NodeId>) -> usize {
         self.host(self.known(host)).task_count()
@@ -291,8 +300,9 @@ impl VirtualCluster {
         });
     }
 
-    /// Crashes all that runs on a host, as `kill -9` does. An acceptor keeps its votes. A learner
-    /// without a directory loses its state, and learns it again.
+    /// Crashes everything that runs on a host, as `kill -9` does. An acceptor keeps its votes. A
+    /// learner without a directory loses its state, and rebuilds it from the other members after a
+    /// restart.
     #[track_caller]
     pub fn stop(&self, host: impl Into<NodeId>) {
         let host = self.with(self.known(host), |machine| {
@@ -302,8 +312,8 @@ impl VirtualCluster {
         host.crash();
     }
 
-    /// Asks a running member to stop, as SIGTERM does, and waits until it has. A paused one goes on
-    /// for that.
+    /// Shuts a running member down cleanly, as SIGTERM does, and waits until it has exited. A
+    /// paused member is resumed first.
     pub async fn shut_down(&self, member: impl Into<NodeId>) {
         let node = member.into();
         self.resume(node);
@@ -313,12 +323,13 @@ impl VirtualCluster {
         }
     }
 
-    /// Whether a member was started, and has neither crashed nor ended.
+    /// Whether a member was started, and has neither crashed nor exited.
     pub fn is_running(&self, member: impl Into<NodeId>) -> bool {
         self.machines().get(&member.into()).is_some_and(Machine::is_running)
     }
 
-    /// Waits until a member has ended by itself. Returns its daemon's exit code, and its error.
+    /// Waits until a member has exited by itself. Returns its daemon's exit code and error message,
+    /// which is empty after a clean exit.
     pub async fn ended(&self, member: impl Into<NodeId>) -> (u8, String) {
         let node = member.into();
         let run = self.with(node, |machine| machine.run.clone());
@@ -347,26 +358,29 @@ impl VirtualCluster {
         });
     }
 
-    /// Freezes a host, as SIGSTOP does. Its connections stay open, and its clock runs on. Calls of
-    /// its clients may wait for [`resume`](Self::resume), beyond their deadlines.
+    /// Freezes a host, as SIGSTOP does. Its connections stay open, and its clock keeps running.
+    /// Requests of clients on that host may wait beyond their deadlines, until
+    /// [`resume`](Self::resume) is called.
     #[track_caller]
     pub fn pause(&self, host: impl Into<NodeId>) {
         self.host(self.known(host)).set_paused(true);
     }
 
-    /// Lets a paused host go on.
+    /// Resumes a paused host.
     #[track_caller]
     pub fn resume(&self, host: impl Into<NodeId>) {
         self.host(self.known(host)).set_paused(false);
     }
 
-    /// The way from one host to another, to cut, delay or narrow it.
+    /// The network link from one host to another, for injecting a partition, a delay or a bandwidth
+    /// limit.
     #[track_caller]
     pub fn link(&self, from: impl Into<NodeId>, to: impl Into<NodeId>) -> Link {
         Link::new(self.host(self.known(from)), self.host(self.known(to)))
     }
 
-    /// Cuts a host off from all others, both ways, also from those that are named later.
+    /// Partitions a host from all other hosts, in both directions. That includes hosts that are
+    /// created later.
     #[track_caller]
     pub fn isolate(&self, host: impl Into<NodeId>) {
         let node = self.known(host);
@@ -374,20 +388,22 @@ impl VirtualCluster {
         self.host(node).isolate();
     }
 
-    /// Mends every link of this cluster's hosts. If it has isolated the test's own host, that
-    /// includes this host's links to other clusters.
+    /// Repairs every link of this cluster's hosts. If this cluster has isolated the test's own
+    /// host, that host's links to other clusters are repaired too.
     pub fn heal(&self) {
         for (node, machine) in self.machines().iter() {
-            // The other links of the test's own host are another cluster's.
+            // The test's own host is shared, so faults on its other links belong to another
+            // cluster.
             if *node != OWN_HOST || self.isolates_own_host.swap(false, Relaxed) {
                 machine.host.mend_routes();
             }
         }
     }
 
-    /// A hash of the time and size of every packet so far. Two runs that are alike have the same,
-    /// except with [TLS](Builder::tls), whose signatures vary in length. It leaves out the bytes,
-    /// which hold secrets and the real disk's free space, so compare the test's results too.
+    /// A hash of the time and size of every packet so far. Two identical runs have the same hash,
+    /// except with [TLS](Builder::tls), whose signatures vary in length. The hash omits the
+    /// packets' contents, which include secrets and the real disk's free space. So compare the
+    /// test's results too.
     pub fn traffic_digest(&self) -> u64 {
         self.host(OWN_HOST).network_digest()
     }
@@ -400,7 +416,8 @@ impl VirtualCluster {
         work(self.machines().entry(node).or_insert_with(|| self.disks.machine(node)))
     }
 
-    /// A fault of a member that was never named is a mistyped id.
+    /// Returns the id of `host`. Panics for a member that has no host yet, because injecting a
+    /// fault there indicates a mistyped id.
     #[track_caller]
     fn known(&self, host: impl Into<NodeId>) -> NodeId {
         let node = host.into();
@@ -420,6 +437,7 @@ impl Drop for VirtualCluster {
         if self.isolates_own_host.load(Relaxed) {
             self.host(OWN_HOST).mend_routes();
         }
+
         let machines = std::mem::take(&mut *self.machines());
         machines.iter().filter(|(node, _)| **node != OWN_HOST).for_each(|(_, machine)| machine.host.crash());
         let panicked = machines.iter().find(|(_, machine)| machine.host.has_panicked());

@@ -1,11 +1,11 @@
-//! [`Link`]: the faults of the network between two hosts of a virtual cluster.
+//! [`Link`]: injects network faults between two hosts of a virtual cluster.
 
 use std::time::Duration;
 
 use synod_daemon::host::{Conditions, Host};
 
-/// The way from one host to another. What is set here holds until it is mended, and only in this
-/// direction, unless [`Link::both_ways`] comes first.
+/// The network link from one host to another. A fault lasts until it is repaired with `mend`. It
+/// affects only this direction, unless [`Link::both_ways`] is called first.
 #[derive(Clone, Debug)]
 pub struct Link {
     from: Host,
@@ -18,7 +18,7 @@ impl Link {
         Link { from, to, is_both_ways: false }
     }
 
-    /// The same link, and the way back too.
+    /// Makes later faults and repairs affect both directions of the link.
     #[must_use]
     pub fn both_ways(self) -> Link {
         Link { is_both_ways: true, ..self }
@@ -32,8 +32,9 @@ impl Link {
         self
     }
 
-    /// Lets nothing through, and tells nobody. As with TCP, bytes wait for the link to be mended,
-    /// no connection is made meanwhile, and those that exist end after ten seconds.
+    /// Partitions the link silently: nothing gets through, and neither host gets an immediate
+    /// error. As with TCP, sent bytes wait until the link is repaired, no new connection is
+    /// established, and existing connections time out after ten seconds.
     pub fn cut(&self) -> &Link {
         self.change(|conditions| conditions.is_cut = true)
     }
@@ -48,12 +49,13 @@ impl Link {
         self.change(|conditions| conditions.bytes_per_s = Some(bytes_per_s))
     }
 
-    /// Ends the cut, the delay and the limit.
+    /// Repairs the link: removes the partition, the delay and the bandwidth limit.
     pub fn mend(&self) -> &Link {
         self.change(|conditions| *conditions = Conditions::default())
     }
 
-    /// Breaks the connections between the two hosts, whoever made them. New ones can be made.
+    /// Breaks all connections between the two hosts, regardless of which host opened them. New
+    /// connections can still be opened.
     pub fn reset(&self) -> &Link {
         self.from.reset_connections(&self.to);
         self

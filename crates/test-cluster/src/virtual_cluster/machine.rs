@@ -13,13 +13,14 @@ use tokio::sync::Notify;
 
 use crate::roles::{self, NoCheckpoints, Votes};
 
-/// The port of every member that hasn't moved. Each has an IP address of its own.
+/// The port of every member that hasn't been relocated. Members can share the port because each has
+/// its own IP address.
 const FIRST_PORT: u16 = 7000;
 
 /// Where a cluster's members keep their data.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disks {
-    /// Holds a directory for each member. Without it, all data is in memory.
+    /// The parent of the members' data directories. If `None`, all data is in memory.
     pub(super) directory: Option<PathBuf>,
     pub(super) disk_engines: BTreeSet<LearnerId>,
 }
@@ -39,18 +40,18 @@ impl Disks {
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) host: Host,
-    /// Where the member keeps its data, unless that is in memory.
+    /// The member's data directory. `None` if its data is in memory.
     pub(super) directory: Option<PathBuf>,
     engine: Engine,
-    /// Where the member listens from its next start on.
+    /// The port on which the member listens from its next start on.
     port: u16,
-    /// An acceptor's disk in memory, from its first start on.
+    /// An acceptor's in-memory disk, which is created at its first start.
     pub(super) votes: Option<Votes>,
-    /// The member's latest start, unless it was crashed since.
+    /// The member's latest run. `None` before the first start, and after an injected crash.
     pub(super) run: Option<Arc<Run>>,
 }
 
-/// A member from its start to its end.
+/// One run of a member, from its start to its exit.
 #[derive(Debug, Default)]
 pub(super) struct Run {
     pub(super) stop: Notify,
@@ -66,7 +67,7 @@ impl Machine {
         format!("{}:{}", self.host.address(), self.port)
     }
 
-    /// Takes another port, and returns the new address.
+    /// Switches to the next port, and returns the new address.
     pub(super) fn relocate(&mut self) -> String {
         self.port += 1;
         self.address()
@@ -76,7 +77,7 @@ impl Machine {
         self.run.as_ref().is_some_and(|run| run.result.get().is_none())
     }
 
-    /// Why the member has ended, if that was an error.
+    /// The error with which the member has exited, if any.
     pub(super) fn failure(&self) -> Option<String> {
         self.run.as_ref()?.result.get()?.as_ref().err().map(Failure::to_string)
     }
@@ -88,7 +89,7 @@ impl Machine {
         self.host.spawn(async move {
             let result = async { service?.serve(run.stop.notified()).await }.await;
             run.result.get_or_init(|| result);
-            // The process exits.
+            // End the host's other tasks, as the exit of a real process would.
             host.crash();
         });
     }
