@@ -1,7 +1,9 @@
-//! Passes the events from the network to the session's components, in protocol order.
+//! The event handlers of the client's `Session`. They pass connection events and server messages on
+//! to the session's components, and are arranged in protocol order.
 //!
-//! Any message may come late, twice, or from a node that the client has left. No such message may
-//! end a call twice or with another call's reply (S9).
+//! Any message may arrive late, twice, or from a node that the client has left. Even then, no
+//! request may be completed twice or with another request's reply (S9: a command takes effect at
+//! most once).
 
 use std::time::Duration;
 
@@ -34,7 +36,8 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports what slow disks add to a write. Peers say so before each reply to a keepalive.
+    /// Reports the latency that slow disks add to a write. Peers send this value before each reply
+    /// to a keepalive.
     #[doc(hidden)]
     pub fn on_disk_delay(&mut self, delay: Duration, now: Duration) {
         self.disk_delay = delay.min(MAX_DISK_DELAY);
@@ -42,42 +45,50 @@ impl<T> Session<T> {
     }
 
     /// Reports that a [transfer](synod_protocol::transport#transfers) to or from `node` has made
-    /// progress. Whatever shares its connection is late but not lost, and isn't sent again.
+    /// progress. Other messages on that connection are delayed but not lost, so their retries are
+    /// postponed.
     pub fn on_transfer(&mut self, node: NodeId, now: Duration) {
         self.router.on_transfer(node, now);
         let (until, is_attached) = (now + LINGER, self.router.is_attached_learner(node));
         if self.router.is_rival(node) {
             return;
         }
+
         self.writes.postpone_retries(Some(node), until);
         if is_attached {
             self.postpone_reads(until);
         }
+
         // The learner can't reply to a write that is still on its way to the leader.
         if is_attached || !self.is_reading() {
             self.router.postpone_learner_timeout(until);
         }
     }
 
-    /// Reports that `node` waits for a transfer between servers. Nothing large is sent again
-    /// meanwhile. Another learner may be better off, so the attached one can still time out.
+    /// Reports that `node` is waiting for a transfer between servers. Large proposals aren't
+    /// retried in the meantime. The attached learner can still time out, because another learner
+    /// may be unaffected.
     pub fn on_delayed(&mut self, node: NodeId, now: Duration) {
         let until = now + LINGER;
         if self.router.is_rival(node) {
             return;
         }
+
         let has_large_write = self.writes.postpone_retries(None, until);
         let is_attached = self.router.is_attached_learner(node);
         if is_attached {
             self.postpone_reads(until);
         }
+
+        // Don't fail over if there is no other learner, or if the client waits only for writes and
+        // a large write is among them.
         if (is_attached && self.router.learner_count() == 1) || (has_large_write && !self.is_reading()) {
             self.router.postpone_learner_timeout(until);
         }
     }
 
-    /// Reports that these range queries wait for their turn at `learner`. It is busy but alive, and
-    /// sending them again, there or elsewhere, would only spread the overload.
+    /// Reports that these range queries are queued at `learner`. The learner is busy but alive, and
+    /// resending the queries, to it or to another learner, would only spread the overload.
     pub(crate) fn on_queued(&mut self, learner: NodeId, ids: &[u64], now: Duration) {
         if !self.router.is_attached_learner(learner) {
             return;
@@ -97,23 +108,25 @@ impl<T> Session<T> {
         self.queries.postpone_retries(until);
     }
 
-    /// Reports whether none of the peers that have answered knows its cluster.
+    /// Records whether all peers that have responded are still without a cluster ID. This is used
+    /// in error messages.
     pub(crate) fn set_cluster_unknown(&mut self, is_unknown: bool) {
         self.router.set_cluster_unknown(is_unknown);
     }
 
-    /// Reports why this client refuses the clusters that answer, if it does.
+    /// Records why this client rejects the clusters that respond at its addresses, or clears that
+    /// reason. This is used in error messages.
     pub(crate) fn set_refusal(&mut self, why: Option<String>) {
         self.router.set_refusal(why);
     }
 
-    /// Fails the watches with that reason. Their users may go on with them.
+    /// Fails all pending watches with the message `why`. The application can resume them.
     pub(crate) fn interrupt_watches(&mut self, why: String) {
         self.queries.fail_watches(&Failure::NoQuorum { trouble: Some(why) }, &mut self.effects);
     }
 
-    /// Reports that a node refuses this client because their cluster files differ.
-    /// [`Session::on_link_down`] must follow.
+    /// Reports that `node` has rejected this client, because the client's cluster file or
+    /// certificate doesn't match. [`Session::on_link_down`] must be called next.
     pub fn on_mismatch(&mut self, node: NodeId, why: String) {
         self.router.on_mismatch(node, why);
     }
@@ -139,29 +152,30 @@ impl<T> Session<T> {
         self.router.attached_learner()
     }
 
-    /// Moves to `learner`, if that is a member.
+    /// Attaches to `learner`, if it is a member of the cluster.
     pub(crate) fn attach_to(&mut self, learner: LearnerId, now: Duration) {
         if let Some(failover) = self.router.move_to(learner, now, &mut self.effects) {
             self.fail_over(failover, now);
         }
     }
 
-    /// Reports that another cluster answers at the known addresses. The session and the watches
-    /// belonged to the previous cluster, so they end.
+    /// Reports that a different cluster now responds at the known addresses. Ends the session and
+    /// the watches, because they belonged to the previous cluster.
     pub(crate) fn on_cluster_replaced(&mut self, now: Duration) {
         self.on_session_ended(now);
         self.queries.reset_progress();
         self.queries.fail_watches(&Failure::OTHER_HISTORY, &mut self.effects);
     }
 
-    /// Reports that a request waits for the backfill of `learner`.
+    /// Reports that a request is waiting while `learner` backfills its history. Another learner may
+    /// be able to serve the request immediately.
     pub(crate) fn on_try_peer(&mut self, learner: NodeId) {
         if self.router.is_attached_learner(learner) && self.router.learner_count() > 1 {
             self.queries.request_failover();
         }
     }
 
-    /// Reports the word of `learner` that the history before this revision is compacted.
+    /// Records that `learner` has reported a compaction of the history before `revision`.
     pub(crate) fn on_compacted(&mut self, learner: NodeId, revision: Revision) {
         let known = self.compactions.entry(learner).or_default();
         *known = revision.max(*known);
@@ -226,12 +240,13 @@ impl<T> Session<T> {
         }
     }
 
-    /// The session has ended in the cluster. Writes that may have taken effect in it end as
-    /// unknown, and the others move to a new session.
+    /// Handles the end of the session in the cluster. Writes that may have taken effect in that
+    /// session complete with an unknown outcome, and the other writes move to a new session.
     pub(super) fn on_session_ended(&mut self, now: Duration) {
         let Some(session) = self.lifecycle.end() else { return };
         debug!(%session, "session has ended");
         self.router.invalidate_attachment();
+
         let cause = || self.lifecycle.open_failure().unwrap_or_else(|| self.router.failure());
         if self.writes.on_session_ended(session, cause, &mut self.effects) {
             self.lifecycle.fence_unknown_writes(now);
@@ -245,6 +260,7 @@ impl<T> Session<T> {
             // The proposal's calls have ended, or their session has.
             return trace!(%from, tag, "ignores a stale refusal of a proposal");
         };
+
         match reason {
             ProposeRefusal::Busy { retry_ms } => {
                 self.router.on_busy(Duration::from_millis(retry_ms), now, &mut self.random);
@@ -266,7 +282,8 @@ impl<T> Session<T> {
         if self.lifecycle.session() == Some(session) { self.writes.call_of(sequence) } else { None }
     }
 
-    /// A transaction's results come before its reply, unless its deleted keys had to be counted.
+    /// Handles the results of a transaction. They arrive before the transaction's reply, unless
+    /// learners first had to count the keys that it deleted.
     fn on_txn_results(&mut self, session: SessionId, sequence: u64, results: Results) {
         match self.awaiting_call(session, sequence) {
             Some(id) => self.writes.on_txn_results(id, results),
@@ -277,6 +294,7 @@ impl<T> Session<T> {
     fn on_replies(&mut self, from: NodeId, replies: &[Reply], now: Duration) {
         let (mut has_progress, mut is_session_gone) = (false, false);
         self.effects.reserve(replies.len());
+
         for reply in replies {
             let Some(id) = self.awaiting_call(reply.session, reply.sequence) else {
                 ignore_stale_reply(from, reply);
@@ -290,17 +308,19 @@ impl<T> Session<T> {
                 FollowUp::None => {}
                 FollowUp::Fence => self.lifecycle.fence_unknown_writes(now),
                 FollowUp::SessionClosed => self.on_session_ended(now),
-                // The remaining replies are read first: each may prove that its write did nothing.
+                // Process the remaining replies before ending the session. Each may prove that its
+                // write had no effect.
                 FollowUp::SessionGone => is_session_gone = true,
             }
         }
+
         if is_session_gone {
             self.on_session_ended(now);
         }
     }
 
-    /// A transaction has committed, but learners are still counting the keys that it deleted. It
-    /// stops being a write and continues as a query.
+    /// Handles a transaction that has committed while learners are still counting the keys that it
+    /// deleted. From here on, the session tracks the transaction as a query instead of a write.
     fn on_counting(&mut self, &Reply { session, sequence, slot, outcome }: &Reply, now: Duration) {
         let Outcome::Txn { held, revision } = outcome else { return };
         let Some(id) = self.awaiting_call(session, sequence) else { return };
@@ -315,14 +335,20 @@ impl<T> Session<T> {
         if self.router.on_latency_probe_reply(from, &reply, now) {
             return;
         }
-        // A learner without a quorum is busy for good, once its reads have piled up.
+
+        // A Busy reply doesn't count as progress: a learner without a quorum replies Busy
+        // indefinitely once its reads have piled up.
         if reply.sight.is_progress() {
             self.router.on_read_reply(from, now);
         }
+
+        // If this reply completes a lookup of the value limit, the paused write is refused or
+        // released.
         if let Some(write) = self.limits.on_reply(&reply) {
             self.writes.refuse_if_too_long(write, &self.limits.get(), &mut self.effects);
             self.pause_writes();
         }
+
         let compacted = self.compactions.get(&from).copied().unwrap_or_default();
         let sender = Sender { is_attached: self.router.is_attached_learner(from), compacted };
         let learners = self.router.learner_count();
@@ -330,7 +356,7 @@ impl<T> Session<T> {
     }
 }
 
-/// The call has ended, or its session has.
+/// Logs a reply whose write has already completed, or whose session has ended.
 fn ignore_stale_reply(from: NodeId, reply: &Reply) {
     trace!(%from, session = %reply.session, sequence = reply.sequence, "ignores a stale reply to a write");
 }

@@ -1,11 +1,12 @@
-//! Why a dial has failed, or a connection has ended.
+//! The reason why a client's connection attempt failed, or an established connection ended.
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DownReason {
-    /// The peer may still enter any cluster.
+    /// The peer has no cluster ID yet. The client can't use it, because it could still join any
+    /// cluster.
     #[error("it knows no cluster yet")]
     NoCluster,
-    /// A reason that is only shown.
+    /// Any other reason. The text is only used in logs and error messages.
     #[error("{0}")]
     Other(String),
 }

@@ -1,4 +1,5 @@
-//! The session's output: effects, which the driver carries out in the order of their creation.
+//! The output of the client's `Session`, which does no I/O itself. The driver carries out these
+//! effects in the order in which they were created.
 
 use synod_protocol::command::Outcome;
 use synod_protocol::message::{Message, ToLearner};
@@ -36,7 +37,7 @@ impl<T> Effects<T> {
         std::mem::take(&mut self.0)
     }
 
-    /// Makes space for the ends of so many calls at once, which spares repeated growth.
+    /// Reserves capacity for the results of this many requests, to avoid repeated reallocation.
     #[inline]
     pub(super) fn reserve(&mut self, calls: usize) {
         self.0.reserve(calls);
@@ -52,18 +53,18 @@ impl<T> Effects<T> {
         self.push(Effect::Send(learner.into(), Message::Learner(message)));
     }
 
-    /// Ends a call with this result.
+    /// Completes a request with this result.
     #[inline]
     pub(super) fn complete(&mut self, reply_to: T, result: CallResult) {
         self.push(Effect::Ended(reply_to, result));
     }
 
-    /// Ends a call that has had no effect, and never will.
+    /// Fails a request that has had no effect, and never will.
     pub(super) fn fail(&mut self, reply_to: T, failure: Failure) {
         self.complete(reply_to, Err(failure.into()));
     }
 
-    /// Ends a `close` successfully without a reply, because the cluster has no session to end.
+    /// Completes a `close` successfully without a reply, because the cluster has no session to end.
     pub(super) fn complete_close(&mut self, reply_to: T, slot: Slot) {
         self.complete(reply_to, Ok(At { value: Response::Outcome(Outcome::Closed), slot }));
     }

@@ -13,7 +13,7 @@ pub(super) struct LatencyEstimator {
 }
 
 impl LatencyEstimator {
-    /// Records the time from the first transmission of a call to its reply.
+    /// Records the time from the first transmission of a request to its reply.
     pub(super) fn record(&mut self, latency: Duration) {
         let latency_ns = latency.as_nanos() as u64;
         self.deviation_ns = (self.deviation_ns * 3 + self.smoothed_ns.abs_diff(latency_ns)) / 4;

@@ -1,12 +1,12 @@
-//! The lifecycle of the session in the cluster: opening, renewing and closing it.
+//! The lifecycle of a client's session in the cluster: opening, renewing and closing the session.
 //!
 //! ```text
 //! Absent --first write--> Opening --Opened--> Open --expired or closed--> Absent
 //! ```
 //!
-//! Reads need no session. A nonce makes the opening idempotent: however often it is proposed, the
-//! cluster opens one session for it. Each opening takes a new nonce, so the sequence numbers of two
-//! sessions never mix (S9).
+//! Reads need no session. A nonce makes the `Open` command idempotent: however often the command is
+//! proposed, the cluster opens one session for that nonce. Each new session uses a new nonce, so
+//! the sequence numbers of two sessions never mix (S9: a command takes effect at most once).
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::outcome::Failure;
 
 /// The delay before the next attempt to open a session, if the cluster is at its session limit.
 const SESSION_LIMIT_RETRY: Duration = Duration::from_millis(500);
-/// How long writes wait for the confirmation of their session before the learner is asked again.
+/// How long writes wait for a learner to confirm that their session is open, before the client
+/// repeats the request.
 const CONFIRMATION_RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,13 +41,13 @@ struct Opening {
     timeouts: u32,
 }
 
-/// How far the user's `close` has come. This is independent of [`State`]: the writes that `close`
-/// waits for may still have to open a session.
+/// The progress of the application's `close`. This is independent of [`State`], because the writes
+/// that `close` waits for may still have to open a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Shutdown<T> {
     /// `close` wasn't called.
     Running,
-    /// `close` waits for the calls in flight, at most until its deadline.
+    /// `close` is waiting for the requests in flight, at most until its deadline.
     Draining {
         reply_to: T,
         deadline: Duration,
@@ -61,24 +62,29 @@ pub(super) struct Lifecycle<T> {
     next_nonce: u128,
     /// When the cluster last confirmed that the session is open.
     confirmed_at: Duration,
-    /// When the request for such a confirmation was last repeated.
+    /// When the client last repeated its request to confirm that the session is open.
     asked_at: Duration,
     /// When to renew the session next.
     renew_at: Duration,
     /// The time between two renewals of an idle session: a third of its time to live.
     renew_interval: Duration,
-    /// How long a renewal is retried: as long as a call by default. A longer renewal would hold the
-    /// low-water mark back.
+    /// How long a renewal is retried. This equals the default deadline of a request, because a
+    /// renewal that stayed pending for longer would hold back the low-water mark.
     renew_timeout: Duration,
-    /// Whether the cluster refused the latest opening because it is at its session limit.
+    /// Whether the cluster refused the latest request for a session because it is at its session
+    /// limit.
     is_at_session_limit: bool,
-    /// Whether a session without writes is left to expire, and not renewed.
+    /// Whether the client abandons an idle session to let it expire, instead of renewing it.
     leaves_idle_sessions: bool,
-    /// Whether one was left. From then on, renewals are due without a session too.
+    /// Whether the client has ever abandoned an idle session. If so, the renewal timer also runs
+    /// without a session, and triggers a read that keeps the client's member list up to date.
     has_left: bool,
-    /// The session in which a write has ended as unknown, until it has fenced that. No other can.
+    /// The session in which a write has ended with an unknown outcome and hasn't been fenced yet.
+    /// The client must not abandon this session, because only its own low-water mark can prevent
+    /// that write from taking effect later.
     fencing: Option<SessionId>,
-    /// The id of a renewal whose low-water mark is above every such write.
+    /// The ID of a renewal whose low-water mark is above all writes with an unknown outcome. A
+    /// successful reply to this renewal clears `fencing`.
     fence: Option<u64>,
 }
 
@@ -120,7 +126,7 @@ impl<T> Lifecycle<T> {
         if let State::Open(session) = self.state { Some(session) } else { None }
     }
 
-    /// The nonce of the latest opening, also if that is over.
+    /// The nonce of the latest request for a session, even if that request has completed.
     #[cfg(test)]
     pub(super) fn last_nonce(&self) -> u128 {
         self.next_nonce - 1
@@ -158,8 +164,8 @@ impl<T> Lifecycle<T> {
         (opening.in_flight, opening.due) = (Some((tag, to)), now + timeout);
     }
 
-    /// If the request in flight has timed out, makes it due again. Returns its receiver, and the
-    /// number of timeouts in a row.
+    /// If the request for a session has timed out, schedules it to be sent again. Returns the node
+    /// to which it was sent, and the number of consecutive timeouts.
     pub(super) fn take_open_timeout(&mut self, now: Duration) -> Option<(NodeId, u32)> {
         let State::Opening(opening) = &mut self.state else { return None };
         let (_, to) = opening.in_flight.take_if(|_| now >= opening.due)?;
@@ -167,7 +173,8 @@ impl<T> Lifecycle<T> {
         Some((to, opening.timeouts))
     }
 
-    /// Makes the request due at once if it went to `node`, which won't answer.
+    /// Schedules the request for a session to be resent immediately if it was sent to `node`, which
+    /// won't reply.
     pub(super) fn resend_open_to(&mut self, node: NodeId, now: Duration) {
         if let State::Opening(opening) = &mut self.state
             && opening.in_flight.take_if(|(_, to)| *to == node).is_some()
@@ -176,7 +183,8 @@ impl<T> Lifecycle<T> {
         }
     }
 
-    /// Handles a refusal of the proposal `tag`. Returns whether that was the request in flight.
+    /// Handles a refusal of the proposal `tag`. Returns whether that proposal carried the pending
+    /// request for a session.
     pub(super) fn on_open_refused(&mut self, tag: u64, from: NodeId, now: Duration) -> bool {
         match &mut self.state {
             // A refusal is no timeout, so the proposer isn't suspected. The router sets the pause
@@ -195,6 +203,7 @@ impl<T> Lifecycle<T> {
         if opening.nonce != opened.nonce {
             return false;
         }
+
         self.is_at_session_limit = opened.session.is_none();
         match opened.session {
             Some(session) => {
@@ -212,13 +221,14 @@ impl<T> Lifecycle<T> {
         self.is_at_session_limit.then_some(Failure::TooManySessions)
     }
 
-    /// Records a sign from the cluster that the session is open.
+    /// Records evidence from the cluster that the session is open.
     pub(super) fn confirm_open(&mut self, now: Duration) {
         self.confirmed_at = now;
     }
 
-    /// Whether the session has gone unconfirmed for so long that it may have expired. Then the
-    /// client asks a learner before it sends writes, which could otherwise end as unknown.
+    /// Whether the session has been unconfirmed for so long that it may have expired. In that case
+    /// the client checks with a learner before it sends writes, which could otherwise end with an
+    /// unknown outcome.
     pub(super) fn may_have_expired(&self, now: Duration) -> bool {
         self.session().is_some() && now > self.trusted_until()
     }
@@ -227,7 +237,8 @@ impl<T> Lifecycle<T> {
         self.confirmed_at + self.renew_interval * 2
     }
 
-    /// Whether to ask again if a session that may have expired is open. If so, restarts that wait.
+    /// Whether it is time to repeat the request to confirm a session that may have expired. If so,
+    /// restarts the retry timer.
     pub(super) fn take_due_confirmation(&mut self, now: Duration) -> bool {
         let is_due = now >= self.asked_at.max(self.trusted_until()) + CONFIRMATION_RETRY;
         if is_due {
@@ -241,20 +252,22 @@ impl<T> Lifecycle<T> {
         self.renew_at = now + self.renew_interval;
     }
 
-    /// Makes a renewal due at once, because a write has ended as unknown. The renewal carries the
-    /// new low-water mark, and once that is applied the write can't take effect any more.
+    /// Schedules an immediate renewal, because a write has ended with an unknown outcome. The
+    /// renewal carries the new low-water mark. Once the cluster has applied the renewal, the write
+    /// can't take effect any more.
     pub(super) fn fence_unknown_writes(&mut self, now: Duration) {
         self.renew_at = self.renew_at.min(now);
         self.fencing = self.session();
         self.fence = None;
     }
 
-    /// The renewal with this id begins after all other writes have ended.
+    /// Records that the renewal `id` begins while no other write is pending, so that its low-water
+    /// mark fences all earlier writes.
     pub(super) fn on_lone_renewal(&mut self, id: u64) {
         self.fence = Some(id);
     }
 
-    /// The write with this id has got its reply.
+    /// Handles the reply to the write `id`.
     pub(super) fn on_reply(&mut self, id: u64, outcome: &Outcome, now: Duration) {
         self.confirm_open(now);
         if self.fence == Some(id) && matches!(outcome, Outcome::Renewed) {
@@ -266,7 +279,8 @@ impl<T> Lifecycle<T> {
         self.leaves_idle_sessions = true;
     }
 
-    /// Decides whether a session that no call needs is left, and not renewed.
+    /// Decides whether to abandon an idle session instead of renewing it, and records the decision.
+    /// A session is kept while it has a write to fence.
     pub(super) fn leave(&mut self) -> bool {
         let leaves = self.leaves_idle_sessions && self.fencing != self.session();
         self.has_left |= leaves;
@@ -282,8 +296,8 @@ impl<T> Lifecycle<T> {
         Some(now.saturating_add(self.renew_timeout))
     }
 
-    /// When the request for a session or a renewal is due. The request matters only while a write
-    /// waits for it, which is when the client `needs_leader`.
+    /// When the next renewal, or the request for a session, is due. That request counts only while
+    /// a write is waiting for the session, which `needs_leader` indicates.
     pub(super) fn next_send(&self, needs_leader: bool) -> Option<Duration> {
         match &self.state {
             State::Absent if self.has_left => Some(self.renew_at),
@@ -293,14 +307,14 @@ impl<T> Lifecycle<T> {
         }
     }
 
-    /// Records that the session has ended in the cluster. Returns it, if one was open.
+    /// Records that the session has ended in the cluster. Returns its ID, if a session was open.
     pub(super) fn end(&mut self) -> Option<SessionId> {
         let session = self.session()?;
         self.state = State::Absent;
         Some(session)
     }
 
-    /// Whether the client takes new calls, which it does until `close` is called.
+    /// Whether the client accepts new requests, which it does until `close` is called.
     pub(super) fn accepts_calls(&self) -> bool {
         matches!(self.shutdown, Shutdown::Running)
     }
@@ -311,12 +325,12 @@ impl<T> Lifecycle<T> {
         self.shutdown = Shutdown::Draining { reply_to, deadline };
     }
 
-    /// The deadline of `close`, while that waits for the calls in flight.
+    /// The deadline of `close`, while `close` is waiting for the requests in flight.
     pub(super) fn drain_deadline(&self) -> Option<Duration> {
         if let Shutdown::Draining { deadline, .. } = self.shutdown { Some(deadline) } else { None }
     }
 
-    /// Ends the wait for the calls in flight, and returns the `reply_to` of `close`.
+    /// Stops waiting for the requests in flight, and returns the `reply_to` of `close`.
     pub(super) fn finish_draining(&mut self) -> T {
         match std::mem::replace(&mut self.shutdown, Shutdown::Drained) {
             Shutdown::Draining { reply_to, .. } => reply_to,

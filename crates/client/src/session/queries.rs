@@ -1,17 +1,18 @@
-//! Range queries and watches. Unlike reads of single keys, they are few and have large replies.
+//! The range queries and watches of a client's session: sending them, retrying them, and resuming
+//! them after a failover. Unlike reads of single keys, they are few and have large replies.
 //!
 //! A watch is a long poll: the learner replies only when a key has changed. So while there are
-//! watches, the client sends a progress probe every second, which is a range query for no keys. It
-//! serves as etcd's progress notifications do, and has three uses:
+//! watches, the client sends a *progress probe* every second, which is a range query for no keys.
+//! Probes correspond to etcd's progress notifications, and have three uses:
 //!
-//! 1. A partitioned learner doesn't reply to it, so the client fails over.
-//! 2. Its reply gives a revision up to which the watches have missed nothing. After a failover they
-//!    resume from there, and so get each change once and in order (D17, D18, D21).
-//! 3. Its reply shows that all watches sent before it have arrived. Further watches wait for that,
-//!    so a learner is never flooded (I14).
+//! 1. A partitioned learner doesn't reply to a probe, so the client fails over.
+//! 2. The reply gives a revision up to which the watches have missed nothing. After a failover,
+//!    they resume from that revision, and so deliver each change once and in order (D17, D18, D21).
+//! 3. The reply shows that all watches sent before the probe have arrived. The client limits the
+//!    number of unconfirmed watches, so it never floods a learner (I14: queues are bounded).
 //!
-//! A watch without a start revision first needs a *start query* for the current one. The session
-//! sends no later write until that is answered, so the watch can't miss such a write.
+//! A watch without a start revision first needs a *start query*, which reads the current revision.
+//! The session holds back later writes until that query is answered, so the watch can't miss them.
 //!
 //! This relies on connections that deliver in order and lose nothing before they end, as TCP does.
 
@@ -37,11 +38,14 @@ use delete_counts::{DeleteCounts, WriteId};
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two progress probes, and the deadline of each.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The same for a client that is one of thousands at its learner. Each probe is a quorum read.
+/// The probe interval of a client that shares its learner with thousands of other clients. It is
+/// longer because each probe is a quorum read.
 const RARE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The shortest time between two failovers in search of an older revision.
+/// The minimum time between two failovers that look for a learner with a longer history, or with a
+/// quorum.
 const FAILOVER_INTERVAL: Duration = Duration::from_secs(1);
-/// How many watches may be sent and not known to have arrived, before further ones wait.
+/// The maximum number of watches that have been sent but aren't known to have arrived. Further
+/// watches wait.
 const WATCH_WINDOW: Cap<usize> = Cap::size(4_096, 2..=8);
 
 /// The due time of a request that is sent as soon as possible.
@@ -54,25 +58,27 @@ const NEVER: Duration = Duration::MAX;
 /// A request to a learner about many keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueryRequest {
-    /// A range query: for the state of the keys at one revision.
+    /// A range query, which reads the state of the keys at one revision.
     Look(RangeQuery),
-    /// A watch: for the next changes of the keys.
+    /// A watch, which waits for the next changes to the keys.
     Watch(WatchRequest),
 }
 
-/// What the frozen [`QueryRequest`] has no field for.
+/// Additional options of a request. They are separate because [`QueryRequest`] is a released type
+/// that can't be extended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueryOptions {
-    /// Whether it asks for a later page of a list, which one learner may serve despite a
-    /// compaction.
+    /// Whether the request is for a later page of a list. The learner that served the earlier pages
+    /// may serve this page even after a compaction.
     pub(crate) continues_list: bool,
-    /// The records that a range query needs.
+    /// Which records of the range the client needs. The learner may omit the others.
     pub(crate) selection: Option<Box<Selection>>,
-    /// Whether a watch needs old values.
+    /// Whether the events of a watch must include the previous values of the keys.
     pub(crate) old_values: OldValues,
 }
 
-/// No watch that was sent with an id below `below_id` has missed a change up to `revision`.
+/// The confirmed progress of the watches: no watch that was sent with an ID below `below_id` has
+/// missed a change up to `revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Progress {
     below_id: u64,
@@ -87,26 +93,26 @@ struct HistoryMisses {
     oldest: Option<Revision>,
 }
 
-/// What the session knows of the learner that has sent a reply.
+/// Information about the learner that sent a reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender {
     pub(super) is_attached: bool,
-    /// The latest compaction that it has reported.
+    /// The revision of the latest compaction that this learner has reported.
     pub(super) compacted: Revision,
 }
 
-/// A request that hasn't ended.
+/// A range query or watch that hasn't completed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Pending<T> {
-    /// Where its result goes. The session's own requests have none.
+    /// The recipient of the result, or `None` for the session's internal requests.
     reply_to: Option<T>,
     request: QueryRequest,
     deadline: Duration,
-    /// When it is sent next.
+    /// When the request is sent next.
     due: Duration,
-    /// Whether a learner has refused it with Busy.
+    /// Whether a learner has refused the request with Busy.
     was_busy: bool,
-    /// Whether it is a range query whose latest copy has had no reply.
+    /// Whether this is a range query that hasn't had a reply since it was last sent.
     is_unanswered: bool,
     misses: HistoryMisses,
     options: QueryOptions,
@@ -117,11 +123,13 @@ impl<T> Pending<T> {
         matches!(self.request, QueryRequest::Watch(_))
     }
 
-    /// Whether it must be refused, since it needs a state before the revision `compacted`.
+    /// Whether the request must be refused because it needs history before the revision
+    /// `compacted`.
     fn is_compacted(&self, compacted: Revision) -> bool {
         match &self.request {
             QueryRequest::Look(query) => {
-                // The keys of a lease are listed as they are, whatever revision the query names.
+                // A query for the keys of a lease always reads the current state, whichever
+                // revision it names.
                 let reads_past = query.want.reads_keys() && !matches!(query.want, QueryKind::Attached(_));
                 let needed = query.revision.filter(|_| reads_past && !self.options.continues_list);
                 needed.is_some_and(|revision| revision < compacted)
@@ -131,13 +139,13 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Moves the cursor of a watch that was sent up to the known progress.
+    /// If this is a watch that has been sent, advances its cursor to the confirmed progress.
     fn advance_cursor(&mut self, id: u64, progress: Progress) {
         if let (QueryRequest::Watch(watch), NEVER) = (&mut self.request, self.due)
             && id < progress.below_id
         {
             watch.after = watch.after.max(WatchCursor { revision: progress.revision, more: 0 });
-            // Learners whose history lacks the earlier cursor may well have this one.
+            // A learner whose history didn't reach back to the old cursor may have the new cursor.
             self.misses = HistoryMisses::default();
         }
     }
@@ -166,19 +174,20 @@ pub(super) struct Queries<T> {
     last_probe_at: Duration,
     last_probe_id: u64,
     probe_interval: Duration,
-    /// The ids of the watches that were sent after every range query with a reply, in order.
+    /// The IDs of the watches that aren't known to have arrived, in ascending order. They were sent
+    /// after the latest range query that has been answered.
     unconfirmed_watches: VecDeque<u64>,
     progress: Progress,
     starvation: Starvation,
     /// Whether a request waits for a learner with a longer history, or with a quorum.
     wants_failover: bool,
-    /// When the client last failed over for that reason.
+    /// When the client last failed over because of `wants_failover`.
     last_failover_at: Option<Duration>,
     delete_counts: DeleteCounts<T>,
-    /// The ids of the start queries, each with the id of the first write that was made after it.
-    /// Some may have ended.
+    /// Maps the ID of each start query to the ID of the first write that began after it. Some of
+    /// these queries may have completed.
     starts: BTreeMap<u64, u64>,
-    /// How often another cluster has replaced the known one.
+    /// How many times a different cluster has replaced the cluster that the client was using.
     cluster_generation: u64,
 }
 
@@ -204,7 +213,7 @@ impl<T> Queries<T> {
         }
     }
 
-    /// Queues a request, and returns the id that it gets. A watch ignores `deadline`.
+    /// Queues a request, and returns its ID. A watch ignores `deadline`.
     pub(super) fn begin(
         &mut self,
         reply_to: Option<T>,
@@ -224,6 +233,7 @@ impl<T> Queries<T> {
                 NEVER
             }
         };
+
         let misses = HistoryMisses::default();
         self.insert(
             id,
@@ -250,8 +260,9 @@ impl<T> Queries<T> {
         self.pending.get(&id).map(|pending| &pending.options)
     }
 
-    /// Queues a start query, which has no deadline. It lists no keys, but needs the right to read
-    /// them. In place of a count, its page has the generation of the cluster that answered.
+    /// Queues a start query, which has no deadline. The query returns no keys, but needs permission
+    /// to read `keys`. The `count` field of its result carries the `cluster_generation` at the time
+    /// of the reply.
     pub(super) fn begin_start(&mut self, reply_to: T, keys: KeyRange, next_write: u64) {
         let query = RangeQuery { keys, want: QueryKind::Keys, ..RangeQuery::read_barrier(0) };
         let id = self.begin(Some(reply_to), QueryRequest::Look(query), NEVER);
@@ -288,7 +299,8 @@ impl<T> Queries<T> {
         );
     }
 
-    /// Takes a request out of the table and its indexes, to end it or to insert it again.
+    /// Takes a request out of the table and its indexes, so that it can be completed or inserted
+    /// again.
     fn take(&mut self, id: u64) -> Option<Pending<T>> {
         let mut pending = self.pending.remove(&id)?;
         if !self.unsent_watches.remove(&id) {
@@ -328,12 +340,14 @@ impl<T> Queries<T> {
         self.pending.len() > self.watch_count || !self.unsent_watches.is_empty()
     }
 
-    /// When a deadline comes, or something is due. What was due earlier waits for a connection.
+    /// The time of the next deadline, retry, probe or failover. Requests that are already due are
+    /// waiting for a connection, and need no timer.
     pub(super) fn next_wake(&self, now: Duration) -> Option<Duration> {
-        // Every step of a client that only puts and gets comes here.
+        // Fast path for a client that only uses puts and gets. This function runs after every step.
         if self.is_empty() && !self.wants_failover {
             return None;
         }
+
         let probe = (self.watch_count > 0).then(|| self.last_probe_at + self.probe_interval);
         let failover = self.last_failover_at.filter(|_| self.wants_failover).map(|at| at + FAILOVER_INTERVAL);
         let timer = self.timers.range((now, u64::MAX)..).next().map(|(time, _)| *time);
@@ -357,6 +371,7 @@ impl<T> Queries<T> {
         let mut elapsed = self.timers.range(..=(now, u64::MAX)).map(|(_, id)| *id);
         let id = elapsed.find(|id| self.pending[id].due <= now).or_else(|| self.next_watch_or_probe(now))?;
         let mut pending = self.take(id)?;
+
         let (id, message) = match &mut pending.request {
             QueryRequest::Look(query) => {
                 if pending.due != IMMEDIATELY && pending.reply_to.is_some() {
@@ -365,8 +380,9 @@ impl<T> Queries<T> {
                 (pending.due, pending.is_unanswered) = (now + MIN_TIMEOUT.max(reply_timeout), true);
                 (id, ToLearner::Look(query.clone()))
             }
-            // A watch gets a new id each time that it is sent, above those of all range queries
-            // that were sent before. Range queries keep their ids.
+            // A watch gets a new ID each time it is sent, which is higher than the IDs of all range
+            // queries sent before it. `record_progress` relies on this order. Range queries keep
+            // their IDs.
             QueryRequest::Watch(watch) => {
                 (watch.id, pending.due) = (self.next_id, NEVER);
                 self.next_id += 1;
@@ -374,6 +390,7 @@ impl<T> Queries<T> {
                 (watch.id, ToLearner::Watch(watch.clone()))
             }
         };
+
         self.insert(id, pending);
         Some(message)
     }
@@ -392,7 +409,7 @@ impl<T> Queries<T> {
         Some(self.last_probe_id)
     }
 
-    /// Retries no range query that waits for its reply before `until`.
+    /// Postpones the retries of all unanswered range queries to `until` at the earliest.
     pub(super) fn postpone_retries(&mut self, until: Duration) {
         let is_retry =
             |(at, id): &&(Duration, u64)| self.pending[id].is_unanswered && self.pending[id].due == *at;
@@ -400,8 +417,8 @@ impl<T> Queries<T> {
         early.into_iter().for_each(|id| self.reschedule(id, until));
     }
 
-    /// The attached learner holds the range query `id` until its turn, so its timeout starts over.
-    /// Returns whether the client waits for it.
+    /// Restarts the timeout of the range query `id`, which is queued at the attached learner.
+    /// Returns whether the client is still waiting for a reply to that query.
     pub(super) fn on_queued(&mut self, id: u64, now: Duration) -> bool {
         let Some(pending) = self.pending.get(&id).filter(|pending| pending.is_unanswered) else {
             return false;
@@ -427,7 +444,8 @@ impl<T> Queries<T> {
             self.begin(None, QueryRequest::Look(RangeQuery::read_barrier(0)), now + self.probe_interval);
     }
 
-    /// Handles a reply. `learner_count` says how many learners there are to try.
+    /// Handles a learner's reply. `learner_count` is the number of learners that the client can
+    /// try.
     pub(super) fn on_reply(
         &mut self,
         QueryReply { id, slot, sight: result }: QueryReply,
@@ -442,9 +460,11 @@ impl<T> Queries<T> {
         {
             self.starvation.on_served(query.consistency);
         }
+
         let is_compacted = || self.pending.get(&id).is_some_and(|pending| pending.is_compacted(compacted));
         let response = match result {
-            // The learner has taken the first page of this list for a later page of another (D9).
+            // The learner mistook the first page of this list for a later page of another list, and
+            // served a compacted revision (D9: discarded revisions are refused).
             QueryResult::Part(_) if is_compacted() => Err(Failure::Compacted { oldest: compacted }),
             QueryResult::Part(mut page) => {
                 if self.starts.contains_key(&id) {
@@ -465,18 +485,20 @@ impl<T> Queries<T> {
             }
             QueryResult::OTHER_HISTORY => Err(Failure::OTHER_HISTORY),
             QueryResult::Elsewhere { oldest } => {
-                // On a compaction all learners agree, so one miss is enough.
+                // A compaction applies to all learners, so there is no point in trying another
+                // learner.
                 let learner_count = if is_compacted() { 1 } else { learner_count };
                 let Some(oldest) = self.on_history_miss(id, oldest, learner_count) else { return };
                 Err(Failure::Compacted { oldest })
             }
         };
+
         self.complete(id, response.map(|value| At { value, slot }).map_err(Into::into), effects);
     }
 
-    /// The attached learner has answered the range query `id` at this revision. The watches with
-    /// lower ids were sent earlier on the same connection. None of their keys has changed up to
-    /// this revision, or the learner would have reported that first.
+    /// Records that the attached learner has answered the range query `id` at `revision`. The
+    /// watches with lower IDs were sent earlier on the same connection. None of their keys has
+    /// changed up to this revision, or the learner would have reported the change first.
     fn record_progress(&mut self, id: u64, revision: Revision) {
         self.unconfirmed_watches.drain(..self.unconfirmed_watches.partition_point(|watch| *watch < id));
         // The query may have been for an old revision.
@@ -485,7 +507,8 @@ impl<T> Queries<T> {
         }
     }
 
-    /// Forgets the progress, because another cluster counts its revisions anew.
+    /// Discards the confirmed progress after the cluster was replaced, because the new cluster's
+    /// revisions are unrelated.
     pub(super) fn reset_progress(&mut self) {
         self.progress.revision = Revision::ZERO;
         self.cluster_generation += 1;
@@ -499,9 +522,10 @@ impl<T> Queries<T> {
         }
     }
 
-    /// A learner's history begins at `oldest`, after the revision that the request needs. The
-    /// request waits for the next learner, until `learner_count` of them have missed (D9). Then
-    /// this returns the oldest revision that any of them has.
+    /// Handles a learner whose history begins at `oldest`, which is after the revision that the
+    /// request needs. Discarded revisions are never skipped (D9), so the request waits for a
+    /// failover, and this returns `None`. After `learner_count` such misses, it returns the oldest
+    /// revision that any of those learners has.
     fn on_history_miss(&mut self, id: u64, oldest: Revision, learner_count: usize) -> Option<Revision> {
         let pending = self.pending.get_mut(&id)?;
         let misses = &mut pending.misses;
@@ -510,18 +534,21 @@ impl<T> Queries<T> {
         if misses.count >= learner_count {
             return misses.oldest;
         }
+
         self.wants_failover = true;
         self.reschedule(id, AFTER_FAILOVER);
         None
     }
 
-    /// Looks for a longer history without counting a miss, since this learner may yet get it.
+    /// Requests a failover to find a longer history. This doesn't count as a miss, because the
+    /// attached learner may still backfill its history.
     pub(super) fn request_failover(&mut self) {
         self.wants_failover = true;
     }
 
-    /// Whether to leave the attached learner now, because another may serve a request. This has a
-    /// rate limit, since very many requests may want it.
+    /// Whether to leave the attached learner now, because another learner may be able to serve a
+    /// request. These failovers are rate-limited, since many requests may need one at the same
+    /// time.
     pub(super) fn take_failover_request(&mut self, now: Duration) -> bool {
         let is_due =
             self.wants_failover && self.last_failover_at.is_none_or(|at| now >= at + FAILOVER_INTERVAL);
@@ -539,11 +566,13 @@ impl<T> Queries<T> {
             pending.advance_cursor(*id, self.progress);
             (pending.due, pending.is_unanswered) = (IMMEDIATELY, false);
         }
+
         // There may be very many requests, so the indexes are rebuilt in bulk.
         let is_watch = |(_, pending): &(&u64, &Pending<T>)| pending.is_watch();
         self.unsent_watches = self.pending.iter().filter(is_watch).map(|(id, _)| *id).collect();
         let range_queries = self.pending.iter().filter(|entry| !is_watch(entry));
         self.timers = range_queries.flat_map(|(id, pending)| pending.timers(*id)).collect();
+
         assert_eq!(
             self.unsent_watches.len(),
             self.watch_count,
@@ -575,8 +604,8 @@ impl<T> Queries<T> {
         replaced
     }
 
-    /// Removes the watches whose results nobody waits for. Returns their ids, which the learner
-    /// must cancel.
+    /// Removes the watches and start queries whose `reply_to` satisfies `is_abandoned`. Returns the
+    /// IDs of the watches, which the learner must cancel.
     pub(super) fn cancel_watches(&mut self, is_abandoned: impl Fn(&T) -> bool) -> Vec<u64> {
         let mut cancelled = self.ids_where(|pending| pending.reply_to.as_ref().is_some_and(&is_abandoned));
         cancelled.retain(|id| self.pending[id].is_watch() || self.starts.contains_key(id));
@@ -588,19 +617,21 @@ impl<T> Queries<T> {
     fn complete(&mut self, id: u64, result: CallResult, effects: &mut Effects<T>) {
         match self.remove(id).map(|pending| pending.reply_to) {
             Some(Some(reply_to)) => effects.complete(reply_to, result),
-            // If the session asked for a transaction's results, they won't come.
+            // If this internal query was for a transaction's results, complete the transaction
+            // without them.
             Some(None) => self.delete_counts.complete(id, None, effects),
             None => {}
         }
     }
 
-    /// Ends a request that no learner has served. `cause` says why, unless a learner was busy.
+    /// Fails a request that no learner has served. The error is Busy if a learner refused it with
+    /// Busy, and otherwise `cause`.
     fn fail(&mut self, id: u64, cause: impl Fn() -> Failure, effects: &mut Effects<T>) {
         let failure = if self.pending[&id].was_busy { Failure::Busy } else { cause() };
         self.complete(id, Err(failure.into()), effects);
     }
 
-    /// Ends the range queries whose deadline has come.
+    /// Fails the range queries whose deadline has passed.
     pub(super) fn expire(&mut self, now: Duration, cause: impl Fn() -> Failure, effects: &mut Effects<T>) {
         while !self.is_empty()
             && let Some(&(_, id)) =
@@ -610,7 +641,7 @@ impl<T> Queries<T> {
         }
     }
 
-    /// Ends all range queries and watches.
+    /// Fails all range queries and watches.
     pub(super) fn fail_all(&mut self, cause: impl Fn() -> Failure, effects: &mut Effects<T>) {
         while let Some((&id, _)) = self.pending.first_key_value() {
             self.fail(id, &cause, effects);
@@ -650,7 +681,8 @@ impl<T> Queries<T> {
         self.delete_counts.insert(write, query, reply_to, committed);
     }
 
-    /// Ends such a transaction with its results, unless it has ended already.
+    /// Completes a transaction that was waiting for its deleted keys to be counted, unless it has
+    /// already completed.
     pub(super) fn on_delete_count(&mut self, write: WriteId, results: Results, effects: &mut Effects<T>) {
         if let Some(query) = self.delete_counts.query_of(write) {
             self.remove(query);

@@ -1,13 +1,14 @@
-//! The router chooses the peer for each message, and fails over when a peer is lost.
+//! The router of a client's session chooses the peer for each message, and fails over when a peer
+//! is lost.
 //!
 //! Proposals go to the presumed leader (`leader`), or through a learner if the leader can't be
 //! reached. Reads and queries go to the attached learner (`attached_learner`), which also sends the
 //! replies to writes. `links` tracks the connections to both, and `latency_probe` looks for a
-//! quicker learner. `frugality` makes a client do with one connection.
+//! faster learner. `frugality` restricts a *frugal* client to a single connection where possible.
 //!
 //! Safety doesn't depend on the router: a proposer that doesn't lead refuses proposals, and all
-//! learners give the same reply to a write. The router knows nothing about calls. When it changes
-//! peers, it returns a [`Failover`] that says what must be sent again.
+//! learners give the same reply to a write. The router doesn't track requests. When it changes
+//! peers, it returns a [`Failover`] that specifies which requests must be resent.
 
 mod attached_learner;
 mod diagnosis;
@@ -36,15 +37,15 @@ use latency_probe::{Action, LatencyProbe};
 use leader::{LeaderTracker, Route};
 use links::{Availability, Links};
 
-/// The most sequence numbers in one `Attach`, so that it fits a frame. The other writes get their
-/// replies when they are retried.
+/// The maximum number of sequence numbers in one `Attach`, so that the message fits in a frame. The
+/// remaining writes get their replies when they are retried.
 const MAX_ATTACH_SEQUENCES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 16, 1..=4);
 
-/// What must be sent again after the router has lost or left a peer.
+/// Specifies which requests must be resent after the router has lost or left a peer.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub(super) struct Failover {
-    /// The node whose connection is gone, with all proposals that were sent over it.
+    /// The node whose connection was closed. All proposals that were sent to it must be resent.
     pub(super) disconnected: Option<NodeId>,
     /// Whether all reads must be sent again.
     pub(super) resend_reads: bool,
@@ -58,9 +59,9 @@ pub(super) struct Router {
     leader: LeaderTracker,
     learner: AttachedLearner,
     latency_probe: LatencyProbe,
-    /// Only a frugal client has it.
+    /// `Some` only for a frugal client, which tries to use a single connection.
     frugality: Option<Frugality>,
-    /// For the advice in error messages.
+    /// The kind of deployment, which determines the advice in error messages.
     deployment: Deployment,
 }
 
@@ -75,7 +76,8 @@ fn proposers_of(cluster: &Cluster) -> Vec<ProposerId> {
 
 /// Connections.
 impl Router {
-    /// `start` picks the first proposer and learner. It is random, so that clients spread.
+    /// `start` selects the first proposer and learner to try. It is random, so that clients spread
+    /// across the members.
     pub(super) fn new(cluster: &Cluster, start: usize) -> Router {
         Router {
             links: Links::new(&cluster.tuning),
@@ -99,7 +101,7 @@ impl Router {
         self.frugality.as_ref().is_some_and(|it| it.forwards(now))
     }
 
-    /// Lets a frugal client with a backlog of writes use a connection of its own.
+    /// Lets a frugal client connect directly to the leader if it has a backlog of writes.
     #[inline]
     pub(super) fn adapt_to_load(&mut self, has_backlog: impl FnOnce() -> bool, now: Duration) {
         if let Some(frugality) = &mut self.frugality
@@ -109,7 +111,8 @@ impl Router {
         }
     }
 
-    /// Closes what a backlog or a failover has left open. A proposal that is lost so times out.
+    /// Closes the extra connections that a frugal client opened during a backlog or a failover. A
+    /// proposal that is lost as a result times out and is retried.
     fn hang_up_on_unused<T>(&mut self, effects: &mut Effects<T>) {
         let learners = self.learner.all().iter().copied().filter(|it| !self.latency_probe.is_rival(*it));
         let nodes = learners.map(NodeId::from).chain(self.leader.all().iter().copied().map(NodeId::from));
@@ -128,8 +131,9 @@ impl Router {
         effects.push(Effect::HangUp(node));
     }
 
-    /// Takes a new connection into use, unless it leads to a second learner that no latency probe
-    /// needs. A learner first learns whose permissions apply.
+    /// Starts to use a new connection. A connection to a second learner is closed instead, unless a
+    /// latency probe needs it. The first message to a learner names the user whose permissions
+    /// apply, if there is one.
     pub(super) fn on_link_up<T>(
         &mut self,
         node: NodeId,
@@ -142,6 +146,7 @@ impl Router {
         if is_second && !self.latency_probe.is_rival(learner) {
             return self.hang_up(node, effects);
         }
+
         self.links.on_up(node);
         if let Some(actor) = actor {
             effects.send_to_learner(learner, ToLearner::ActsFor(actor.clone()));
@@ -246,6 +251,7 @@ impl Router {
             self.hang_up(learner.into(), effects);
             self.mark_down(learner.into(), DownReason::Other("it is no member any more".into()), now, random)
         });
+
         self.learner.reconfigure(learners);
         self.leader.reconfigure(proposers_of(cluster));
         failover
@@ -260,7 +266,8 @@ impl Router {
         self.links.mismatch(self.learner.all()).is_some()
     }
 
-    /// Makes the next call try the learners again, which may have restarted with another file.
+    /// Makes the next request try the learners again, since they may have restarted with a
+    /// different cluster file.
     pub(super) fn clear_mismatches(&mut self) {
         self.links.clear_mismatches();
     }
@@ -273,7 +280,7 @@ impl Router {
         self.links.set_refusal(why);
     }
 
-    /// The failure of a call that no node has taken.
+    /// The error for a request that no node has accepted.
     pub(super) fn failure(&self) -> Failure {
         match self.links.mismatch(self.learner.all()) {
             Some(why) => Failure::Mismatch { why: why.clone() },
@@ -286,23 +293,27 @@ impl Router {
 
 /// The route of proposals.
 impl Router {
-    /// The node that should get proposals, if one can take them now. Dials proposers as necessary.
+    /// Returns the node to which proposals should be sent, or `None` if they must wait. Dials
+    /// proposers as necessary.
     pub(super) fn route_proposal<T>(&mut self, now: Duration, effects: &mut Effects<T>) -> Option<NodeId> {
         let relay = self.connected_learner();
         if self.forwards(now) {
             return if now < self.paused_until() { None } else { relay.map(NodeId::from) };
         }
+
         loop {
             match self.leader.route(&self.links, relay, now) {
                 Route::Send(node) => return Some(node),
                 Route::Wait => return None,
-                // While the proposer is being dialed, another node may take the proposal.
+                // Route again, because another node may be usable while this proposer is being
+                // dialed.
                 Route::Dial(proposer) => self.dial(proposer.into(), now, effects),
             }
         }
     }
 
-    /// Whether `node` is the presumed leader, or the usual way to it.
+    /// Whether `node` is the presumed leader, or the learner through which a frugal client sends
+    /// its proposals.
     pub(super) fn is_leader(&self, node: NodeId) -> bool {
         self.leader.is_target(node) || self.frugality.is_some() && self.learner.is(node)
     }
@@ -382,7 +393,8 @@ impl Router {
         Failover { disconnected, resend_reads: true, resend_queries: previous.is_some() }
     }
 
-    /// Leaves the attached learner for `learner`, if that is another member.
+    /// Leaves the attached learner for `learner`. Does nothing if `learner` is already attached, or
+    /// isn't a member.
     pub(super) fn move_to<T>(
         &mut self,
         learner: LearnerId,
@@ -392,6 +404,7 @@ impl Router {
         if self.learner.is(learner.into()) || !self.learner.all().contains(&learner) {
             return None;
         }
+
         let disconnected = self.connected_learner().map(NodeId::from);
         if let Some(node) = disconnected {
             self.hang_up(node, effects);
@@ -400,7 +413,8 @@ impl Router {
         Some(Failover { disconnected, resend_reads: true, resend_queries: true })
     }
 
-    /// Records whether the client waits for a learner. Only then does the learner's timeout run.
+    /// Records whether the client is waiting for a reply from a learner. The learner's timeout runs
+    /// only during such a wait.
     pub(super) fn set_awaiting_reply(&mut self, is_awaiting: bool, now: Duration) {
         self.learner.set_awaiting_reply(is_awaiting, now);
     }
@@ -433,8 +447,8 @@ impl Router {
         self.learner.on_progress(now);
     }
 
-    /// The attached learner has a backlog with this client's queries. They would delay any
-    /// other learner too, so their latency is no reason to move.
+    /// Records that this client's queries are queued at the attached learner. They would be delayed
+    /// at any other learner too, so their latency is no reason to switch learners.
     pub(super) fn on_queued(&mut self, now: Duration) {
         self.learner.on_progress(now);
         self.latency_probe.on_transfer(Duration::ZERO);
@@ -444,22 +458,25 @@ impl Router {
     pub(super) fn on_opened(&mut self, from: NodeId, session: Option<SessionId>, now: Duration) {
         self.on_write_reply(from, now);
         match session {
-            // A learner that reports an opening attaches the new session by itself.
+            // A learner that reports a new session also attaches that session, so no `Attach` is
+            // needed.
             Some(session) if self.learner.is(from) => _ = self.learner.attach(Attachment::Session(session)),
             Some(_) => {}
             None => self.invalidate_attachment(),
         }
     }
 
-    /// Asks the connected learner to report the opening under `nonce`, unless it was asked already.
+    /// Asks the connected learner to report when the session for `nonce` opens, unless the client
+    /// has already requested that.
     pub(super) fn attach_nonce<T>(&mut self, nonce: u128, effects: &mut Effects<T>) {
         if self.learner.attach(Attachment::Nonce(nonce)) {
             self.send_attach(Attach::Nonce(nonce), effects);
         }
     }
 
-    /// Asks the connected learner for the session's replies, unless it was asked already. The
-    /// learner also repeats the replies that it has for the `awaited` sequence numbers.
+    /// Subscribes to the session's replies at the connected learner, unless the client is already
+    /// subscribed. The learner also resends any replies that it has for the `awaited` sequence
+    /// numbers.
     pub(super) fn attach_session<T>(
         &mut self,
         session: SessionId,
@@ -485,34 +502,35 @@ impl Router {
         self.learner.detach();
     }
 
-    /// Cancels watches at the attached learner. If it isn't connected, it has dropped them already.
+    /// Cancels watches at the attached learner. A disconnected learner has already dropped them.
     pub(super) fn unwatch<T>(&self, ids: Vec<u64>, effects: &mut Effects<T>) {
         let Some(learner) = self.connected_learner() else { return };
         ids.into_iter().for_each(|id| effects.send_to_learner(learner, ToLearner::Unwatch { id }));
     }
 }
 
-/// The search for a quicker learner.
+/// Latency probes, which look for a faster learner.
 impl Router {
     #[inline]
     pub(super) fn is_latency_probe_due(&self, now: Duration) -> bool {
         self.latency_probe.is_due(now)
     }
 
-    /// When the latency probe that is running has work next.
+    /// When the running latency probe must take its next step.
     #[inline]
     pub(super) fn next_latency_probe_step(&self) -> Option<Duration> {
         self.latency_probe.next_wake()
     }
 
-    /// Whether the connection to `node` serves only a latency probe.
+    /// Whether `node` is a *rival*: a learner that a latency probe is comparing with the attached
+    /// learner. Its connection serves only that probe.
     pub(super) fn is_rival(&self, node: NodeId) -> bool {
         matches!(node, NodeId::Learner(id) if self.latency_probe.rivals().any(|rival| rival == id))
             && self.connected_learner().is_some_and(|attached| NodeId::from(attached) != node)
     }
 
-    /// Takes the next step of a latency probe, or begins one if the client `is_active`. Returns
-    /// what must be sent again if the client has moved.
+    /// Takes the next step of a latency probe, or begins a probe if the client `is_active`. Returns
+    /// a `Failover` if the client has switched to another learner.
     pub(super) fn latency_probe<T>(
         &mut self,
         is_active: bool,
@@ -524,6 +542,7 @@ impl Router {
         if attached.is_some() && self.forwards(now) {
             self.hang_up_on_unused(effects);
         }
+
         match self.latency_probe.poll((attached, self.learner.all()), is_active, now, random)? {
             Action::Probe(id) => {
                 for learner in self
@@ -567,6 +586,7 @@ impl Router {
                 resend_queries: true,
             });
         }
+
         for rival in Vec::from_iter(self.latency_probe.rivals().map(NodeId::from)) {
             if self.links.is_up(rival) && !self.learner.is(rival) {
                 self.hang_up(rival, effects);
@@ -575,7 +595,8 @@ impl Router {
         failover
     }
 
-    /// Takes the reply if it is to a latency probe's barrier, and returns whether it was.
+    /// Returns whether `reply` answers a read barrier of a latency probe, and if so, passes it to
+    /// the probe.
     pub(super) fn on_latency_probe_reply(&mut self, from: NodeId, reply: &QueryReply, now: Duration) -> bool {
         let is_barrier = LatencyProbe::is_barrier(reply.id);
         if let (true, NodeId::Learner(from), QueryResult::Part(_)) = (is_barrier, from, &reply.sight) {

@@ -1,22 +1,24 @@
-//! Tells when the attached learner serves no linearizable read (I26).
+//! Detects an attached learner that serves no linearizable reads, so that the client can fail over
+//! (I26: clients are served despite partial partitions).
 //!
-//! A learner that reaches the leader but no quorum still answers writes and stale reads. Those
-//! replies restart its timeout, so that alone would never move a busy client on.
+//! A learner that reaches the leader but not a quorum of acceptors still replies to writes and
+//! stale reads. Those replies restart the learner's timeout, so the timeout alone would never make
+//! a busy client fail over.
 
 use std::time::Duration;
 
 use synod_protocol::message::Consistency;
 
-/// How long linearizable reads may be retried at one learner without any success. An election takes
-/// less.
+/// How long linearizable reads may be retried at one learner without any success. This is longer
+/// than a leader election takes.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Since when linearizable reads have been retried without any success.
+/// The time of the first retry of a linearizable read since such a read last succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Starvation(Option<Duration>);
 
 impl Starvation {
-    /// A read is retried. Returns whether the client should leave its learner.
+    /// Records the retry of a read. Returns whether the client should leave its learner.
     pub(super) fn on_retry(&mut self, consistency: Consistency, now: Duration) -> bool {
         consistency == Consistency::Linearizable && now >= *self.0.get_or_insert(now) + PATIENCE
     }

@@ -1,8 +1,9 @@
-//! What the session knows of the limit of a value, which an operator may raise at any time.
+//! The session's view of the maximum size of a value, which an operator may raise at any time.
 //!
-//! A write above the known limit is neither refused at once, nor sent through the log only to be
-//! refused there. It waits for a linearizable *lookup* of its own, which sees every raise that was
-//! acknowledged before the write began (S10). Later writes wait behind it, and so keep their order.
+//! A write that exceeds the known limit is neither refused immediately, nor sent through the log
+//! only to be refused there. Instead, it waits for a *lookup*: a linearizable read of the current
+//! limit. The lookup sees every increase that was acknowledged before the write began (S10). Later
+//! writes wait behind that write, so that they stay in order.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,13 @@ use synod_protocol::message::{QueryReply, QueryResult};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KnownLimits {
-    /// Those of the cluster file.
+    /// The limits in the cluster file.
     formed: Limits,
-    /// What the latest lookup has found. A cluster that has replaced that one may have less, and
-    /// then refuses the write itself.
+    /// The raised limit that the latest lookup returned, or 0. If the cluster has since been
+    /// replaced by one with a lower limit, the new cluster refuses an oversized write itself.
     raised_value_bytes: u64,
-    /// The ids of the lookups without a reply, each with the id of its write, which may have ended.
+    /// Maps the query ID of each unanswered lookup to the ID of its write. The write may already
+    /// have completed.
     lookups: BTreeMap<u64, u64>,
 }
 
@@ -39,7 +41,8 @@ impl KnownLimits {
         !self.lookups.is_empty()
     }
 
-    /// The first write that waits for a lookup. Forgets those before it that have ended.
+    /// Returns the first write that is waiting for a lookup. Discards earlier lookups whose writes
+    /// have completed.
     pub(super) fn first_paused_write(&mut self, is_pending: impl Fn(u64) -> bool) -> Option<u64> {
         while let Some(first) = self.lookups.first_entry() {
             if is_pending(*first.get()) {
@@ -54,7 +57,8 @@ impl KnownLimits {
     pub(super) fn on_reply(&mut self, reply: &QueryReply) -> Option<u64> {
         let raised_value_bytes = match &reply.sight {
             QueryResult::Part(page) => page.count,
-            // Only a release that raises no limit refuses the query, while it is loading.
+            // Only a release that can't raise the limit refuses this query, which it does during a
+            // restore or recovery.
             QueryResult::Refused(_) => 0,
             _ => return None,
         };

@@ -1,9 +1,11 @@
-//! Writes: batching them into proposals, retrying them, and ending each with a true outcome.
+//! The writes of a client's session: batching them into proposals, retrying them, and reporting
+//! whether each succeeded, failed for certain, or has an unknown outcome.
 //!
-//! Retries are idempotent (S9): a write keeps its sequence number, by which the cluster
-//! deduplicates its copies (`calls`). All writes that are ready share one proposal. A proposal is
-//! retried after a timeout with exponential backoff, and at once if it is refused or its connection
-//! is lost (`in_flight`). While the cluster is busy, `congestion` limits the bytes in flight.
+//! Retries are idempotent (S9): a write keeps its sequence number, which the cluster uses to
+//! deduplicate its copies (`calls`). All writes that are ready share one proposal. A proposal is
+//! retried after a timeout with exponential backoff, and immediately if it is refused or its
+//! connection is lost (`in_flight`). While the cluster is busy, `congestion` limits the bytes in
+//! flight.
 
 mod calls;
 mod congestion;
@@ -33,14 +35,16 @@ use in_flight::{InFlight, Proposal};
 pub(super) const MIN_UNSENT_LIMIT: u64 = 1_024;
 /// A proposal is sent once its commands have this many bytes. The last command may exceed it.
 const PROPOSAL_BYTES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 4, 1..=200);
-/// A proposal of this many bytes isn't retried while any transfer may delay it or its replies.
+/// A proposal of at least this size isn't retried while any transfer may be delaying the proposal
+/// or its replies.
 const LARGE_PROPOSAL_BYTES: usize = 16 << 10;
-/// More open writes than this are a backlog, and so are more bytes than the next.
+/// The session has a backlog if its pending writes exceed this count, or exceed `BACKLOG_BYTES` in
+/// size.
 const BACKLOG_CALLS: usize = 16;
 const BACKLOG_BYTES: u64 = 64 << 10;
 /// The shortest timeout of a proposal. The timeout is longer while replies are slow.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
-/// The timeout doubles up to this, plus four round trips.
+/// The timeout of a proposal doubles until it reaches this value plus four round trips.
 const MAX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest timeout. It must not grow for ever if replies are lost again and again.
@@ -48,28 +52,29 @@ fn max_timeout(max_round_trip: Duration) -> Duration {
     MAX_TIMEOUT + max_round_trip * 4
 }
 
-/// Limits an estimated timeout to the longest one.
+/// Caps an estimated timeout at `max_timeout`.
 pub(super) fn cap_timeout(estimate: Duration, max_round_trip: impl FnOnce() -> Duration) -> Duration {
     if estimate <= MAX_TIMEOUT { estimate } else { estimate.min(max_timeout(max_round_trip())) }
 }
 
-/// Where a proposal goes.
+/// The node to which a proposal is sent, and the delays that affect the proposal's timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Destination {
     /// A proposer, or a learner that forwards the proposal to the leader.
     pub(super) node: NodeId,
     /// The round-trip time of the slowest connected peer.
     pub(super) max_round_trip: Duration,
-    /// What slow disks add to a write.
+    /// The latency that slow disks add to a write.
     pub(super) disk_delay: Duration,
 }
 
-/// What the reply to a write means for the session.
+/// The action that the session must take after the reply to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(super) enum FollowUp {
     None,
-    /// A user's write has ended as unknown, and must be fenced.
+    /// An application's write has ended with an unknown outcome. It must be fenced, so that it
+    /// can't take effect later.
     Fence,
     /// The write was the session's `Close`, and has succeeded.
     SessionClosed,
@@ -77,11 +82,12 @@ pub(super) enum FollowUp {
     SessionGone,
 }
 
-/// A user's request to fence all earlier writes. It waits until they have ended, and then becomes a
-/// renewal of the session, which carries a low-water mark above them.
+/// A pending `Client::settle` request. It waits until all earlier writes have completed. It is then
+/// sent as a renewal of the session, whose low-water mark prevents those writes from taking effect
+/// later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Fence<T> {
-    /// The first write that was made after it.
+    /// The ID of the first write that began after this fence.
     next_id: CallId,
     reply_to: T,
     deadline: Duration,
@@ -96,7 +102,7 @@ pub(super) struct Writes<T> {
     latency: LatencyEstimator,
     /// The tag of the latest proposal. A refusal names its proposal by the tag, counted from 1.
     last_tag: u64,
-    /// When the latest reply to a waiting write came.
+    /// When the latest reply to a pending write arrived.
     last_reply_at: Option<Duration>,
 }
 
@@ -125,12 +131,13 @@ impl<T> Writes<T> {
         self.calls.next_id()
     }
 
-    /// Sends no write from `id` on, until this is called again.
+    /// Holds back the write `id` and all later writes, until the next call of this method. `None`
+    /// releases all writes.
     pub(super) fn pause_from(&mut self, id: Option<CallId>) {
         self.calls.pause_from(id);
     }
 
-    /// Whether this write hasn't ended.
+    /// Whether this write is still pending.
     pub(super) fn contains(&self, id: CallId) -> bool {
         self.calls.contains(id)
     }
@@ -157,8 +164,8 @@ impl<T> Writes<T> {
         !self.fences.is_empty()
     }
 
-    /// Fails the fences whose deadline is `until` or earlier with `cause`, and sends those whose
-    /// writes have ended.
+    /// Fails each fence whose deadline is at or before `until`, with the error `cause`. Queues a
+    /// renewal for each other fence whose earlier writes have all completed.
     pub(super) fn advance_fences(&mut self, until: Duration, cause: &Failure, effects: &mut Effects<T>) {
         for fence in std::mem::take(&mut self.fences) {
             if fence.deadline <= until {
@@ -192,7 +199,7 @@ impl<T> Writes<T> {
             || self.calls.iter().map(Call::bytes).sum::<u64>() > BACKLOG_BYTES
     }
 
-    /// Whether any write of the user hasn't ended.
+    /// Whether any write from the application is pending. Renewals and `Close` don't count.
     pub(super) fn has_user_calls(&self) -> bool {
         self.calls.iter().any(Call::is_from_user)
     }
@@ -227,7 +234,7 @@ impl<T> Writes<T> {
         self.latency.timeout()
     }
 
-    /// When the next deadline comes, or the next proposal times out.
+    /// The time of the next deadline or proposal timeout. `grace` extends the deadlines of writes.
     pub(super) fn next_wake(&self, grace: Duration) -> Option<Duration> {
         let deadline = self.calls.next_deadline().map(|deadline| deadline.saturating_add(grace));
         let wake = match (deadline, self.in_flight.next_due()) {
@@ -282,13 +289,14 @@ impl<T> Writes<T> {
         let mut propose = |writes: &mut Self, batch: &mut BatchBuilder, calls: Vec<CallId>, timeouts: u32| {
             let timeout = writes.backoff(timeouts, to, random);
             let is_large = batch.len() >= LARGE_PROPOSAL_BYTES;
-            // A large proposal gets a microsecond more for each byte. Otherwise it could be sent
-            // again before the first report of its transfer has come.
+            // Extend the timeout of a large proposal by one microsecond per byte. Otherwise it
+            // could be resent before the first progress report of its transfer arrives.
             let due = now + timeout + Duration::from_micros(if is_large { batch.len() as u64 } else { 0 });
             let tag = writes.send(to.node, batch.finish().0, effects);
             let proposal = Proposal { to: to.node, sent_at: now, timeout, due, is_large, calls };
             writes.in_flight.insert(tag, proposal);
         };
+
         let mut batch = BatchBuilder::default();
         let (mut calls, mut timeouts, max_bytes) = (Vec::new(), 0, PROPOSAL_BYTES.get());
         while self.congestion.allows(self.calls.in_flight_bytes())
@@ -303,6 +311,7 @@ impl<T> Writes<T> {
                 propose(self, &mut batch, std::mem::take(&mut calls), timeouts);
             }
         }
+
         if !batch.is_empty() {
             propose(self, &mut batch, calls, timeouts);
         }
@@ -341,6 +350,7 @@ impl<T> Writes<T> {
             if proposal.calls.is_empty() {
                 continue;
             }
+
             let Proposal { to, sent_at, timeout, .. } = proposal;
             // If other writes get replies, the leader is only slow. Retries would make it slower.
             let has_progress = self.last_reply_at.is_some_and(|at| at > sent_at && now < at + timeout);
@@ -348,6 +358,7 @@ impl<T> Writes<T> {
                 self.in_flight.insert(tag, Proposal { due: now + timeout, ..proposal });
                 continue;
             }
+
             let timeouts = proposal.calls.iter().filter_map(|id| self.calls.on_timeout(*id, tag)).max();
             // The proposal is remembered while its writes wait, because a refusal may still come.
             self.in_flight.insert(tag, Proposal { due: now + MAX_TIMEOUT, ..proposal });
@@ -356,8 +367,8 @@ impl<T> Writes<T> {
         None
     }
 
-    /// Retries no large proposal before `until`, nor any that went to `node`. Returns whether a
-    /// large one is unanswered.
+    /// Postpones to `until` the retries of all large proposals, and of all proposals that were sent
+    /// to `node`. Returns whether any large proposal is unanswered.
     pub(super) fn postpone_retries(&mut self, node: Option<NodeId>, until: Duration) -> bool {
         let mut has_large = false;
         self.in_flight.postpone(until, |proposal| {
@@ -368,7 +379,7 @@ impl<T> Writes<T> {
         has_large
     }
 
-    /// Queues every write for a retry whose latest copy went to `node`.
+    /// Queues a retry for every write whose latest copy was sent to `node`.
     pub(super) fn resend_proposals_to(&mut self, node: NodeId) {
         for (tag, proposal) in self.in_flight.sent_to(node) {
             for id in &proposal.calls {
@@ -433,9 +444,11 @@ impl<T> Writes<T> {
             ignore_mismatched_reply(reply);
             return FollowUp::None;
         }
+
         let Some(call) = self.calls.remove(id) else { return FollowUp::None };
         self.congestion.on_reply(call.bytes());
         self.latency.record(now.saturating_sub(call.first_sent_at));
+
         if let Some(reply_to) = call.reply_to {
             let value = match outcome {
                 Outcome::Txn { held, revision } => {
@@ -451,8 +464,8 @@ impl<T> Writes<T> {
     /// Ends a write that the state machine has refused.
     fn complete_refused(&mut self, id: CallId, refusal: Refusal, effects: &mut Effects<T>) -> FollowUp {
         let Some(call) = self.calls.remove(id) else { return FollowUp::None };
-        // A refusal that the cluster doesn't record for deduplication holds for one copy only.
-        // Another copy of the write may take effect, or may have.
+        // A refusal that the cluster doesn't cache for deduplication applies to one copy only.
+        // Another copy of the write may have taken effect, or may still do so.
         if !refusal.is_cached() && call.unresolved_copies > 1 {
             let needs_fence = self.abandon(call, || refusal.into(), effects);
             return if needs_fence { FollowUp::Fence } else { FollowUp::None };
@@ -471,8 +484,9 @@ impl<T> Writes<T> {
         Some((call.reply_to?, call.deadline))
     }
 
-    /// Ends the writes whose deadline is `until` or earlier. `cause` says why no node took a write.
-    /// Returns whether a user's write has ended as unknown, and must be fenced.
+    /// Completes the writes whose deadline is at or before `until`. `cause` provides the error for
+    /// a write that no node accepted. Returns whether an application's write has ended with an
+    /// unknown outcome, and must be fenced.
     #[must_use]
     pub(super) fn expire(
         &mut self,
@@ -498,6 +512,7 @@ impl<T> Writes<T> {
     ) -> bool {
         self.check_invariants();
         self.in_flight.clear();
+
         let mut needs_fence = false;
         for call in self.calls.reset() {
             match call {
@@ -510,8 +525,9 @@ impl<T> Writes<T> {
         needs_fence
     }
 
-    /// Ends a write without a reply. It has failed for certain if all its copies were refused, and
-    /// is unknown otherwise. Returns whether it must be fenced.
+    /// Completes a write that has no conclusive reply. The write has failed for certain if all its
+    /// copies were refused, and otherwise its outcome is unknown. Returns whether the write must be
+    /// fenced.
     fn abandon(&self, call: Call<T>, cause: impl FnOnce() -> Failure, effects: &mut Effects<T>) -> bool {
         let error = if call.unresolved_copies > 0 {
             CallError::Unknown
@@ -520,6 +536,7 @@ impl<T> Writes<T> {
         } else {
             cause().into()
         };
+
         let needs_fence = error == CallError::Unknown && call.is_from_user();
         if let Some(reply_to) = call.reply_to {
             effects.complete(reply_to, Err(error));
@@ -528,8 +545,8 @@ impl<T> Writes<T> {
     }
 }
 
-/// Adds a command to a proposal. The first command names the actor, so that the leader knows to
-/// whom its fair scheduling must charge the proposal.
+/// Adds a command to a proposal. The first command names the actor, so that the leader's fair
+/// scheduling can charge the proposal to the right user.
 #[inline]
 fn push_command(batch: &mut BatchBuilder, command: &Command<'_>, actor: Option<&Actor>) {
     match actor {
@@ -538,7 +555,8 @@ fn push_command(batch: &mut BatchBuilder, command: &Command<'_>, actor: Option<&
     }
 }
 
-/// A sequence number names one write for ever (S9), so its reply must fit that write's operation.
+/// Logs a reply that doesn't match the operation of its write. This should never happen, because a
+/// sequence number always identifies the same write (S9).
 fn ignore_mismatched_reply(reply: &Reply) {
     warn!(session = %reply.session, sequence = reply.sequence, outcome = ?reply.outcome, "S9: ignores a reply to another kind of call");
 }

@@ -1,8 +1,10 @@
-//! Transactions that have deleted very many keys, while learners are still counting those keys.
+//! Tracks transactions that have deleted very many keys, while learners are still counting those
+//! keys.
 //!
-//! Such a transaction has its outcome, so it leaves the session window and holds up no other write.
-//! It continues as a query for its results, which any learner can answer. If the deadline comes
-//! first, or no learner has the results, the transaction ends without them.
+//! Such a transaction has already committed, so it leaves the session's window of sequence numbers
+//! and doesn't delay other writes. The client then queries for the transaction's results, which any
+//! learner can provide. If the deadline passes first, or no learner has the results, the
+//! transaction completes successfully without them.
 
 use std::time::Duration;
 
@@ -40,7 +42,7 @@ impl<T> DeleteCounts<T> {
         self.grace = grace;
     }
 
-    /// The deadline of the query for a transaction that had this deadline.
+    /// Returns the deadline of the query for results, given the deadline of the transaction.
     pub(super) fn extend_deadline(&self, deadline: Duration) -> Duration {
         deadline.saturating_add(self.grace)
     }

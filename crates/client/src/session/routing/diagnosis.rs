@@ -1,7 +1,8 @@
-//! Says why nobody has taken a call, from what the router has seen since the last reply.
+//! Builds the error message for a request that no node has accepted, from the faults that the
+//! router has observed since the last reply.
 //!
-//! It decides nothing, and runs only when a call fails. Without evidence against the cluster it
-//! has no result, since the caller's deadline may just have been too short.
+//! This runs only when a request fails, and doesn't affect routing. If the router has observed no
+//! fault, there is no diagnosis, since the request's deadline may just have been too short.
 
 use synod_protocol::NodeId;
 use synod_protocol::advice::{Deployment, Remedy};
@@ -11,7 +12,8 @@ use super::leader::LeaderTracker;
 use super::links::Links;
 use crate::session::down_reason::DownReason;
 
-/// What the client has seen, and the advice that follows from it.
+/// Describes the fault that the client has observed, followed by advice. Returns `None` if there is
+/// no evidence of a fault.
 #[cold]
 pub(super) fn diagnose(
     links: &Links,
@@ -38,6 +40,7 @@ pub(super) fn diagnose(
             errors(links, learners())
         ));
     }
+
     if is_unformed || links.is_cluster_unknown() {
         return Some(format!(
             "the members that answer know no cluster yet: {}; otherwise see with `synod status` whether a quorum of \
@@ -45,6 +48,7 @@ pub(super) fn diagnose(
             Remedy::Form.worded(deployment)
         ));
     }
+
     let proposers = || leader.all().iter().copied().map(NodeId::from);
     if timed_out_at.is_some() && proposers().all(|node| links.error(node).is_some()) {
         return Some(format!(
@@ -52,11 +56,13 @@ pub(super) fn diagnose(
             errors(links, proposers())
         ));
     }
+
     if !leader.have_all_refused() && timed_out_at.is_none() {
         return None;
     }
 
-    // Standby proposers refuse even while there is a leader, whose replies come through a learner.
+    // Refusals alone don't prove that there is no leader: standby proposers always refuse, and the
+    // leader's replies arrive through a learner.
     let seen = if !leader.have_all_refused() || leader.may_have_accepted() {
         "the learners don't serve it, and may be cut off from the leader"
     } else if proposers().all(|node| links.is_up(node)) {

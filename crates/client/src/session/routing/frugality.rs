@@ -1,22 +1,28 @@
-//! A frugal client keeps one connection, because its process may have thousands of clients.
+//! The routing state of a *frugal* client, which keeps only one connection because its process may
+//! have thousands of clients.
 //!
-//! It proposes through its learner. The proposals still name their user, so the leader schedules
-//! them as fairly as any (A8). It dials proposers for a while if that route keeps failing (I15), or
-//! if it has a backlog, behind which others would wait in the learner's connection.
+//! A frugal client sends its proposals through its learner. The proposals still name their user, so
+//! the leader's fair scheduling applies to them as usual (A8). The client temporarily connects to
+//! the proposers in two cases: if the route through the learner keeps failing, so that writes still
+//! make progress (I15), and if it has a backlog, which would delay other clients on the learner's
+//! connection to the leader.
 //!
-//! A learner in its own process is its *home*, which it reaches without a socket. It leaves late,
-//! since thousands of handshakes would only add to an overload, and returns when it can.
+//! A learner in the client's own process is the client's *home*, and is reached without a socket.
+//! The client waits longer before it fails over from its home, since thousands of handshakes would
+//! only add to an overload. It returns to its home when it can.
 
 use std::time::Duration;
 
-/// How long a frugal client waits for its home, or for its proposals through a learner.
+/// How long a frugal client waits for its home learner before it fails over, and how long its
+/// proposals through a learner may fail before it connects to the proposers.
 pub(super) const DETOUR_DELAY: Duration = Duration::from_secs(2);
-/// How long it then uses connections to proposers.
+/// How long a frugal client sends proposals directly, before it routes them through its learner
+/// again.
 const DIRECT_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Frugality {
-    /// When the first proposal has failed since a command was last applied.
+    /// The time of the first failed proposal since a command was last applied.
     failing_since: Option<Duration>,
     direct_until: Duration,
 }
@@ -27,7 +33,7 @@ impl Frugality {
         now >= self.direct_until
     }
 
-    /// A proposal has timed out, or has found no leader.
+    /// Records that a proposal has timed out, or was refused because it didn't reach a leader.
     pub(super) fn on_failure(&mut self, now: Duration) {
         if now >= *self.failing_since.get_or_insert(now) + DETOUR_DELAY {
             self.go_direct(now);

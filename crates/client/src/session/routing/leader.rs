@@ -26,7 +26,7 @@ pub(super) enum Route {
     Send(NodeId),
     /// Dial this proposer first.
     Dial(ProposerId),
-    /// Keep it until a pause ends or a connection comes up.
+    /// Hold the proposal until a pause ends or a connection is established.
     Wait,
 }
 
@@ -85,12 +85,14 @@ impl LeaderTracker {
         &self.proposers
     }
 
-    /// Whether more proposals were refused in a row than it takes to find a leader.
+    /// Whether there have been more consecutive refusals than there are proposers, which suggests
+    /// that none of them leads.
     pub(super) fn have_all_refused(&self) -> bool {
         self.refusals as usize > self.proposers.len()
     }
 
-    /// Whether a proposer has been silent instead of refusing. A leader accepts proposals silently.
+    /// Whether a proposer has been silent instead of refusing. That proposer may be the leader,
+    /// because the leader doesn't acknowledge proposals.
     pub(super) fn may_have_accepted(&self) -> bool {
         self.suspicions > 0
     }
@@ -109,12 +111,14 @@ impl LeaderTracker {
         if now < self.paused_until {
             return Route::Wait;
         }
+
         // All proposers have refused or were silent. The leader may be out of reach for this
         // client, but not for a learner.
         let count = self.proposers.len() as u32;
         if let Some(learner) = relay.filter(|_| (self.refusals + self.suspicions) % (count + 1) == count) {
             return Route::Send(learner.into());
         }
+
         for _ in 0..self.proposers.len() {
             let Some(target) = self.target() else { break };
             match links.availability(target, now) {
@@ -152,6 +156,7 @@ impl LeaderTracker {
         if !self.is_target(from) && !was_relayed {
             return tracing::trace!(target = ?self.target(), "ignores a refusal from an earlier target");
         }
+
         self.refusals += 1;
         let is_suspected = |id| self.suspect.is_some_and(|(suspect, until)| suspect == id && now < until);
         let rounds = self.refusals / self.proposers.len().max(1) as u32;
@@ -161,6 +166,7 @@ impl LeaderTracker {
             Some(index) => (self.index, self.is_presumed_leader) = (index, true),
             None => self.rotate(),
         }
+
         // Only a proposer's hint in the first round is followed without a pause.
         if hinted.is_none() || rounds > 0 || was_relayed {
             self.paused_until = now + backoff(rounds, random);
@@ -182,8 +188,8 @@ impl LeaderTracker {
         }
     }
 
-    /// The connection to a proposer loses every message. The proposer may still lead, and a learner
-    /// may reach it, so hints to it count again.
+    /// Handles a connection to a proposer that drops every message. The proposer may still be the
+    /// leader and be reachable through a learner, so the client stops ignoring hints that name it.
     pub(super) fn on_silent_link(&mut self, node: NodeId) {
         self.is_presumed_leader |= self.is_target(node);
         self.suspect.take_if(|(suspect, _)| NodeId::from(*suspect) == node);

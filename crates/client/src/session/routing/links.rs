@@ -15,10 +15,11 @@ use crate::session::down_reason::DownReason;
 
 /// If a dial to a proposer takes longer than this, the next proposer is dialed too.
 const PROPOSER_HEAD_START: Duration = Duration::from_millis(150);
-/// The same for learners. It is shorter, because the client can use whichever learner connects
-/// first.
+/// If a dial to a learner takes longer than this, the next learner is dialed too. This is shorter
+/// than for proposers, because the client can use whichever learner connects first.
 const LEARNER_HEAD_START: Duration = Duration::from_millis(5);
-/// What a dial takes between continents, with TLS.
+/// The time that an intercontinental connection needs to be established, including the TLS
+/// handshake.
 pub(super) const LONGEST_DIAL: Duration = Duration::from_millis(1_500);
 
 fn head_start(node: NodeId) -> Duration {
@@ -41,7 +42,7 @@ enum State {
     },
 }
 
-/// Whether a peer can take messages.
+/// Whether messages can be sent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Availability {
     /// Messages can be sent.
@@ -58,9 +59,9 @@ pub(super) enum Availability {
 struct Link {
     node: NodeId,
     state: State,
-    /// How long a dial is waited for, before another peer is dialed too.
+    /// How long the client waits for a dial to this peer before it also dials another peer.
     head_start: Duration,
-    /// The peer's keepalives and round-trip time, over all its connections.
+    /// The peer's keepalive state and round-trip time, which are kept across reconnects.
     keepalive: Keepalive,
     /// How many dials or connections have failed since the peer's last reply.
     failures: u32,
@@ -73,13 +74,16 @@ pub(super) struct Links {
     links: Vec<Link>,
     /// The delay before a peer is dialed again.
     backoff: Backoff,
-    /// Why each peer's connection has failed, unless one was made since. For error messages.
+    /// The latest connection error of each peer that hasn't reconnected since. This is used in
+    /// error messages.
     errors: BTreeMap<NodeId, DownReason>,
-    /// Whether peers have answered, and none of them knows its cluster. For error messages.
+    /// Whether peers have responded, but none of them has a cluster ID yet. This is used in error
+    /// messages.
     is_cluster_unknown: bool,
-    /// Why this client refuses the clusters that answer, if it does. For error messages.
+    /// The reason why this client rejects the clusters that respond at its addresses, if it does.
+    /// This is used in error messages.
     refusal: Option<String>,
-    /// The nodes that refuse this client because the cluster files differ, with their reasons.
+    /// The nodes that reject this client's cluster file or certificate, with their reasons.
     mismatches: BTreeMap<NodeId, String>,
 }
 
@@ -119,7 +123,8 @@ impl Links {
         &mut self.links[index]
     }
 
-    /// Gives `node` this much time for a dial, and for the reply to a keepalive.
+    /// Sets the head start of dials to `node` to `time`, and allows at least that long for its
+    /// keepalive replies.
     pub(super) fn wait_longer_for(&mut self, node: NodeId, time: Duration) {
         let link = self.get_or_insert(node);
         link.head_start = time;
@@ -218,7 +223,7 @@ impl Links {
         self.errors.get(&node)
     }
 
-    /// Whether a dial to `node` is under way that began before `time`.
+    /// Whether a dial to `node` began before `time` and is still in progress.
     pub(super) fn was_dialing_before(&self, node: NodeId, time: Duration) -> bool {
         matches!(self.state(node), State::Dialing { since } if since < time)
     }
@@ -276,18 +281,21 @@ impl Links {
         self.connected().filter_map(|link| link.keepalive.round_trip_time()).max().unwrap_or_default()
     }
 
-    /// A node refuses this client because their cluster files differ.
+    /// Records that `node` has rejected this client's cluster file or certificate.
     pub(super) fn on_mismatch(&mut self, node: NodeId, why: String) {
         self.mismatches.insert(node, why);
     }
 
-    /// A learner's reason, if this client's cluster file is wrong: a majority of the learners say
-    /// so, and the others can't be reached. A single learner may have a wrong file itself.
+    /// Returns one learner's reason for rejecting this client, if the client's configuration must
+    /// be wrong. That is the case if a majority of the learners reject the client, and the others
+    /// can't be reached. One rejection isn't enough, because that learner's own cluster file may be
+    /// wrong.
     pub(super) fn mismatch(&self, learners: &[LearnerId]) -> Option<&String> {
-        // Every step asks this.
+        // Fast path: this function is called in every step.
         if self.mismatches.is_empty() {
             return None;
         }
+
         let nodes = || learners.iter().map(|learner| NodeId::from(*learner));
         let mut reasons = nodes().filter_map(|node| self.mismatches.get(&node));
         let is_majority = reasons.clone().count() * 2 > learners.len();

@@ -1,10 +1,14 @@
-//! The table of writes, and the sliding window of sequence numbers by which the cluster
-//! deduplicates retries.
+//! The table of a session's pending writes, and the sliding window of sequence numbers that the
+//! cluster uses to deduplicate retries.
 //!
-//! This upholds the client's half of S9. A sequence number names one write for ever. The low-water
-//! mark passes a sequence number only when its write has ended, and no sequence number lies a whole
-//! window above the mark. Each write counts its copies that were sent and not refused. If there are
-//! none, the write can't take effect.
+//! This is the client's half of S9: a command takes effect at most once. A sequence number
+//! permanently identifies one write. The low-water mark passes a sequence number only when its
+//! write has completed, and all assigned sequence numbers are less than the mark plus the window
+//! size. For example, with a window of 4 and write 7 still pending, the client can assign numbers
+//! up to 10, even if writes 8 to 10 have completed.
+//!
+//! Each write counts its copies that were sent and not refused. If there are none, the write can't
+//! take effect.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,34 +18,38 @@ use synod_protocol::command::{Call as WireCall, Command, Operation, Outcome, Ses
 
 use crate::outcome::Results;
 
-/// A write's number within this client, in the order of arrival. It is never sent.
+/// A write's ID within this client, assigned in the order of arrival. The ID is never sent to the
+/// cluster.
 pub(in crate::session) type CallId = u64;
 
-/// About how many bytes a write takes in a proposal besides its key and value.
+/// The approximate size of a write in a proposal, excluding its key and value.
 const OVERHEAD_BYTES: usize = 64;
-/// Stands for no proposal. Tags are counted from 1.
+/// The tag of a write that is waiting to be sent. The tags of proposals start at 1.
 const NO_TAG: u64 = 0;
 
-/// One write. Only [`Calls`] changes it; others see it by shared reference, or after its removal.
+/// A pending write. Only [`Calls`] modifies it; other code gets a shared reference, or owns it
+/// after its removal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Call<T> {
     pub(super) operation: Operation<Bytes>,
-    /// Where its result goes. A renewal of the session has none.
+    /// The recipient of the result, or `None` for the session's automatic renewals.
     pub(super) reply_to: Option<T>,
     pub(super) deadline: Duration,
-    /// Its sequence number in the session, assigned when it is first sent.
+    /// The write's sequence number in the session, assigned when the write is first sent.
     pub(super) sequence: Option<u64>,
-    /// How many proposals carried it and weren't refused.
+    /// How many proposals have carried the write and weren't refused.
     pub(super) unresolved_copies: u32,
-    /// When it was last sent while no other copy was unresolved. Its latency is counted from then.
+    /// When the write was last sent while no other copy was unresolved. Its latency is measured
+    /// from this time.
     pub(super) first_sent_at: Duration,
-    /// The tag of the latest proposal that carries it, or [`NO_TAG`] while it waits to be sent.
+    /// The tag of the latest proposal that carries the write, or [`NO_TAG`] while the write is
+    /// waiting to be sent.
     tag: u64,
-    /// How many of its proposals have timed out.
+    /// How many proposals that carried the write have timed out.
     timeouts: u32,
-    /// Whether its latest refusal was Busy.
+    /// Whether the latest refusal of the write was Busy.
     pub(super) was_busy: bool,
-    /// The results of its transaction, once a learner has sent them.
+    /// For a transaction, its results, once a learner has sent them.
     pub(super) txn_results: Option<Results>,
 }
 
@@ -52,7 +60,8 @@ impl<T> Call<T> {
         (content.map_or(0, |(key, value)| key.len() + value.len()) + OVERHEAD_BYTES) as u64
     }
 
-    /// Whether the user made this write, rather than the session for its own lifecycle.
+    /// Whether the write came from the application. Renewals and `Close` belong to the session's
+    /// own lifecycle.
     pub(super) fn is_from_user(&self) -> bool {
         !matches!(self.operation, Operation::KeepAlive | Operation::Close)
     }
@@ -63,7 +72,8 @@ pub(super) struct Calls<T> {
     /// The writes `first_id`, `first_id + 1`, ... An ended write is `None`, but never at the front.
     calls: VecDeque<Option<Call<T>>>,
     first_id: CallId,
-    /// The deadlines, earliest first. Some of these writes may have ended, but never the front one.
+    /// The deadlines of the writes, earliest first. The front entry always belongs to a pending
+    /// write, but later entries may not.
     deadlines: VecDeque<(Duration, CallId)>,
     /// The writes that were never sent in this session, in order. Some may have ended.
     unsent: VecDeque<CallId>,
@@ -74,11 +84,11 @@ pub(super) struct Calls<T> {
     window: VecDeque<Option<CallId>>,
     /// All writes with lower sequence numbers have ended. Every command carries this mark.
     low_water_mark: u64,
-    /// The limit of the length of `window`.
+    /// The maximum length of `window`.
     window_size: u64,
     /// The bytes of the writes that were sent and wait for a reply, not for a retry.
     in_flight_bytes: u64,
-    /// The writes from this one on aren't sent yet, because a query must be answered before them.
+    /// Writes with this ID or a higher one are held back, because a query must be answered first.
     paused_from: CallId,
 }
 
@@ -128,6 +138,7 @@ impl<T> Calls<T> {
         };
         self.calls.push_back(Some(call));
         self.unsent.push_back(id);
+
         // The new deadline is nearly always the latest, so the search begins at the back.
         let later = self.deadlines.iter().rev().take_while(|(other, _)| *other > deadline).count();
         self.deadlines.insert(self.deadlines.len() - later, (deadline, id));
@@ -204,6 +215,7 @@ impl<T> Calls<T> {
         if !self.has_ready() {
             return None;
         }
+
         let id = self.unsent.pop_front()?;
         let sequence = self.low_water_mark + self.window.len() as u64;
         self.window.push_back(Some(id));
@@ -263,8 +275,8 @@ impl<T> Calls<T> {
         self.requeue(id, tag);
     }
 
-    /// A copy of the write found its session gone, and did nothing. If it was the only copy, the
-    /// write may move to a new session.
+    /// Records that a copy of the write had no effect because its session had ended. If that was
+    /// the only copy, the write can safely move to a new session.
     pub(super) fn on_no_session(&mut self, id: CallId) {
         if let Some(call) = self.get_mut(id).filter(|call| call.unresolved_copies == 1) {
             call.unresolved_copies = 0;
@@ -292,6 +304,7 @@ impl<T> Calls<T> {
         }
         self.trim_fronts();
         self.retries.remove(&id);
+
         if let Some(sequence) = call.sequence {
             self.window[(sequence - self.low_water_mark) as usize] = None;
             while self.window.front().is_some_and(Option::is_none) {
@@ -323,14 +336,15 @@ impl<T> Calls<T> {
         self.remove(id)
     }
 
-    /// Starts over for a new session. Removes and returns the writes that may have taken effect in
-    /// the old one, and that session's own. The others lose their sequence numbers, and keep their
-    /// order.
+    /// Resets the table for a new session. Removes and returns the writes that may have taken
+    /// effect in the old session, as well as that session's renewals and `Close`. The remaining
+    /// writes lose their sequence numbers but keep their order.
     pub(super) fn reset(&mut self) -> Vec<Call<T>> {
         self.window.clear();
         self.retries.clear();
         self.low_water_mark = 1;
         self.in_flight_bytes = 0;
+
         let (mut ended, mut unsent) = (Vec::new(), VecDeque::new());
         for (id, entry) in (self.first_id..).zip(&mut self.calls) {
             ended.extend(entry.take_if(|call| call.unresolved_copies > 0 || !call.is_from_user()));
@@ -339,6 +353,7 @@ impl<T> Calls<T> {
                 unsent.push_back(id);
             }
         }
+
         self.unsent = unsent;
         self.trim_fronts();
         ended
@@ -352,6 +367,7 @@ impl<T> Calls<T> {
             "S9: {length} sequence numbers from {mark} on exceed the window of {}",
             self.window_size
         );
+
         for (sequence, id) in self.awaited() {
             let assigned = self.get(id).and_then(|call| call.sequence);
             assert_eq!(
@@ -360,6 +376,7 @@ impl<T> Calls<T> {
                 "S9: write {id} has lost its sequence number; the mark is {mark}"
             );
         }
+
         let bytes: u64 = self.iter().filter(|call| call.tag != NO_TAG).map(Call::bytes).sum();
         assert_eq!(
             bytes, self.in_flight_bytes,

@@ -1,18 +1,19 @@
-//! Congestion control: how many bytes of writes a session may have in flight while the cluster is
-//! busy. Each Busy halves that window and each reply raises it a little, as TCP does after a loss
-//! (RFC 5681). So the leader's queue stays full but rarely overflows, with one client or many.
+//! Congestion control, which limits the bytes of writes that a session has in flight while the
+//! cluster is busy. A Busy refusal halves this congestion window and each reply raises it a little,
+//! as TCP does after a packet loss (RFC 5681). This keeps the leader's queue full but rarely
+//! overflows it, whether there is one client or many.
 
 use std::time::Duration;
 
 /// The smallest congestion window.
 const MIN_WINDOW_BYTES: u64 = 64 << 10;
-/// How long the cluster counts as busy after the pause that a Busy asked for.
+/// How long the cluster still counts as busy after the pause that a Busy refusal requested.
 const BUSY_PERIOD: Duration = Duration::from_secs(1);
 
-/// What the session knows of the cluster's load.
+/// The session's congestion state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Congestion {
-    /// Until when the cluster counts as busy.
+    /// The time until which the cluster counts as busy.
     busy_until: Option<Duration>,
     /// The bytes of writes that may be in flight while the cluster is busy.
     window_bytes: u64,
@@ -44,7 +45,8 @@ impl Congestion {
         paused_until: Duration,
         now: Duration,
     ) {
-        // One halving answers for all proposals that were sent before it.
+        // Halve only once per overload: ignore refusals of proposals that were sent before the last
+        // halving.
         if !self.is_busy() || sent_at > self.halved_at {
             self.window_bytes = (in_flight_bytes / 2).max(MIN_WINDOW_BYTES);
             self.halved_at = now;
@@ -52,7 +54,7 @@ impl Congestion {
         self.busy_until = Some(paused_until + BUSY_PERIOD);
     }
 
-    /// A write of `bytes` has got its reply.
+    /// Grows the window after the reply to a write of `bytes` bytes.
     pub(super) fn on_reply(&mut self, bytes: u64) {
         if self.is_busy() {
             self.window_bytes += MIN_WINDOW_BYTES * bytes / self.window_bytes;

@@ -1,5 +1,5 @@
-//! The proposals in flight, and the writes that each carries. One refusal or one timer serves all
-//! writes of a proposal.
+//! Tracks a session's proposals in flight, and the writes that each carries. A refusal or a timeout
+//! applies to all writes of a proposal, so the client needs only one timer per proposal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,13 +12,13 @@ use super::calls::CallId;
 pub(super) struct Proposal {
     pub(super) to: NodeId,
     pub(super) sent_at: Duration,
-    /// How long it waits for replies before its writes are retried.
+    /// How long the client waits for replies before it retries the proposal's writes.
     pub(super) timeout: Duration,
-    /// When it is checked next.
+    /// When the proposal is next checked for a timeout.
     pub(super) due: Duration,
-    /// Whether a copy would burden a narrow link.
+    /// Whether the proposal is so large that resending it would overload a low-bandwidth link.
     pub(super) is_large: bool,
-    /// The writes that it carries. Ended writes may be missing.
+    /// The writes that the proposal carries. Completed writes may have been removed.
     pub(super) calls: Vec<CallId>,
 }
 
@@ -48,7 +48,8 @@ impl InFlight {
         Some((tag, self.remove(tag)?))
     }
 
-    /// Checks the proposals that satisfy `predicate` no earlier than `until`.
+    /// Postpones the due time of each proposal that satisfies `predicate` to `until` at the
+    /// earliest.
     pub(super) fn postpone(&mut self, until: Duration, mut predicate: impl FnMut(&Proposal) -> bool) {
         for (tag, proposal) in &mut self.proposals {
             if predicate(proposal) && proposal.due < until {
