@@ -1,5 +1,6 @@
-//! A bank: moves money between accounts. Each transfer leaves a receipt, so it happens exactly
-//! once, even if its outcome was unknown or this program is killed and run again.
+//! Example: transfers money between bank accounts. Each transfer writes a receipt, so it takes
+//! effect exactly once, even if it is retried after an unknown outcome or after a restart of this
+//! program.
 //!
 //! `SYNOD_ENDPOINTS=127.0.0.1:7301 cargo run -p synod-client --example bank teller-1 100`
 
@@ -25,6 +26,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     }
+
     // If this fails, the session expires by itself.
     let _closed = client.close().await;
     Ok(())

@@ -1,5 +1,5 @@
-//! Configuration: follows a typed setting from a local cache, and says when it may be stale. A
-//! wrong value is reported, and the last good one stays in force.
+//! Example: follows a typed configuration setting through a local cache, and reports when the cache
+//! may be stale. An invalid value is reported, and the last valid value remains in effect.
 //!
 //! `SYNOD_ENDPOINTS=127.0.0.1:7301 cargo run -p synod-client --example configuration`, and then
 //! `synod put config/limits '{"uploads": 4, "motd": "hello"}'`
@@ -24,6 +24,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             Ok(Limits { uploads, motd }) => println!("{uploads} uploads, {motd:?}"),
             Err(error) => println!("keeps the last limits: {error}"),
         }
+
+        // Wait for the next change, and check once per second whether the cache is stale.
         while tokio::time::timeout(Duration::from_secs(1), config.changed()).await.ok().transpose()?.is_none()
         {
             if config.is_stale() {

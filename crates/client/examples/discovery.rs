@@ -1,4 +1,5 @@
-//! Service discovery: registers this instance while it runs, and prints all instances that do.
+//! Example of service discovery: keeps this instance registered while it runs, and prints all
+//! registered instances.
 //!
 //! `SYNOD_ENDPOINTS=127.0.0.1:7301 cargo run -p synod-client --example discovery web-1 10.0.0.1:80`
 
@@ -24,11 +25,11 @@ async fn register(services: &Services, name: &str, address: SocketAddr) -> Resul
         let registered = async {
             let lease = services.client().lease(Duration::from_secs(2)).await?;
             services.put_leased(name, address, lease.id()).await?;
-            // The lease outlasts an outage of the cluster, but not a long pause of this process.
+            // The lease survives an outage of the cluster, but not a long pause of this process.
             lease.ended().await;
             Ok::<_, Error>(())
         };
-        // A second registration does no harm, so even an unknown one is repeated.
+        // Registering twice is harmless, so retry even after an unknown outcome.
         if let Err(error) = registered.await {
             eprintln!("registers again: {error}");
             tokio::time::sleep(Duration::from_millis(100)).await;

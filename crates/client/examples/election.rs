@@ -1,5 +1,6 @@
-//! Leader election: of all processes that run this, one at a time counts ticks. Its writes are
-//! fenced, so a deposed leader can't write, however late it notices.
+//! Example of leader election: among all processes that run this program, only the leader
+//! increments a counter. Its writes are fenced, so a deposed leader can't write, even if it hasn't
+//! yet noticed that it was deposed.
 //!
 //! `SYNOD_ENDPOINTS=127.0.0.1:7301 cargo run -p synod-client --example election node-1`
 

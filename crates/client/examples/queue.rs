@@ -1,5 +1,6 @@
-//! A work queue: workers square the numbers under `jobs/`. A worker's claim on a job has a lease,
-//! so the job of a dead worker passes to another one. Each job is completed exactly once.
+//! Example of a work queue: workers square the numbers under `jobs/`. A worker claims a job with a
+//! leased key, so another worker can take over the job if the first worker dies. Each job is
+//! completed exactly once.
 //!
 //! `synod put jobs/1 12; SYNOD_ENDPOINTS=127.0.0.1:7301 cargo run -p synod-client --example queue`
 
@@ -11,7 +12,7 @@ use synod_client::{Client, Error, tokio};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::from_env().await?;
     loop {
-        // Each error drops the lease, which frees a claim whose outcome is unknown too.
+        // Any error drops the lease. That also releases a claim whose write had an unknown outcome.
         if let Err(error) = work(&client).await {
             eprintln!("starts over: {error}");
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -26,13 +27,16 @@ async fn work(client: &Client) -> Result<(), Error> {
     let lease = client.lease(Duration::from_secs(2)).await?;
     let (mut waiting, mut claimed) = tokio::try_join!(jobs.cache(), claims.cache())?;
     let me = lease.id().to_string();
+
     loop {
-        // The caches only suggest a job. The transactions decide.
+        // The caches may be stale, so they only suggest a job. The transactions check the actual
+        // state.
         let free = waiting.entries().flatten().find(|job| matches!(claimed.get(&job.key), Ok(None)));
         let Some(job) = free else {
             tokio::select! { changed = waiting.changed() => changed?, changed = claimed.changed() => changed? }
             continue;
         };
+
         let claim = client.transact(async |tx| match tx.get(&claims, &job.key).await? {
             Some(_) => Ok(None),
             None => {
@@ -41,6 +45,7 @@ async fn work(client: &Client) -> Result<(), Error> {
             }
         });
         let Some(number) = claim.await? else { continue };
+
         let square = u64::from(number).pow(2);
         let complete = client.transact(async |tx| {
             if tx.get(&claims, &job.key).await?.as_ref() != Some(&me) {

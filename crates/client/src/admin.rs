@@ -1,4 +1,5 @@
-//! Administrative calls that concern the whole cluster: its version, roster and limits.
+//! The administrative methods of `Client`, which read or change the cluster's version, roster and
+//! limits.
 
 use synod_protocol::command::{AdminCommand, Operation, Refusal};
 use synod_protocol::message::RangeQuery;
@@ -7,8 +8,8 @@ use crate::client::Client;
 use crate::outcome::{At, CallError, Failure, Response};
 
 impl Client {
-    /// Runs an administrative command. If the cluster version is below the command's, it fails with
-    /// [`Refusal::Unsound`].
+    /// Runs an administrative command. Fails with [`Refusal::Unsound`] if the command requires a
+    /// higher cluster version than the current one.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -23,7 +24,7 @@ impl Client {
         self.driver().write(command.operation()).await.map(drop)
     }
 
-    /// Runs an administrative command that has a number for its result.
+    /// Runs an administrative command, and returns its numeric result.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -38,7 +39,7 @@ impl Client {
         Ok(At { value: value.as_number().unwrap_or(0), slot })
     }
 
-    /// The number of the roster in force, from a quorum read. It needs cluster version 4.
+    /// Returns the number of the current roster, using a quorum read. Requires cluster version 4.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -54,7 +55,7 @@ impl Client {
         }
     }
 
-    /// The most bytes that a value may have, from a quorum read. It needs no rights.
+    /// Returns the maximum size of a value in bytes, using a quorum read. Requires no permissions.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -67,14 +68,15 @@ impl Client {
         match self.driver().query(RangeQuery::raised_value_limit()).await {
             Ok(Response::Part(page)) => Ok(formed.max(page.count)),
             Ok(_) => Err(Failure::Closed.into()),
-            // Only a release that raises no limit refuses the query.
+            // Only a release that can't raise the limit refuses this query during a restore.
             Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(formed),
             Err(error) => Err(error),
         }
     }
 
-    /// Lets values have so many bytes, up to 4 MiB. Returns the limit in force, which never falls.
-    /// Below cluster version 6, it fails with [`Refusal::Unsound`].
+    /// Raises the maximum size of a value to `value_bytes`, which may be up to 4 MiB. Returns the
+    /// resulting limit, which never decreases. Below cluster version 6, this fails with
+    /// [`Refusal::Unsound`].
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -86,9 +88,9 @@ impl Client {
         Ok(self.administer_for_number(&AdminCommand::RaiseValueLimit(value_bytes)).await?.value)
     }
 
-    /// Sets the storage quota: the limit on the bytes of all keys and values together, or 0 for
-    /// none. Beyond it, puts fail with [`Refusal::FULL`]. Returns once the
-    /// sizes of all existing keys are counted.
+    /// Sets the storage quota, which limits the total size of all keys and values in bytes. A quota
+    /// of 0 means no limit. Puts that exceed the quota fail with [`Refusal::FULL`]. Returns once
+    /// the cluster has counted the sizes of all existing keys.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

@@ -23,8 +23,8 @@ impl Password {
         Password(Secret(text.into()))
     }
 
-    /// Computes the salted Argon2 hash that the cluster stores. That takes some hundredths of a
-    /// second and 19 MiB of memory, which makes guessing expensive.
+    /// Computes the salted Argon2 hash that the cluster stores. Hashing takes tens of milliseconds
+    /// and 19 MiB of memory, which makes guessing passwords expensive.
     pub fn hash(&self) -> Secret {
         let salt: [u8; argon2::RECOMMENDED_SALT_LEN] = rand::random();
         let hashed = Hasher.hash_password_with_params(self.0.0.as_bytes(), &salt, Params::default());
@@ -41,11 +41,13 @@ impl Password {
     }
 }
 
-/// glibc takes a block of more than this size from the kernel, and returns it when it is freed.
+/// glibc allocates blocks above this size directly from the kernel, and returns them to the kernel
+/// when they are freed.
 const MAPPED_BYTES: usize = 32 << 20;
 
-/// Argon2 in memory that goes back to the system. Its own 19 MiB would come from the heap, where
-/// their alignment keeps the next hash from reusing them.
+/// An Argon2 hasher that returns its working memory to the operating system. The default hasher
+/// allocates its 19 MiB on the heap, where the block's alignment prevents the next hash from
+/// reusing it.
 struct Hasher;
 
 impl CustomizedPasswordHasher<PasswordHash> for Hasher {
@@ -61,11 +63,14 @@ impl CustomizedPasswordHasher<PasswordHash> for Hasher {
     ) -> password_hash::Result<PasswordHash> {
         let algorithm = algorithm.map(Algorithm::try_from).transpose()?.unwrap_or_default();
         let version = version.map(Version::try_from).transpose()?.unwrap_or_default();
-        // The spare capacity is never touched, so it takes no memory.
+
+        // Reserve more than `MAPPED_BYTES`. The spare capacity is never touched, so it uses no
+        // physical memory.
         let mut memory: Vec<Block> = Vec::new();
         let capacity = params.block_count().max(MAPPED_BYTES / Block::SIZE + 1);
         memory.try_reserve_exact(capacity).map_err(|_| argon2::Error::OutOfMemory)?;
         memory.resize(params.block_count(), Block::default());
+
         let mut output = vec![0; params.output_len().unwrap_or(Params::DEFAULT_OUTPUT_LEN)];
         let argon2 = Argon2::new(algorithm, version, params);
         argon2.hash_password_into_with_memory(password, salt, &mut output, &mut memory)?;
@@ -100,8 +105,8 @@ impl Client {
         self.driver().write(Operation::Rights { change: wire::encode_opaque(&change) }).await.map(|_| ())
     }
 
-    /// Sets whether the clients of gateways must log in. Logins can be required only once the user
-    /// `root` has the role `root`, since otherwise nobody could change anything.
+    /// Enables or disables authentication for the clients of gateways. It can be enabled only once
+    /// the user `root` has the role `root`, since otherwise no user could administer the cluster.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -120,7 +125,8 @@ impl Client {
         self.change_rights(Client::login_switch(is_required)).await
     }
 
-    /// The change that [`Client::require_login`] makes.
+    /// Returns the change that [`Client::require_login`] applies to enable or disable
+    /// authentication.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -139,7 +145,8 @@ impl Client {
         }
     }
 
-    /// Reads all users and roles. A client that acts for a user sees only that user.
+    /// Reads all users and roles, with their permissions. A client that acts for a user sees only
+    /// that user.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -166,7 +173,8 @@ impl Client {
         self.query_rights(RangeQuery::rights(consistency)).await
     }
 
-    /// Like [`Client::rights_with`], but the result may lack all roles and all other users.
+    /// Like [`Client::rights_with`], but for one user. The result may omit all roles and all other
+    /// users.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -179,7 +187,8 @@ impl Client {
         self.query_rights(RangeQuery::user(user, consistency)).await
     }
 
-    /// One user or all, each with the bcrypt hash of its password from cluster version 5 on.
+    /// Reads one user, or all users if `user` is `None`. From cluster version 5 on, each user in
+    /// the result has the bcrypt hash of its password.
     ///
     /// ```no_run
     /// # use synod_client::{CallError, Client, Consistency};

@@ -1,10 +1,10 @@
-//! What the clones of a client share: renewing its leases, the cleanups that release locks, and the
-//! queues of calls that contend for a key.
+//! The background state that all clones of a client share: lease renewal, the cleanups that release
+//! locks, and the queues of counter additions and transactions that contend for a key.
 //!
-//! A cleanup is an idempotent write that revokes a lease or removes a ticket from a wait queue. It
-//! is retried until the cluster has answered it, and [`Client::close`](crate::Client::close) waits
-//! for it. A program that returns from `main` stops the runtime before any task can send a cleanup,
-//! so the last cleanups are sent from a thread of their own.
+//! A *cleanup* is an idempotent write that revokes a lease or removes a ticket from a lock's wait
+//! queue. It is retried until the cluster replies, and [`Client::close`](crate::Client::close)
+//! waits for it. A program that returns from `main` stops the runtime before any task can send a
+//! cleanup, so the remaining cleanups are then sent from a separate thread.
 
 mod additions;
 mod lease_renewal;
@@ -36,7 +36,7 @@ use lease_renewal::{LeaseRenewer, TrackedLease};
 pub(crate) use lease_renewal::{LeaseStatus, LossPolicy, renew_leases};
 use retry_queues::RetryQueues;
 
-/// The pause before a failed call is retried.
+/// The pause before a failed request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long all cleanups together may block after the client's runtime has stopped.
 const MAX_BLOCKING_CLEANUP: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ pub(crate) struct Background {
     affiliation: Arc<Affiliation>,
 }
 
-// A panic leaves none of this half changed, and programs may pass a client to `catch_unwind`.
+// A panic never leaves this state partly updated, and programs may pass a client to `catch_unwind`.
 impl UnwindSafe for Background {}
 impl RefUnwindSafe for Background {}
 
@@ -68,12 +68,13 @@ impl fmt::Debug for Background {
 }
 
 enum Cleanups {
-    /// Tasks send the cleanups.
+    /// The runtime is running, and its tasks send the cleanups.
     Running {
         /// The cleanups without a reply, by their ids.
         pending: BTreeMap<u64, Operation<Bytes>>,
         last_id: u64,
-        /// The leases that `close` is revoking. Their handles count them as ended when it is done.
+        /// The leases that `close` is revoking. Their handles report them as ended once `close` has
+        /// stopped waiting for the cleanups.
         revoking: Vec<TrackedLease>,
     },
     /// The runtime has stopped. Cleanups may block for this much longer.
@@ -82,7 +83,8 @@ enum Cleanups {
     Closed,
 }
 
-/// Lives in the driver's task, so that it is dropped when the driver ends or its runtime stops.
+/// Stops lease renewal and sends the remaining cleanups when it is dropped. The driver's task owns
+/// this guard, so that happens when the driver ends or its runtime stops.
 struct ShutdownGuard {
     background: Arc<Background>,
     _renewal_task: JoinSet<()>,
@@ -90,8 +92,8 @@ struct ShutdownGuard {
 
 impl Drop for ShutdownGuard {
     fn drop(&mut self) {
-        // A lock holder on another thread may still be at work, so a lease is revoked only when its
-        // handle is dropped.
+        // Stop renewing the leases, but don't revoke them. A lock holder on another thread may
+        // still be working, so a lease is revoked only when its handle is dropped.
         drop(self.background.leases.stop());
         let mut cleanups = self.background.cleanups();
         if let Cleanups::Running { pending, .. } = &mut *cleanups {
@@ -133,6 +135,7 @@ impl Background {
             actor: actor.clone(),
             affiliation,
         });
+
         let (driver, handle) = Driver::new(cluster, deadline, actor);
         let (mut renewal_task, shared, weak) = (JoinSet::new(), Arc::clone(&background), handle.downgrade());
         renewal_task.spawn(host::inherit(async move { shared.leases.run(weak).await }));
@@ -176,7 +179,7 @@ impl Background {
         let _stopped = self.runtime.spawn(async { tokio::time::sleep(RETRY_PAUSE).await }).await;
     }
 
-    /// Sends an idempotent write until the cluster answers it, without waiting for that.
+    /// Sends an idempotent write in the background, and retries it until the cluster replies.
     pub(crate) fn clean_up(self: &Arc<Self>, driver: &DriverHandle, operation: Operation<Bytes>) {
         let mut cleanups = self.cleanups();
         let id = match &mut *cleanups {
@@ -192,8 +195,10 @@ impl Background {
         };
         let delays_close = self.closing.subscribe();
         drop(cleanups);
+
         let (background, driver) = (Arc::clone(self), driver.with_deadline(DEFAULT_DEADLINE));
-        // The first attempt is queued here, before any later call of the program.
+        // Queue the first attempt before spawning the task, so that it precedes any later request
+        // from the program.
         let mut attempt = driver.submit_write(operation.clone());
         self.runtime.spawn(async move {
             loop {
@@ -212,12 +217,14 @@ impl Background {
         });
     }
 
-    /// Sends cleanups through a new driver on a new thread. Returns what remains of `time`.
+    /// Sends cleanups through a new driver on a new thread, and blocks for up to `time`. Returns
+    /// the unused part of `time`.
     fn send_blocking(&self, operations: Vec<Operation<Bytes>>, time: Duration) -> Duration {
-        // No other thread reaches the network of a virtual host.
+        // The simulated network of a virtual host can't be reached from another thread.
         if operations.is_empty() || time.is_zero() || self.runtime.is_virtual() {
             return time;
         }
+
         let started_at = Instant::now();
         let send = async || {
             let (_background, driver) = Background::spawn(self.cluster.clone(), self.actor.clone(), time);
@@ -226,10 +233,11 @@ impl Background {
         };
         let run = || {
             let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
-            // Whatever a failed cleanup leaves behind is removed when its lease expires.
+            // If a cleanup fails, its keys are still deleted when their lease expires.
             let _failed = runtime.block_on(send());
             host::shut_down(runtime);
         };
+
         std::thread::scope(|scope| drop(std::thread::Builder::new().spawn_scoped(scope, run)));
         time.saturating_sub(started_at.elapsed())
     }
@@ -238,8 +246,8 @@ impl Background {
         *self.closing.borrow()
     }
 
-    /// Makes `close` wait until the returned receiver is dropped. Its value turns true when `close`
-    /// begins. Returns nothing if `close` has begun already.
+    /// Makes `close` wait until the returned receiver is dropped. The receiver's value becomes true
+    /// when `close` begins. Returns `None` if `close` has already begun.
     pub(crate) fn delay_close(&self) -> Option<fifo_watch::Receiver<bool>> {
         Some(self.closing.subscribe()).filter(|is_closing| !*is_closing.borrow())
     }
@@ -251,6 +259,7 @@ impl Background {
         if !is_running || self.closing.send_replace(true) {
             return false;
         }
+
         let leases = self.leases.stop();
         leases.iter().for_each(|lease| self.clean_up(driver, Operation::Revoke { lease: lease.id() }));
         if let Cleanups::Running { revoking, .. } = &mut *self.cleanups() {
@@ -259,7 +268,8 @@ impl Background {
         true
     }
 
-    /// Waits for the cleanups, and takes no more after that. Returns whether all were answered.
+    /// Waits up to `deadline` for the pending cleanups, and accepts no new cleanups afterwards.
+    /// Returns whether all of them were answered.
     pub(crate) async fn finish_cleanups(&self, deadline: Duration) -> bool {
         let _timed_out = timeout(deadline, self.closing.closed()).await;
         let cleanups = std::mem::replace(&mut *self.cleanups(), Cleanups::Closed);

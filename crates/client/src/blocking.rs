@@ -1,7 +1,8 @@
 //! The blocking client: [`Blocking`] wraps each asynchronous handle, and waits for its futures.
 //!
-//! The client's runtime has a thread of its own, so leases are renewed and caches are updated
-//! between calls. The caller's thread only parks, so any thread may make calls.
+//! The client's runtime runs on its own thread, so leases are renewed and caches are updated
+//! between method calls. The calling thread only parks while it waits, so any thread may use the
+//! client.
 
 use std::ops::Deref;
 use std::pin::pin;
@@ -38,8 +39,8 @@ use crate::transaction::Transaction;
 
 /// A [`Client`] for programs without `async`. It needs no runtime.
 ///
-/// Dropping the last of its handles releases its locks and ends its session. In an outage, that
-/// blocks for up to 3 seconds.
+/// Dropping the client's last handle releases its locks and ends its session. During an outage,
+/// this blocks for up to 3 seconds.
 ///
 /// ```no_run
 /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -54,15 +55,15 @@ use crate::transaction::Transaction;
 /// ```
 pub type BlockingClient = Blocking<Client>;
 
-/// The blocking form of a handle: of a [client](BlockingClient), a namespace, a lock, and so on.
+/// The blocking form of a [client](BlockingClient), a namespace, a lock, or another handle.
 ///
-/// Its methods do what those of `T` do, and block instead of returning a future. Streams become
-/// iterators. It dereferences to `T` for the methods that never wait, such as [`Lock::token`], and
-/// [`Blocking::wait`] makes any other call.
+/// Its methods behave like those of `T`, but block instead of returning a future. Streams become
+/// iterators. It dereferences to `T` for the methods that never wait, such as [`Lock::token`]. Use
+/// [`Blocking::wait`] for asynchronous methods that have no blocking form.
 #[derive(Clone, Debug)]
 #[must_use = "dropping a handle releases what it holds, such as a lock or a lease"]
 pub struct Blocking<T> {
-    // This is dropped first, so that a lock is released before its runtime stops.
+    // This field is dropped before `runtime`, so that a lock is released before its runtime stops.
     inner: T,
     runtime: Arc<RuntimeThread>,
 }
@@ -70,7 +71,7 @@ pub struct Blocking<T> {
 /// The blocking form of a stream.
 type Iter<T, E> = Blocking<BoxStream<'static, Result<T, E>>>;
 
-/// A runtime that runs until this is dropped.
+/// A tokio runtime on its own thread. Dropping this value stops the runtime and joins the thread.
 #[derive(Debug)]
 struct RuntimeThread {
     handle: Handle,
@@ -84,13 +85,13 @@ impl RuntimeThread {
         let thread = thread::Builder::new().name("synod-client".into()).spawn(move || {
             runtime.block_on(async {
                 let _stopped = stopped.await;
-                // A dropped client's tasks end once they have ended its session in the cluster.
+                // Give the tasks of the dropped client time to close its session in the cluster.
                 let end = Instant::now() + IMPLICIT_CLOSE_DEADLINE;
                 while runtime.metrics().num_alive_tasks() > 0 && Instant::now() < end {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             });
-            // This sends the last cleanups, but doesn't wait for a slow name server.
+            // Shutting down sends the remaining cleanups, but doesn't wait for slow DNS lookups.
             synod_link::host::shut_down(runtime);
         });
         Arc::new(RuntimeThread { handle, running: Some((stop, thread.expect("a thread starts"))) })
@@ -114,10 +115,12 @@ impl Wake for Unpark {
     }
 }
 
-/// Polls a future on this thread until it is ready. Unlike tokio's, this may be nested.
+/// Polls a future on this thread until it is ready. Unlike tokio's `block_on`, this function may be
+/// nested.
 fn block_on<F: Future>(future: F) -> F::Output {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    // Inside a task, tokio's budget would run out, and is renewed only when that task yields.
+    // If this is called inside a tokio task, that task's cooperative budget would run out, because
+    // the budget is only replenished when the task yields.
     let mut future = pin!(tokio::task::unconstrained(future));
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -128,7 +131,8 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 impl<T> Blocking<T> {
-    /// Waits for any future of this crate, such as `client.wait(client.limit_total_bytes(0))`.
+    /// Blocks until any future of this crate completes, as in
+    /// `client.wait(client.limit_total_bytes(0))`.
     pub fn wait<F: Future>(&self, future: F) -> F::Output {
         let _entered = self.runtime.handle.enter();
         block_on(future)
@@ -163,7 +167,8 @@ impl<T: AsRef<Ticket>> AsRef<Ticket> for Blocking<T> {
     }
 }
 
-/// Defines methods of `Blocking<$handle>` that wait for those of `$handle`.
+/// Defines methods of `Blocking<$handle>` that block on the asynchronous methods of `$handle` with
+/// the same names.
 macro_rules! blocking {
     ($handle:ident: $(fn $name:ident(&self $(, $argument:ident: $type:ty)*) $(-> $output:ty)?;)+) => {$(
         #[doc = concat!("See [`", stringify!($handle), "::", stringify!($name), "`].")]
@@ -488,8 +493,8 @@ impl Blocking<Leadership> {
 }
 
 impl<T> Blocking<BoxStream<'static, T>> {
-    /// The next item, or `None` if none comes within `timeout` or the stream has ended. No item is
-    /// lost by a timeout.
+    /// Returns the next item, or `None` if the stream has ended or no item arrives within
+    /// `timeout`. A timeout doesn't lose any item.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<T> {
         block_on_timeout(timeout, self.inner.next()).flatten()
     }

@@ -1,9 +1,13 @@
-//! A local copy of a namespace that follows the cluster, like a reflector in Kubernetes' clients.
+//! `Cache`, a local copy of a namespace that updates itself, like a reflector in Kubernetes'
+//! clients.
 //!
-//! A task lists the keys, watches from the list's revision, and lists again if the watch falls out
-//! of the history. It publishes only whole revisions. Silence doesn't show that nothing has
-//! changed, so each second the task reads the cluster's revision linearizably. Once the watch has
-//! reached that revision, the copy has every write that was acknowledged before that read began.
+//! A task lists the keys, and then watches from the list's revision. It lists them again if the
+//! watch falls so far behind that the changes are no longer in the history. The task publishes only
+//! complete revisions.
+//!
+//! A silent watch doesn't prove that nothing has changed. So once per second, the task *confirms*
+//! the copy with a linearizable read of the cluster's revision. Once the watch has reached that
+//! revision, the copy contains every write that was acknowledged before the read began.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -39,22 +43,25 @@ const STALE_AFTER: Duration = Duration::from_secs(3);
 
 /// A local copy of a [`Namespace`] that keeps itself up to date, created by [`Namespace::cache`].
 ///
-/// Reads need no network, and go on through outages. The copy always shows the keys as they were at
-/// one revision, but it may move on between two calls: to read several keys without seeing a part
-/// of a transaction, take a [`Cache::snapshot`]. It may lag: [`Cache::staleness`] says by how much,
-/// and [`Cache::sync`] catches up. Clones share the copy, which is dropped with the last one.
+/// Reads are local, and keep working during outages. The copy always shows the keys as they were at
+/// one revision, but that revision may advance between two reads. To read several keys without
+/// seeing only part of a transaction, take a [`Cache::snapshot`].
+///
+/// The copy may lag behind the cluster. [`Cache::staleness`] returns a bound on the lag, and
+/// [`Cache::sync`] waits for the copy to catch up. Clones share the copy, which is dropped with the
+/// last clone.
 #[must_use = "dropping a cache discards its copy"]
 pub struct Cache<C = Raw> {
     namespace: Namespace<C>,
     copy: fifo_watch::Receiver<Contents>,
     /// The number of updates that [`Cache::changed`] has reported.
     seen_updates: u64,
-    /// Asks the task to confirm the copy at once.
+    /// Used by `sync` to request an immediate confirmation of the copy.
     confirm: Arc<Confirmations>,
     _task: Arc<JoinSet<()>>,
 }
 
-/// One revision of a [`Cache`], returned by [`Cache::snapshot`]. It never changes.
+/// An immutable view of a [`Cache`] at one revision, returned by [`Cache::snapshot`].
 #[must_use]
 pub struct CacheSnapshot<C = Raw> {
     namespace: Namespace<C>,
@@ -62,14 +69,16 @@ pub struct CacheSnapshot<C = Raw> {
     revision: Revision,
 }
 
-/// The value and the revision of each whole key. Clones share all that hasn't changed.
+/// Maps each full key to its value and modification revision. Clones of the map share their
+/// unchanged parts.
 type Values = OrdMap<Bytes, (Bytes, Revision)>;
 
-/// The requests to confirm a copy.
+/// The confirmations that `Cache::sync` requests from the cache's task.
 #[derive(Default)]
 struct Confirmations {
     wanted: Notify,
-    /// It orders requests and reads. A clock may show the same time for both.
+    /// The number of requests so far. It shows whether a read began after a request, which the
+    /// clock can't, because both may have the same timestamp.
     count: AtomicU64,
 }
 
@@ -82,7 +91,7 @@ impl Confirmations {
 #[derive(Clone, Copy)]
 struct Moment {
     time: Instant,
-    /// The number of requests before it.
+    /// The number of confirmation requests that were made before this moment.
     requests: u64,
 }
 
@@ -93,13 +102,13 @@ struct Contents {
     updates: u64,
     /// The copy has every write that was acknowledged before this time.
     confirmed_at: Moment,
-    /// The latest refusal of the task's calls since it listed the keys, and when that came.
+    /// The latest error with which the cluster rejected the task's requests since the keys were
+    /// last listed, and when the error arrived.
     refusal: Option<(CallError, Moment)>,
 }
 
 impl<C: Codec> Namespace<C> {
-    /// Lists all keys into a [`Cache`], which follows their changes from then on. This is
-    /// cancel-safe.
+    /// Loads all keys into a [`Cache`], which then follows their changes. This is cancel-safe.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -123,20 +132,22 @@ impl<C: Codec> Namespace<C> {
 }
 
 impl<C: Codec> Cache<C> {
-    /// A key's value. This fails only if the value can't be decoded.
+    /// Returns the value of a key. This fails only if the value can't be decoded.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<C::Value>, Error> {
         let key = self.namespace.key(key);
         let found = self.copy.borrow().keys.get(&key).cloned();
         found.map(|(value, _)| self.namespace.decode(&key, value)).transpose()
     }
 
-    /// All keys in order, at one revision. A value that can't be decoded is an error of its own.
+    /// Returns all entries in key order, at one revision. A value that can't be decoded yields an
+    /// error for that entry only.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = Result<Entry<C::Value>, Error>> + use<C> {
         self.snapshot().entries()
     }
 
-    /// The copy's present revision, for reads that belong together. This copies no key, and delays
-    /// no update. While it is kept, so are the values that have been replaced since.
+    /// Returns an immutable view of the cache's current revision, so that several reads are
+    /// consistent with each other. This copies no keys, and doesn't delay updates. Values that are
+    /// replaced later stay in memory until the snapshot is dropped.
     ///
     /// ```no_run
     /// # use synod_client::{Cache, Error, Json};
@@ -156,10 +167,10 @@ impl<C: Codec> Cache<C> {
         self.copy.borrow().revision
     }
 
-    /// How far the copy may lag: it has every write that was acknowledged longer ago than this. In
-    /// a healthy cluster that is at most about a second, though changes arrive at once. It grows in
-    /// an outage, while the client's runtime is blocked, and if the user may no longer read the
-    /// keys.
+    /// Returns an upper bound on the cache's lag: the cache contains every write that was
+    /// acknowledged longer ago than this. In a healthy cluster, the bound is at most about a
+    /// second, although changes arrive immediately. It grows during an outage, while the client's
+    /// runtime is blocked, and if the user loses permission to read the keys.
     pub fn staleness(&self) -> Duration {
         self.copy.borrow().confirmed_at.time.elapsed()
     }
@@ -169,21 +180,24 @@ impl<C: Codec> Cache<C> {
         self.staleness() > STALE_AFTER || self.namespace.client().background().is_closing()
     }
 
-    /// Waits until the keys have changed since this handle's last such call, or since the cache was
-    /// created. Several changes may count as one. This has no deadline, fails only if the client is
-    /// closed, and is cancel-safe.
+    /// Waits until the keys have changed since `changed` last returned on this handle, or since the
+    /// cache was created. Several changes may be reported as one. This has no deadline, fails only
+    /// if the client is closed, and is cancel-safe.
     pub async fn changed(&mut self) -> Result<(), Error> {
         let changed = self.copy.wait_for(|copy| copy.updates != self.seen_updates).await;
         self.seen_updates = changed.map_err(|_| Failure::Closed)?.updates;
         Ok(())
     }
 
-    /// Waits until the copy has every write that was acknowledged before this call, at most until
-    /// the deadline. This is cancel-safe.
+    /// Waits until the cache contains every write that was acknowledged before this call. Fails if
+    /// the client's deadline passes first. This is cancel-safe.
     pub async fn sync(&self) -> Result<(), Error> {
         let called_at = Instant::now();
         let earlier = self.confirm.count.fetch_add(1, SeqCst);
         self.confirm.wanted.notify_one();
+
+        // Only a confirmation that began after this request counts, and only a refusal that arrived
+        // after it.
         let result = |copy: &Contents| match &copy.refusal {
             _ if copy.confirmed_at.requests > earlier => Some(Ok(())),
             Some((error, at)) if at.requests > earlier && !error.is_transient() => Some(Err(error.clone())),
@@ -194,6 +208,8 @@ impl<C: Codec> Cache<C> {
         if let Some(ended) = timeout_at(called_at + driver.deadline(), ended).await {
             return Ok(ended.ok_or(Failure::Closed)??);
         }
+
+        // The deadline has passed. A recent refusal is the best explanation.
         let refusal = self.copy.borrow().refusal.clone();
         match refusal {
             Some((error, at)) if at.requests > earlier => Err(error.into()),
@@ -203,19 +219,20 @@ impl<C: Codec> Cache<C> {
 }
 
 impl<C: Codec> CacheSnapshot<C> {
-    /// A key's value. This fails only if the value can't be decoded.
+    /// Returns the value of a key. This fails only if the value can't be decoded.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<C::Value>, Error> {
         let key = self.namespace.key(key);
         self.keys.get(&key).map(|(value, _)| self.namespace.decode(&key, value.clone())).transpose()
     }
 
-    /// All keys in order. A value that can't be decoded is an error of its own.
+    /// Returns all entries in key order. A value that can't be decoded yields an error for that
+    /// entry only.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = Result<Entry<C::Value>, Error>> + use<C> {
         let CacheSnapshot { namespace, keys, .. } = self.clone();
         keys.into_iter().map(move |(key, (value, revision))| namespace.entry(&key, value, revision))
     }
 
-    /// The revision that this shows.
+    /// The revision of this snapshot.
     pub fn revision(&self) -> Revision {
         self.revision
     }
@@ -304,11 +321,13 @@ impl Reflector {
     async fn follow(&self) -> Result<Infallible, CallError> {
         let mut watch =
             self.client.watch(self.keys.clone()).without_old_values().after(self.copy.borrow().revision);
-        // The changes of a revision that hasn't arrived whole.
+        // The events of a revision that has only partly arrived.
         let mut partial: Vec<WatchEvent> = Vec::new();
-        // Either a read of the cluster's revision is due, or the watch must reach its result.
+        // The confirmation alternates between two states: `read` is fetching the cluster's
+        // revision, or the watch is catching up to the resulting `target`.
         let mut read = pin!(self.read_revision().fuse());
         let mut target: Option<(Moment, Revision)> = None;
+
         loop {
             let events = tokio::select! {
                 biased;
@@ -318,6 +337,7 @@ impl Reflector {
                     continue;
                 }
             };
+
             let revision = watch.cursor().unwrap_or_default().revision;
             partial.extend(events);
             let whole = partial.partition_point(|event| event.revision <= revision);
@@ -325,7 +345,8 @@ impl Reflector {
             self.copy.send_modify(|copy| {
                 for WatchEvent { key, after, revision, .. } in partial.drain(..whole) {
                     match after {
-                        // A slice would keep the whole frame in memory.
+                        // Copy the bytes, because a slice would keep the whole network frame in
+                        // memory.
                         Some(record) => {
                             copy.keys.insert(key.to_vec().into(), (record.value.to_vec().into(), revision))
                         }
@@ -335,6 +356,7 @@ impl Reflector {
                 (copy.revision, copy.updates) = (revision, copy.updates + u64::from(whole > 0));
                 copy.confirmed_at = reached.map_or(copy.confirmed_at, |(began_at, _)| began_at);
             });
+
             if reached.is_some() {
                 read.set(self.read_revision().fuse());
             }
@@ -348,7 +370,7 @@ impl Reflector {
             let began_at = self.confirm.now();
             match self.client.driver().query(RangeQuery::read_barrier(0)).await {
                 Ok(Response::Part(page)) => return (began_at, page.revision),
-                // If the failure lasts, the watch reports it too.
+                // If the failure persists, the watch reports it too.
                 Ok(_) | Err(_) => self.client.background().pause_before_retry().await,
             }
         }

@@ -1,8 +1,8 @@
-//! Deadlines and timers for the calls that take several round trips.
+//! Deadlines and timers for client operations that take several round trips, such as transactions.
 //!
-//! The timers run on a thread of their own, which starts when the first one is set. So they fire
-//! in any executor, and also while the client's runtime is blocked. A virtual host has only
-//! its runtime's clock.
+//! The timers run on a separate thread, which starts when the first timer is set. So they fire
+//! under any executor, even while the client's runtime is blocked. On a virtual host in a simulated
+//! cluster, they use the current runtime's clock instead.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use synod_link::host;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::{Instant, Sleep};
 
-/// Longer durations count as this one, so that no sum with a point in time overflows.
+/// Longer durations are capped at this value, so that adding them to an `Instant` can't overflow.
 pub(crate) const FOREVER: Duration = Duration::from_secs(30 * 365 * 86_400);
 /// The most time that a [`Deadline`] reserves for the reply to a commit.
 const MAX_COMMIT_RESERVE: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(crate) fn sleep_until(time: Instant) -> Sleep {
     tokio::time::sleep_until(time)
 }
 
-/// The output of `future`, unless `time` comes first.
+/// Returns the output of `future`, or `None` if `time` is reached first.
 pub(crate) async fn timeout_at<F: Future>(time: Instant, future: F) -> Option<F::Output> {
     tokio::select! {
         biased;
@@ -45,13 +45,14 @@ pub(crate) fn until(time: Instant) -> Duration {
     time.saturating_duration_since(Instant::now())
 }
 
-/// The deadline of a call that reads, commits, and begins again after a conflict.
+/// The deadline of an operation that reads, commits, and retries after a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Deadline {
-    /// When the call ends.
+    /// The time by which the operation must return.
     pub(crate) end: Instant,
-    /// No commit is sent from then on. It would likely end as unknown, whereas giving up is a
-    /// failure for certain.
+    /// No commit is sent from this time on. A later commit would probably end with an unknown
+    /// outcome, whereas giving up is a definite failure. For example, with a 5 s deadline, no
+    /// commit is sent after 4 s.
     pub(crate) last_commit: Instant,
 }
 
@@ -66,9 +67,10 @@ impl Deadline {
     }
 }
 
-/// A random pause after this many conflicts, of which the last one took `attempt`. The backoff is
-/// only linear: each conflict has a winner, so a pause saves load but no progress, and a long one
-/// would starve the losers.
+/// Returns a random pause before the next attempt. `conflicts` is the number of conflicts so far,
+/// and `attempt` is the duration of the last attempt. The backoff is only linear. Every conflict
+/// has a winner, so a pause reduces load but isn't needed for progress, and a long pause would
+/// starve the losers.
 pub(crate) fn conflict_pause(attempt: Duration, conflicts: u32) -> Duration {
     attempt.saturating_mul(conflicts.min(8)).min(MAX_CONFLICT_PAUSE).mul_f64(host::random())
 }

@@ -1,4 +1,4 @@
-//! Codecs: how a namespace turns its values into bytes and back.
+//! Codecs, which convert the typed values of a namespace to bytes and back.
 
 use std::marker::PhantomData;
 
@@ -24,7 +24,8 @@ pub trait Encode<V>: Codec {
     fn encode(value: V) -> Result<Bytes, BoxError>;
 }
 
-/// Values are bytes. Writes take `&str`, `&String`, `&[u8; N]` and all else that is `AsRef<[u8]>`.
+/// The default codec, whose values are plain bytes. Writes accept `&str`, `&String`, `&[u8; N]` and
+/// any other type that implements `AsRef<[u8]>`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Raw;
@@ -43,8 +44,8 @@ impl<V: AsRef<[u8]>> Encode<V> for Raw {
     }
 }
 
-/// Values are of the type `T`, and are stored as JSON. Writes take `T` or `&T`, and also
-/// `&str` for a `String` and a slice for a `Vec`.
+/// A codec that stores values of type `T` as JSON. Writes accept `T` or `&T`, as well as `&str` for
+/// a `String` and a slice for a `Vec`.
 #[derive(Debug)]
 pub struct Json<T>(PhantomData<fn() -> T>);
 
@@ -83,7 +84,8 @@ impl<T: Serialize + DeserializeOwned + 'static> Encode<&[T]> for Json<Vec<T>> {
 /// Encodes a value that readers decode as a `T`.
 fn to_json<T: DeserializeOwned>(value: &impl Serialize) -> Result<Bytes, BoxError> {
     let bytes = serde_json::to_vec(value)?;
-    // JSON has `null` for a float that isn't finite, and no reader could decode that.
+    // An infinite or NaN float is encoded as `null`, which readers couldn't decode. So check that
+    // any output with `null` can be read back.
     if bytes.windows(4).any(|word| word == b"null") {
         serde_json::from_slice::<T>(&bytes)?;
     }

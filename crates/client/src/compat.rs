@@ -1,4 +1,5 @@
-//! The names that release 0.1.0 gave to items that have been renamed. Each forwards to its item.
+//! Backward compatibility with release 0.1.0: aliases that keep the original names of renamed types
+//! and methods working.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! Connecting without a cluster file: by the addresses of some members, or as the environment says.
+//! Connects a client using the addresses of some members instead of a cluster file, or using
+//! environment variables.
 //!
-//! The addresses are seeds. The first member that answers describes the cluster, and from then on
-//! the client follows reconfigurations as it does with a file.
+//! The addresses are *seeds*. A member that responds describes the cluster. From then on, the
+//! client follows reconfigurations as it does with a cluster file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -26,13 +27,13 @@ use crate::clock::FOREVER;
 use crate::connect_error::ConnectError;
 use crate::driver::DEFAULT_DEADLINE;
 
-/// The pause before a seed is asked again.
+/// The pause before a seed is queried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The addresses of some members of a cluster, and how to connect to them.
 ///
-/// Each is the `host:port` of an acceptor, a proposer or a learner, and one that answers is enough.
-/// It converts from a string with commas between the addresses, and from a list of strings.
+/// Each address is the `host:port` of an acceptor, a proposer or a learner. It is enough if one of
+/// them responds. You can convert a comma-separated string, or a list of strings, into `Endpoints`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoints {
     addresses: Vec<String>,
@@ -41,8 +42,8 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// These addresses, without encryption. That reaches only this host: see
-    /// [`Endpoints::protection`].
+    /// Creates endpoints without encryption, which only allows connections to the local host. To
+    /// reach other hosts, set [`Endpoints::protection`].
     pub fn new(addresses: impl IntoIterator<Item = impl AsRef<str>>) -> Endpoints {
         let mut all = Vec::new();
         for list in addresses {
@@ -53,22 +54,25 @@ impl Endpoints {
         Endpoints { addresses: all, protection: Protection::OwnHost, timeout: DEFAULT_DEADLINE }
     }
 
-    /// Sets how connections are protected: by [TLS](Protection::Tls) with `ca.pem` and `client.pem`
-    /// of a directory, or [not at all](Protection::Insecure).
+    /// Sets how connections are protected: by [TLS](Protection::Tls), using `ca.pem` and
+    /// `client.pem` from a directory, or [not at all](Protection::Insecure).
     #[must_use]
     pub fn protection(self, protection: Protection) -> Endpoints {
         Endpoints { protection, ..self }
     }
 
-    /// Sets how long to wait for a member that answers. The default is 5 seconds.
+    /// Sets how long to wait for a member to respond. The default is 5 seconds.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Endpoints {
         Endpoints { timeout: timeout.min(FOREVER), ..self }
     }
 
-    /// Asks the addresses for what a client needs of their cluster file: members, name and limits.
-    /// A client that is made from the result keeps to the cluster that has answered there; if
-    /// several have, to that of most addresses.
+    /// Fetches the parts of the cluster file that a client needs: the cluster's members, name and
+    /// limits.
+    ///
+    /// A client that is created from the result is bound to the cluster that responded. If several
+    /// clusters respond, it is bound to the cluster that has most of these addresses.
+    ///
     /// This needs a tokio runtime, and is cancel-safe.
     pub async fn discover(&self) -> Result<Cluster, ConnectError> {
         if self.addresses.is_empty() {
@@ -79,7 +83,8 @@ impl Endpoints {
                 .map_err(|why| ConnectError::Invalid(format!("the address {address:?} {why}")))?;
         }
 
-        // The members that the first seed has named, and that seed.
+        // The first member list that any seed returns, with the index of that seed. It is used in
+        // the error message.
         let roster = &OnceLock::new();
         let ask = |index: usize, pause| async move {
             sleep(pause).await;
@@ -123,18 +128,23 @@ impl Endpoints {
                 () = sleep_until(end) => break,
             }
 
-            // IP addresses need no name server, so all of them are known before the verdict.
+            // IP addresses resolve without DNS, so this records all of them before a cluster is
+            // chosen.
             while let Some(Some((address, sockets))) = lookups.next().now_or_never() {
                 seen.record_sockets(&address, sockets);
             }
             let verdict = judge(Caller::Client(&known), &seen);
+
+            // A cluster that was passed over may turn out to be the right one once its lineage is
+            // known.
             for other in verdict.lacking_sources().into_iter().filter(|it| traced.insert(it.id)) {
                 lineages.push(with_lineage(found[&other.id].clone(), other, self.timeout));
             }
 
             match verdict {
                 Verdict::Move(_, Ground::MostAddresses) if !seen.are_mixed() => break,
-                // A better cluster may only be slow. Half of the time is left for the first call.
+                // Keep waiting briefly, because a preferable cluster may just be slow to respond.
+                // Use at most half of the timeout, to leave time for the first request.
                 Verdict::Move(id, _) => {
                     let chosen = seen.profile(id).expect("a verdict names a cluster that was seen");
                     end = end.min(last_call_for(chosen, began)).min(began + self.timeout / 2);
@@ -161,7 +171,8 @@ impl Endpoints {
         }
     }
 
-    /// Says why no cluster was found. The seed that got furthest decides the advice.
+    /// Builds the error message when no cluster was found. The advice depends on the seed whose
+    /// connection attempt got furthest.
     fn explain(&self, seeds: &[Seed], roster: Option<&(Cluster, usize)>) -> String {
         let all = self.addresses.iter().zip(seeds).map(|(address, seed)| format!("{address}: {seed}"));
         let all = Vec::from_iter(all).join("; ");
@@ -181,7 +192,8 @@ impl Endpoints {
                 seeds[*index]
             )
         } else if seeds.iter().any(|seed| matches!(seed, Seed::Unformed)) {
-            // Such a member doesn't tell its cluster's name.
+            // An unformed member doesn't report its cluster's name, so the kind of deployment is
+            // unknown.
             let remedy = Remedy::Form.worded(Deployment::default());
             format!(
                 "the members that answer know no cluster yet ({all}); {remedy}; otherwise see whether its acceptors are up"
@@ -201,7 +213,7 @@ impl Endpoints {
     }
 }
 
-/// The latest result of asking one address.
+/// The latest result of querying one seed address.
 enum Seed {
     Silent,
     Unformed,
@@ -209,7 +221,8 @@ enum Seed {
 }
 
 impl Seed {
-    /// Notes the reply of this seed at `address`. Returns the cluster that it describes, if any.
+    /// Records the reply of this seed at `address`. Returns the cluster that the reply describes,
+    /// if any.
     fn record(
         &mut self,
         address: &str,
@@ -233,7 +246,7 @@ impl Seed {
         Ok(None)
     }
 
-    /// Whether asking again won't help.
+    /// Whether the failure is permanent, so that a retry won't help.
     fn is_final(&self) -> bool {
         matches!(self, Seed::Failed(error) if error.is_lasting() || matches!(error, LinkError::OtherHost(_)))
     }
@@ -305,13 +318,14 @@ impl Client {
         Ok(Client::connect(endpoints.discover().await?, Options::default()))
     }
 
-    /// Creates a client from the variables that the `synod` command reads too. Empty ones count as
-    /// unset. This needs a tokio runtime, as [`Client::connect`] does, and is cancel-safe.
+    /// Creates a client from the same environment variables as the `synod` command uses. An empty
+    /// variable counts as unset. This needs a tokio runtime, as [`Client::connect`] does, and is
+    /// cancel-safe.
     ///
     /// | variable | meaning |
     /// |---|---|
-    /// | `SYNOD_ENDPOINTS` | addresses of members, with commas between them |
-    /// | `SYNOD_CLUSTER` | the cluster file, if there are no such addresses |
+    /// | `SYNOD_ENDPOINTS` | comma-separated addresses of members |
+    /// | `SYNOD_CLUSTER` | the cluster file, which is used if `SYNOD_ENDPOINTS` is unset |
     /// | `SYNOD_TLS` | the directory with `ca.pem` and `client.pem` |
     /// | `SYNOD_INSECURE` | `true` allows connections to other hosts without encryption |
     ///
@@ -327,7 +341,7 @@ impl Client {
     }
 }
 
-/// The cluster that the environment with these variables names.
+/// Finds the cluster that the environment specifies. `variable` looks up an environment variable.
 async fn cluster_from(variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, ConnectError> {
     let invalid = |why: &str| ConnectError::Invalid(why.into());
     let is_insecure = match variable("SYNOD_INSECURE") {
@@ -344,11 +358,13 @@ async fn cluster_from(variable: impl Fn(&str) -> Option<OsString>) -> Result<Clu
             _ if is_insecure => Ok(Protection::Insecure),
             protection => Ok(protection),
         };
+
     if let Some(addresses) = variable("SYNOD_ENDPOINTS") {
         let endpoints =
             Endpoints::new([addresses.to_string_lossy()]).protection(protect(Protection::OwnHost)?);
         return endpoints.discover().await;
     }
+
     let unnamed =
         "which cluster? Set SYNOD_ENDPOINTS to host:port of a member, or SYNOD_CLUSTER to the cluster file";
     let cluster = Cluster::read(variable("SYNOD_CLUSTER").ok_or_else(|| invalid(unnamed))?)?;

@@ -1,25 +1,25 @@
-//! The error type of connecting by addresses, or as the environment says.
+//! The error type of `Client::connect_to` and `Client::from_env`.
 
 use std::fmt;
 
 use synod_protocol::cluster::ReadError;
 
-/// Why no client was created.
+/// The reason why a client couldn't be created.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// An address, a variable of the environment or a certificate's file is missing or wrong.
+    /// An address, an environment variable or a certificate file is missing or invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The cluster file can't be used.
+    /// The cluster file can't be read, or is invalid.
     #[error(transparent)]
     File(#[from] ReadError),
-    /// Each address has refused this client's certificate, its lack of one, or its limits, or is on
-    /// another host though connections aren't encrypted.
+    /// Every address rejected the client's TLS setup or limits, or is on another host although
+    /// connections are unencrypted.
     #[error("{0}")]
     Mismatch(String),
-    /// No cluster was reached in time. The text says why: no address has answered, the cluster
-    /// isn't formed, or its members aren't at the addresses that it names.
+    /// No cluster was reached in time. The message gives the reason: no address responded, the
+    /// cluster isn't formed, or its members aren't at their advertised addresses.
     #[error("{0}")]
     Unreachable(String),
 }
@@ -37,7 +37,7 @@ impl fmt::Debug for ConnectError {
 }
 
 impl ConnectError {
-    /// Whether connecting may succeed later without a change of the settings.
+    /// Whether a later attempt to connect may succeed with the same settings.
     pub fn is_retryable(&self) -> bool {
         matches!(self, ConnectError::Unreachable(_))
     }

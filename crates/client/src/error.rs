@@ -12,11 +12,12 @@ use crate::recipe_error::RecipeError;
 /// An error of any type, from a codec or from a transaction's closure.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a call of a [`Namespace`](crate::Namespace), a [`Transaction`](crate::Transaction) or a
-/// [`Cache`](crate::Cache) didn't succeed. Unless it [is unknown](Error::is_unknown), the call has
-/// written nothing. `?` converts the errors of all other calls of a client to this type.
+/// The error of an operation on a [`Namespace`](crate::Namespace), a
+/// [`Transaction`](crate::Transaction) or a [`Cache`](crate::Cache). Unless its outcome [is
+/// unknown](Error::is_unknown), the operation has written nothing. The `?` operator converts the
+/// client's other error types to this type.
 ///
-/// It also converts strings, a [`BoxError`], and the errors of parsing, I/O and JSON, which become
+/// `?` also converts strings, a [`BoxError`], and parsing, I/O and JSON errors, which become
 /// [`Error::Aborted`]. For other errors, write `.map_err(Error::abort)?`, or keep their type with
 /// [`Client::try_transact`](crate::Client::try_transact).
 ///
@@ -32,10 +33,10 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A call to the cluster has failed, or its outcome is unknown.
+    /// A request to the cluster failed, or its outcome is unknown.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// A transaction's deadline came before it could commit.
+    /// A transaction reached its deadline before it could commit.
     #[error(
         "the transaction didn't commit before its deadline, {}: nothing was done; try again, or give it more time with \
          `Client::with_deadline`",
@@ -43,29 +44,30 @@ pub enum Error {
     )]
     #[non_exhaustive]
     TimedOut {
-        /// How often it conflicted with other writes.
+        /// How many attempts conflicted with other writes.
         conflicts: u32,
     },
     /// A value can't be encoded or decoded.
     #[error("the value of the key {:?} doesn't fit its type: {cause}; nothing was done", String::from_utf8_lossy(.key))]
     #[non_exhaustive]
     Codec {
-        /// The whole key, with the prefix of its namespace.
+        /// The full key, including the prefix of its namespace.
         key: Bytes,
         /// The codec's error.
         cause: BoxError,
     },
-    /// The lock or the leadership on which the call depends is lost.
+    /// The lock or leadership that guards the operation was lost.
     #[error("the lock or the leadership is lost: nothing was done; stop the work that it protects")]
     Fenced,
-    /// A lock, an election or a counter has failed for a reason of its own. Their failed calls
-    /// become [`Error::Call`].
+    /// A lock, an election or a counter failed with an error that is specific to it. Failed
+    /// requests to the cluster become [`Error::Call`] instead.
     #[error(transparent)]
     Recipe(RecipeError),
-    /// A transaction's closure has given up with [`Error::abort`].
+    /// A transaction's closure returned [`Error::abort`], or `?` converted an application's error
+    /// to this type.
     #[error(transparent)]
     Aborted(BoxError),
-    /// No client was created.
+    /// The client couldn't be created.
     #[error(transparent)]
     Connect(Box<ConnectError>),
     /// A [`Transaction`](crate::Transaction) was used after its closure had ended.
@@ -99,12 +101,12 @@ impl fmt::Debug for Error {
 }
 
 impl Error {
-    /// The error with which a closure gives up its transaction, for a reason of its own.
+    /// Creates the error that a closure returns to abandon its transaction.
     pub fn abort(reason: impl Into<BoxError>) -> Error {
         Error::Aborted(reason.into())
     }
 
-    /// Whether the call has had no effect, and may succeed if it is made again later.
+    /// Whether the operation had no effect, and may succeed if it is retried later.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Call(error) => error.is_retryable(),
@@ -159,13 +161,15 @@ fn wraps_unknown(error: &(dyn std::error::Error + 'static)) -> bool {
         || wrapped.map(|wrapped| wrapped as _).or(error.source()).is_some_and(wraps_unknown)
 }
 
-/// A boxed error of this crate keeps its kind. An unknown outcome stays unknown also as the
-/// `source` of another error; one that hides it, as a boxed `anyhow::Error` may, is `Aborted`.
+/// Unboxes an error of this crate to its usual variant, and converts any other error to `Aborted`.
+/// An unknown outcome stays unknown even if it is the `source` of another error. If a wrapper hides
+/// it, as a boxed `anyhow::Error` may, the result is `Aborted`.
 impl From<BoxError> for Error {
     fn from(error: BoxError) -> Error {
         fn unbox<E: std::error::Error + Into<Error> + 'static>(error: BoxError) -> Result<Error, BoxError> {
             error.downcast::<E>().map(|error| (*error).into())
         }
+
         if wraps_unknown(&*error) {
             return CallError::Unknown.into();
         }

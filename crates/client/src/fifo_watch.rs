@@ -1,7 +1,8 @@
 //! A `watch` channel that wakes its receivers in the order in which they began to wait.
 //!
-//! tokio's own wakes them in a random order. The program's tasks wait here for a cache or a lease,
-//! and in virtual time a seed must give the same run.
+//! tokio's `watch` channel wakes its receivers in random order. Application tasks wait on this
+//! channel for a cache or a lease, and tests in virtual time require that the same seed produces
+//! the same run.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use tokio::sync::{Notify, watch};
 /// Like tokio's `watch::Sender`.
 #[derive(Debug)]
 pub(crate) struct Sender<T> {
-    /// It is dropped before `waiters`, so those find the channel closed.
+    /// This field is dropped before `waiters`, so that the woken receivers find the channel closed.
     value: watch::Sender<T>,
     waiters: WakesOnDrop,
 }
@@ -42,7 +43,7 @@ impl<T> Sender<T> {
         self.waiters.0.notify_waiters();
     }
 
-    /// Returns the value before.
+    /// Replaces the value, and returns the previous value.
     pub(crate) fn send_replace(&self, mut value: T) -> T {
         self.send_modify(|old| std::mem::swap(old, &mut value));
         value
@@ -72,16 +73,18 @@ impl<T> Receiver<T> {
         self.value.borrow()
     }
 
-    /// Waits for a value that meets the condition. Fails if the sender is dropped without one. This
-    /// is cancel-safe.
+    /// Waits for a value that meets the condition. Fails if the sender is dropped before there is
+    /// such a value. This is cancel-safe.
     pub(crate) async fn wait_for(
         &self,
         mut condition: impl FnMut(&T) -> bool,
     ) -> Result<watch::Ref<'_, T>, watch::error::RecvError> {
-        // A caller's loop must let other tasks run, even if no call has to wait.
+        // Yield occasionally, so that a caller's loop lets other tasks run even if this method
+        // never has to wait.
         tokio::task::coop::consume_budget().await;
         loop {
-            // From its creation on, this misses no `notify_waiters`.
+            // Create the future before checking the value. It receives every `notify_waiters` from
+            // then on, so no change is missed.
             let changed = self.waiters.notified();
             let is_open = self.value.has_changed();
             {

@@ -1,4 +1,4 @@
-//! Rust's range expressions as ranges of a namespace's keys.
+//! `KeyBounds`, which lets Rust's range expressions specify ranges of keys in a namespace.
 
 use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
 

@@ -1,5 +1,5 @@
-//! The key-value calls: put, get, delete, transactions and compaction. They correspond to etcd's KV
-//! service, except that ranges are read through `list`.
+//! The key-value methods of `Client`: put, get, delete, transactions and compaction. They
+//! correspond to etcd's KV service, except that ranges are read through `list`.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::client::Client;
 use crate::outcome::{At, CallError, CallResult, Committed, Failure, ReadResult, Response};
 
 impl Client {
-    /// Sets `key` to `value`, and returns the revision of this put. The key leaves its lease.
+    /// Sets `key` to `value`, and returns the revision of this put. If the key has a lease, it is
+    /// detached from that lease.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -111,8 +112,8 @@ impl Client {
         read_result(reply.await)
     }
 
-    /// Runs a transaction atomically: its first list of steps if all its conditions hold, and
-    /// otherwise its second.
+    /// Runs a transaction atomically. If all its conditions are true, its `then` steps run, and
+    /// otherwise its `otherwise` steps. In the result, `held` corresponds to etcd's `succeeded`.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -137,8 +138,8 @@ impl Client {
     }
 
     /// Extends the deadline of transactions that delete very many keys. Such a transaction commits
-    /// at once, but learners need time to count the keys. After this call, all clones wait for that
-    /// count this much `longer` than their deadline.
+    /// immediately, but learners need time to count the deleted keys. After this call, this client
+    /// and all its clones wait for that count for up to `longer` beyond their deadline.
     ///
     /// ```no_run
     /// # fn example(client: synod_client::Client) {
@@ -149,9 +150,9 @@ impl Client {
         self.driver().wait_for_counts(longer);
     }
 
-    /// Discards the history before `revision`. Without this call, each learner keeps ten minutes
-    /// by default, or its `history_bytes`. A list at an older revision, or a watch from one, then
-    /// fails with [`Failure::Compacted`].
+    /// Discards the history before `revision`. Listing or watching from an older revision then
+    /// fails with [`Failure::Compacted`]. Without explicit compaction, each learner keeps ten
+    /// minutes of history by default, limited by its `history_bytes` setting.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -164,8 +165,9 @@ impl Client {
         self.driver().write(Operation::Compact { revision }).await.map(|_| ())
     }
 
-    /// Makes a write that is neither a put nor a transaction. A client that acts for someone also
-    /// gets its receipt, unless the learner is of release 0.1.1, or has skipped the write's slot.
+    /// Sends a write that is neither a put nor a transaction. A client that has an actor also gets
+    /// the write's receipt, which holds extra details for etcd responses. There is no receipt if
+    /// the learner runs release 0.1.1, or has skipped the write's slot.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

@@ -18,10 +18,10 @@ use crate::error::Error;
 use crate::key_bounds::KeyBounds;
 use crate::recipes::Counter;
 
-/// The keys under one prefix, created by [`Client::namespace`]. Cloning is cheap.
+/// A handle for the keys under one prefix, created by [`Client::namespace`]. Cloning is cheap.
 ///
-/// All keys that it takes and returns are relative to the prefix. It takes them as `&str`,
-/// `&String`, `&[u8; N]`, or anything else that is `AsRef<[u8]>`. Values are bytes, unless
+/// All keys that its methods accept and return are relative to the prefix. A key can be a `&str`,
+/// `&String`, `&[u8; N]`, or any other type that implements `AsRef<[u8]>`. Values are bytes, unless
 /// [`Namespace::json`] gives them a type.
 pub struct Namespace<C = Raw> {
     client: Client,
@@ -45,14 +45,14 @@ pub struct Entry<V> {
 pub type Changes<V> = BoxStream<'static, Result<Entry<Option<V>>, Error>>;
 
 impl<V> Entry<V> {
-    /// The key as text. Bytes that aren't UTF-8 are replaced.
+    /// Returns the key as text. Invalid UTF-8 is replaced with U+FFFD.
     pub fn key_str(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.key)
     }
 }
 
 impl Client {
-    /// Returns a handle for the keys that begin with `prefix`. With `""` it has all keys. No
+    /// Returns a handle for the keys that begin with `prefix`. An empty prefix covers all keys. No
     /// separator is added, so a prefix usually ends with `/`.
     ///
     /// ```no_run
@@ -73,27 +73,27 @@ impl Client {
 }
 
 impl<C: Codec> Namespace<C> {
-    /// The same keys, with values of the type `T` that are stored as JSON.
+    /// Returns a handle for the same keys, whose values have the type `T` and are stored as JSON.
     pub fn json<T>(&self) -> Namespace<Json<T>> {
         self.with_codec()
     }
 
-    /// The same keys, with values in another format.
+    /// Returns a handle for the same keys, whose values are encoded with the codec `D`.
     pub fn with_codec<D>(&self) -> Namespace<D> {
         Namespace { client: self.client.clone(), prefix: self.prefix.clone(), codec: PhantomData }
     }
 
-    /// The keys of this namespace that begin with `prefix`.
+    /// Returns a nested namespace, with the keys of this namespace that begin with `prefix`.
     pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Namespace<C> {
         Namespace { prefix: self.key(prefix), ..self.clone() }
     }
 
-    /// The whole key, as the calls of a [`Client`] take it.
+    /// Returns the full key, including the prefix, as the methods of [`Client`] expect it.
     pub fn key(&self, key: impl AsRef<[u8]>) -> Bytes {
         [&self.prefix[..], key.as_ref()].concat().into()
     }
 
-    /// The client that makes this namespace's calls.
+    /// Returns the client that sends this namespace's requests.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -119,7 +119,8 @@ impl<C: Codec> Namespace<C> {
         self.client().counter(self.key(key))
     }
 
-    /// Sets a key, and returns the revision of this put. The key leaves its lease.
+    /// Sets a key, and returns the revision of this put. If the key has a lease, it is detached
+    /// from that lease.
     pub async fn put<V>(&self, key: impl AsRef<[u8]>, value: V) -> Result<Revision, Error>
     where
         C: Encode<V>,
@@ -153,8 +154,8 @@ impl<C: Codec> Namespace<C> {
         Ok(())
     }
 
-    /// Lists all keys in order, at one revision. The stream ends after an error of the cluster, but
-    /// goes on after a value that can't be decoded. Its `next` is cancel-safe.
+    /// Lists all entries in key order, at one revision. The stream ends after a failed request, but
+    /// continues after a value that can't be decoded. Its `next` is cancel-safe.
     ///
     /// ```no_run
     /// # async fn example(ages: synod_client::Namespace) -> Result<(), synod_client::Error> {
@@ -174,12 +175,13 @@ impl<C: Codec> Namespace<C> {
             .boxed()
     }
 
-    /// Watches all keys. The stream has every change that any client makes after this has returned,
-    /// once and in order. To know the present keys too, use [`Namespace::cache`].
+    /// Watches all keys of this namespace. The stream delivers every change that any client makes
+    /// after this method returns, exactly once and in order. If you also need the current keys, use
+    /// [`Namespace::cache`].
     ///
-    /// The stream goes on through outages, and after a value that can't be decoded. It ends with an
-    /// error if it falls out of the history, or the client is closed. This call and the stream's
-    /// `next` are cancel-safe.
+    /// The stream continues through outages, and after a value that can't be decoded. It ends with
+    /// an error if the changes that it needs are no longer in the history, or if the client is
+    /// closed. This method and the stream's `next` are cancel-safe.
     ///
     /// ```no_run
     /// # async fn example(jobs: synod_client::Namespace) -> Result<(), synod_client::Error> {
@@ -196,8 +198,8 @@ impl<C: Codec> Namespace<C> {
         Ok(self.watch_after(self.client.watch(self.keys()).begin().await?))
     }
 
-    /// Like [`Namespace::watch`], for the changes after a revision, such as that of a put or of a
-    /// cache. The changes of one transaction share a revision.
+    /// Like [`Namespace::watch`], but delivers the changes after `revision`, which may come from a
+    /// put or a cache, for example. All changes of one transaction have the same revision.
     pub fn watch_after(&self, revision: Revision) -> Changes<C::Value> {
         let (namespace, events) =
             (self.clone(), self.client.watch(self.keys()).without_old_values().after(revision).into_stream());
@@ -232,7 +234,7 @@ impl<C: Codec> Namespace<C> {
         KeyRange { first, end }
     }
 
-    /// The whole key, and the encoded value.
+    /// Returns the full key and the encoded value.
     pub(crate) fn encode<V>(&self, key: impl AsRef<[u8]>, value: V) -> Result<(Bytes, Bytes), Error>
     where
         C: Encode<V>,
@@ -244,12 +246,12 @@ impl<C: Codec> Namespace<C> {
         }
     }
 
-    /// Decodes the value of this whole key.
+    /// Decodes a value. `key` is the full key, which is used in the error.
     pub(crate) fn decode(&self, key: &Bytes, value: Bytes) -> Result<C::Value, Error> {
         C::decode(value).map_err(|cause| Error::Codec { key: key.clone(), cause })
     }
 
-    /// The entry of this whole key.
+    /// Builds an entry from a full key and its stored value.
     pub(crate) fn entry(
         &self,
         key: &Bytes,

@@ -4,14 +4,14 @@ use std::fmt;
 
 use crate::outcome::CallError;
 
-/// Why a lock, an election or a counter has failed.
+/// The reason why an operation on a lock, an election or a counter failed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecipeError {
-    /// A call has failed.
+    /// A request to the cluster failed, or its outcome is unknown.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// The waiter's ticket was deleted, or its lease has ended or may have, before the ticket was
-    /// the first in the queue.
+    /// The client lost its place in the wait queue before it acquired the lock or leadership. Its
+    /// ticket was deleted, or its lease has ended or may have ended.
     #[error(
         "the ticket in the wait queue was lost while waiting, because its key or lease was removed or the lease couldn't be \
          renewed in time: nothing is held; see with `synod status` whether the cluster is well, then try again"
@@ -36,8 +36,8 @@ impl fmt::Debug for RecipeError {
 }
 
 impl RecipeError {
-    /// Whether the call has had no effect, and may succeed if it is made again later. That is true
-    /// for [`RecipeError::Lost`] too.
+    /// Whether the operation had no effect, and may succeed if it is retried later. This is also
+    /// true for [`RecipeError::Lost`].
     pub fn is_retryable(&self) -> bool {
         match self {
             RecipeError::Call(error) => error.is_retryable(),

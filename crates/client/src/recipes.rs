@@ -1,5 +1,5 @@
 //! Recipes: locks, leader election and counters, built from transactions, leases and watches. They
-//! stay correct when processes fail. Locks and elections share one wait queue.
+//! stay correct when processes fail. Locks and elections are both built on `WaitQueue`.
 
 mod counter;
 mod election;

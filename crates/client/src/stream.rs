@@ -1,7 +1,7 @@
 //! Turns a type with an `async fn next` into a [`Stream`](futures::Stream).
 //!
-//! Lists, watches and observers don't implement the trait themselves: where `StreamExt` is in
-//! scope, its `count` would shadow that of a list.
+//! Lists, watches and observers don't implement `Stream` themselves, because `StreamExt::count`
+//! would then shadow `List::count` wherever `StreamExt` is in scope.
 
 use std::time::Duration;
 
@@ -14,8 +14,9 @@ use crate::outcome::CallError;
 /// The time between two errors of a stream while a backup is being restored.
 const LOADING_PAUSE: Duration = Duration::from_millis(500);
 
-/// The items that `next` takes from `source`. The stream ends after the last one, or after an error
-/// of which `goes_on` says no. It keeps the call in flight, so its `next` is cancel-safe.
+/// Returns a stream of the items that `next` reads from `source`. The stream ends after the last
+/// item, or after an error for which `should_continue` returns false. The stream owns the request
+/// in flight, so its `next` is cancel-safe.
 pub(crate) fn until_error<S, T, F>(
     source: S,
     goes_on: fn(&CallError) -> bool,
@@ -30,7 +31,8 @@ where
         let call = source.map(&next);
         async move {
             let (item, source) = call?.await;
-            // Unlike other errors after which a stream goes on, this one hasn't taken a deadline.
+            // During a restore, requests fail immediately instead of at their deadline, so pause to
+            // avoid a busy loop.
             if item.as_ref().is_err_and(|error| error.is_loading() && goes_on(error)) {
                 sleep_until(Instant::now() + LOADING_PAUSE).await;
             }

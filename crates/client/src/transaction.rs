@@ -1,10 +1,10 @@
-//! Transactions as closures, by optimistic concurrency control (Kung and Robinson, 1981), as in
-//! FoundationDB's bindings and etcd's STM.
+//! Transactions written as closures. They use optimistic concurrency control (Kung and Robinson,
+//! 1981), like FoundationDB's bindings and etcd's STM.
 //!
-//! An attempt reads one snapshot and buffers its writes. Its commit is one [`Txn`] whose conditions
-//! hold only if every read would give the same result again. So a transaction that writes is
-//! serialized at its commit, and one that only reads at its snapshot. The closure runs again only
-//! after an attempt that has had no effect for certain.
+//! Each attempt reads from one snapshot and buffers its writes. Its commit is a single [`Txn`]
+//! whose conditions are true only if every read would still return the same result. So a
+//! transaction that writes is serialized at its commit, and a read-only transaction at its
+//! snapshot. The closure runs again only if the previous attempt is certain to have had no effect.
 
 mod write_set;
 
@@ -30,11 +30,12 @@ use write_set::{KeyState, WriteSet, before};
 
 /// One attempt of [`Client::transact`], through which its closure reads and writes.
 ///
-/// All reads show one revision, with the attempt's own writes on top. Writes are buffered until the
-/// closure returns. Each call names a [`Namespace`] for its prefix and its codec, so one
-/// transaction can span several. All reads are cancel-safe, and may run concurrently.
+/// All reads see the same revision, together with the attempt's own writes. Writes are buffered
+/// until the closure returns. The methods take a [`Namespace`], which supplies the key prefix and
+/// the codec, so one transaction can span several namespaces. All reads are cancel-safe, and may
+/// run concurrently.
 ///
-/// Once the closure has ended, calls fail with [`Error::TransactionEnded`].
+/// After the closure has returned, the methods fail with [`Error::TransactionEnded`].
 #[derive(Debug)]
 pub struct Transaction {
     client: Client,
@@ -44,7 +45,8 @@ pub struct Transaction {
     attempt: Arc<Mutex<Attempt>>,
 }
 
-/// Ends an attempt when it is dropped, so also if its transaction is cancelled.
+/// A guard that marks an attempt as ended when it is dropped, which also happens if the transaction
+/// is cancelled.
 #[derive(Default)]
 struct Running(Arc<Mutex<Attempt>>);
 
@@ -62,16 +64,18 @@ impl Drop for Running {
 
 #[derive(Debug, Default)]
 struct Attempt {
-    /// The revision of the snapshot, which the first read sets, and the generation of its cluster.
+    /// The revision of the snapshot, which the first read sets, and the cluster generation at that
+    /// time.
     snapshot: Option<(Revision, u64)>,
-    /// The keys that were read, with the revision that set each; 0 for an absent one.
+    /// The keys that were read, each with its modification revision, or 0 if the key was absent.
     read: BTreeMap<Bytes, Revision>,
     /// The leases of the keys that were read.
     leases: BTreeMap<Bytes, LeaseId>,
     /// The conditions on ranges and on locks.
     conditions: Vec<Condition<Bytes>>,
     written: WriteSet,
-    /// The first read that has failed. Such an attempt never commits, whatever its closure returns.
+    /// The error of the first read that failed. An attempt with a failed read never commits,
+    /// whatever its closure returns.
     failure: Option<ReadFailure>,
     has_ended: bool,
 }
@@ -93,7 +97,8 @@ impl ReadFailure {
 }
 
 impl Attempt {
-    /// Returns whether its conditions have held.
+    /// Commits the attempt's writes. Returns false if there was a conflict, in which case nothing
+    /// was written.
     async fn commit(self, client: &Client, deadline: Deadline) -> Result<bool, CallError> {
         let unchanged = |(key, modified)| Condition {
             keys: KeyRange::one(key),
@@ -106,7 +111,10 @@ impl Attempt {
             then: self.written.into_actions().into_iter().map(Step::Do).collect(),
             otherwise: Vec::new(),
         };
-        // These conditions spare the right to a lease, but count against a transaction's limits.
+
+        // A `has_lease` condition lets a put keep the key's lease without permission for the
+        // lease's other keys. But these conditions count towards the transaction's limits, so they
+        // are added only after the commit was denied without them.
         if !kept.is_empty() {
             match client.with_deadline(until(deadline.end)).txn(txn.clone()).await {
                 Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => {}
@@ -119,20 +127,21 @@ impl Attempt {
 }
 
 impl Client {
-    /// Runs a closure as one strictly serializable transaction, and returns what the closure does.
+    /// Runs a closure as one strictly serializable transaction, and returns the closure's result.
     ///
     /// If a key or a range that the closure has read changes before the commit, the closure runs
-    /// again. So it should have no effects outside its [`Transaction`]. If it returns an error,
-    /// such as [`Error::abort`], nothing is written.
+    /// again. It should therefore have no side effects outside its [`Transaction`]. If the closure
+    /// returns an error, such as [`Error::abort`], nothing is written.
     ///
-    /// **The writes take effect at most once.** The commit is retried through failures until it is
-    /// answered. If the deadline comes first or the session expires, the closure isn't run again,
-    /// and the error [is unknown](Error::is_unknown). The same holds if this future is dropped.
-    /// Every other error means that nothing was written.
+    /// **The writes take effect at most once.** The commit is retried through failures until the
+    /// cluster replies. If the deadline passes first or the session expires, the closure isn't run
+    /// again, and the outcome [is unknown](Error::is_unknown). The outcome is also unknown if this
+    /// future is dropped. Every other error means that nothing was written.
     ///
-    /// The deadline covers all attempts, but doesn't interrupt the closure's own code. No commit
-    /// begins in its last fifth, or its last second if that is shorter: the call fails with
-    /// [`Error::TimedOut`] instead.
+    /// One deadline covers all attempts, but it doesn't interrupt the closure's own code. The last
+    /// fifth of the time, up to one second, is reserved for the reply to the commit. A transaction
+    /// that isn't ready to commit by then fails with [`Error::TimedOut`]. For example, with the
+    /// default deadline of 5 seconds, the commit must begin within 4 seconds.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -154,9 +163,10 @@ impl Client {
     ///
     /// # Captured values
     ///
-    /// The closure may run several times, so it only borrows: write `async |tx|` without `move`.
-    /// A task that owns values moves them into a block around the call. To collect values, return
-    /// them, since a captured list would keep those of attempts that didn't commit.
+    /// The closure may run several times, so it should only borrow: write `async |tx|` without
+    /// `move`. To give a spawned task ownership of values, move them into a block around the call.
+    /// To collect values, return them from the closure, because a captured list would also keep the
+    /// values of attempts that didn't commit.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -177,8 +187,9 @@ impl Client {
     /// # }
     /// ```
     ///
-    /// To change a captured value in every attempt, do so before an `async move` block, and give
-    /// that block references or clones. Inside the block, it takes a `Mutex` or an atomic.
+    /// To modify a captured value in every attempt, do so before an `async move` block, and give
+    /// that block references or clones. To modify a value inside the block, use a `Mutex` or an
+    /// atomic.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -205,9 +216,9 @@ impl Client {
         self.try_transact(closure).await
     }
 
-    /// Like [`Client::transact`], for a closure with any error type that converts from [`Error`],
-    /// such as an enum of your own or `anyhow::Error`. If `?` follows the call, name that type in
-    /// the closure, as in `Ok::<_, ShopError>(())`.
+    /// Like [`Client::transact`], but the closure may return any error type that converts from
+    /// [`Error`], such as your own enum or `anyhow::Error`. If you apply `?` to the result, name
+    /// the error type in the closure, as in `Ok::<_, ShopError>(())`.
     ///
     /// ```no_run
     /// #[derive(Debug, thiserror::Error)]
@@ -241,10 +252,14 @@ impl Client {
                 Transaction { client: self.clone(), deadline, conflicts, attempt: Arc::clone(&running.0) };
             let output = closure(tx).await;
             let mut attempt = running.end();
+
+            // If a different cluster has replaced the snapshot's cluster, the revisions that were
+            // read are meaningless.
             let generation = self.driver().cluster_generation();
             if attempt.snapshot.is_some_and(|(_, then)| then != generation) {
                 attempt.failure.get_or_insert(ReadFailure::Cluster(Failure::OTHER_HISTORY.into()));
             }
+
             let mut contended = None;
             match attempt.failure.take() {
                 Some(ReadFailure::Cluster(error)) if error.needs_new_snapshot() => {}
@@ -254,7 +269,8 @@ impl Client {
                 None => {
                     let mut updated = attempt.read.keys().filter(|key| attempt.written.get(key).is_some());
                     contended = updated.next().filter(|_| queue_head.is_none()).cloned();
-                    // A first attempt doesn't overtake the transactions that have lost before.
+                    // If other transactions of this client are queued for the key after a conflict,
+                    // join their queue instead of overtaking them.
                     if !contended.as_ref().is_some_and(|key| queues.is_in_use(key))
                         && attempt.commit(self, deadline).await.map_err(Error::Call)?
                     {
@@ -262,6 +278,10 @@ impl Client {
                     }
                 }
             }
+
+            // Before the next attempt, wait in the queue of the first key that was both read and
+            // written. Back off instead if there is no such key, or if this transaction has already
+            // had its turn.
             conflicts += 1;
             if let Some(key) = contended {
                 let turn = queues.turn(key, self.background().runtime());
@@ -276,11 +296,12 @@ impl Client {
 }
 
 impl<C: Codec> Namespace<C> {
-    /// Sets a key to `new` if its value equals `expected`, atomically. `None` stands for an absent
-    /// key, so this can create and delete too. Returns whether the values were equal.
+    /// Atomically sets a key to `new` if its value equals `expected`. `None` stands for an absent
+    /// key, so this method can also create and delete keys. Returns whether the values were equal.
     ///
-    /// It compares decoded values, and fails and is cancelled as [`Client::transact`] is. Like any
-    /// put, it detaches the key from its lease; [`Transaction::put_keeping_lease`] doesn't.
+    /// The comparison uses the decoded values. Errors and cancellation behave as for
+    /// [`Client::transact`]. Like any put, this detaches the key from its lease. To keep the lease,
+    /// use [`Transaction::put_keeping_lease`].
     ///
     /// ```no_run
     /// # async fn example(jobs: synod_client::Namespace) -> Result<(), synod_client::Error> {
@@ -320,7 +341,8 @@ fn lock(attempt: &Mutex<Attempt>) -> MutexGuard<'_, Attempt> {
 }
 
 impl Transaction {
-    /// Reads a key. The transaction conflicts with any change of it, also if it is absent.
+    /// Reads a key. Any change to the key before the commit causes a conflict, including its
+    /// creation if it was absent.
     pub async fn get<C: Codec>(
         &self,
         namespace: &Namespace<C>,
@@ -330,8 +352,9 @@ impl Transaction {
         self.read(key.clone()).await?.map(|(value, _)| namespace.decode(&key, value)).transpose()
     }
 
-    /// Reads all keys of a namespace, in order. The transaction conflicts with any change of them,
-    /// and with any new key. An entry that the transaction has written has the revision 0.
+    /// Reads all entries of a namespace, in key order. Any change to these keys before the commit
+    /// causes a conflict, and so does any new key in the namespace. An entry that this transaction
+    /// has written has the revision 0.
     ///
     /// Each key becomes a condition of the commit. With the default limit on a transaction's size,
     /// that allows about 10,000 short keys. A transaction that writes nothing has no such limit.
@@ -345,9 +368,9 @@ impl Transaction {
         Ok(self.range(namespace, .., 1).await?.pop())
     }
 
-    /// Reads the first `limit` keys of a range, in order; `usize::MAX` reads all. If it finds that
-    /// many, the transaction doesn't conflict with the keys after the last one. Otherwise this is
-    /// like [`Transaction::list`].
+    /// Reads the first `limit` entries of a range, in key order. Pass `usize::MAX` to read all of
+    /// them. If the limit is reached, changes to keys after the last returned key cause no
+    /// conflict. In other respects, this is like [`Transaction::list`].
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -372,8 +395,8 @@ impl Transaction {
         found.map(|(key, (value, revision))| namespace.entry(&key, value, revision)).collect()
     }
 
-    /// Sets a key at the commit, and detaches it from its lease. Within the closure, this fails
-    /// only if the value can't be encoded.
+    /// Sets a key when the transaction commits, and detaches the key from its lease. Within the
+    /// closure, this fails only if the value can't be encoded.
     pub fn put<C: Encode<V>, V>(
         &self,
         namespace: &Namespace<C>,
@@ -423,23 +446,25 @@ impl Transaction {
         Ok(())
     }
 
-    /// Deletes a key at the commit. After the closure has ended, this only logs the error that
-    /// [`Transaction::try_delete`] returns.
+    /// Deletes a key when the transaction commits. If the closure has already returned, this only
+    /// logs the error that [`Transaction::try_delete`] would return.
     pub fn delete<C: Codec>(&self, namespace: &Namespace<C>, key: impl AsRef<[u8]>) {
         if let Err(error) = self.try_delete(namespace, key) {
             tracing::error!(%error, "a key isn't deleted");
         }
     }
 
-    /// Deletes a key at the commit. This fails only if the closure has ended.
+    /// Deletes a key when the transaction commits. This fails only if the closure has already
+    /// returned.
     pub fn try_delete<C: Codec>(&self, namespace: &Namespace<C>, key: impl AsRef<[u8]>) -> Result<(), Error> {
         self.open()?.written.set(namespace.key(key), None);
         Ok(())
     }
 
-    /// Deletes all keys that a range has at the commit, except those that the transaction puts
-    /// afterwards. `..` is the whole namespace. It reads nothing, so it causes no conflict. This
-    /// fails only if the closure has ended. [`Transaction::range`] has an example.
+    /// Deletes all keys that are in a range when the transaction commits, except those that the
+    /// transaction puts after this call. The range `..` is the whole namespace. This reads nothing,
+    /// so it causes no conflict. It fails only if the closure has already returned.
+    /// [`Transaction::range`] has an example.
     pub fn delete_range<C: Codec>(
         &self,
         namespace: &Namespace<C>,
@@ -449,8 +474,9 @@ impl Transaction {
         Ok(())
     }
 
-    /// Lets the transaction commit only while the cluster counts this [`Lock`](crate::Lock) or
-    /// [`Leadership`](crate::Leadership) as held. Fails with [`Error::Fenced`] if it is lost.
+    /// Makes the transaction commit only if this [`Lock`](crate::Lock) or
+    /// [`Leadership`](crate::Leadership) is still held, according to the cluster. Fails with
+    /// [`Error::Fenced`] if it has been lost.
     pub async fn fence(&self, holder: &impl AsRef<Ticket>) -> Result<(), Error> {
         let Ticket { key, made, .. } = holder.as_ref();
         let record = self.checked(self.record(key)).await?;
@@ -469,11 +495,14 @@ impl Transaction {
         if attempt.has_ended { Err(Error::TransactionEnded) } else { Ok(attempt) }
     }
 
-    /// Makes a read, whose failure is also that of the attempt.
+    /// Runs a read. If the read fails, records the failure so that the attempt can't commit.
     async fn checked<T>(&self, read: impl Future<Output = Result<T, CallError>>) -> Result<T, Error> {
         drop(self.open()?);
         let had_time = self.deadline.allows_commit();
         let had_most_time = until(self.deadline.end) > self.client.driver().deadline() / 2;
+
+        // If little time was left when the read began, report a timeout of the transaction instead
+        // of a fault of the cluster.
         let failure = match read.await {
             Ok(found) => return Ok(found),
             Err(CallError::Failed(Failure::NoQuorum { .. })) if !had_time => ReadFailure::TooLate,
@@ -484,17 +513,19 @@ impl Transaction {
         Err(failure.into_error(self.conflicts))
     }
 
-    /// The client with the time that remains.
+    /// Returns a client whose deadline is the transaction's remaining time.
     fn reader(&self) -> Client {
         self.client.with_deadline(until(self.deadline.end))
     }
 
-    /// The revision of the snapshot. The first read that is answered sets it to its own.
+    /// Returns the revision of the snapshot. If there is no snapshot yet, `revision` becomes the
+    /// snapshot.
     fn snapshot_or(&self, revision: Revision) -> Revision {
         self.attempt().snapshot.get_or_insert((revision, self.client.driver().cluster_generation())).0
     }
 
-    /// A whole key, as this attempt sees it.
+    /// Reads a full key as this attempt sees it, and adds the key to the read set unless the
+    /// attempt has written it.
     async fn read(&self, key: Bytes) -> Result<KeyState, Error> {
         if let Some(written) = self.attempt().written.get(&key) {
             return Ok(written);
@@ -505,8 +536,8 @@ impl Transaction {
         Ok(record.map(|record| (record.value, record.lease)))
     }
 
-    /// A key's record in the snapshot. The present record mostly is that one, and is cheaper to
-    /// read than the history.
+    /// Reads a key's record at the snapshot. It tries the current record first, which usually is
+    /// the same and is cheaper to read than the history.
     async fn record(&self, key: &Bytes) -> Result<Option<Record>, CallError> {
         let present = self.reader().record(key.clone(), Consistency::Linearizable).await?.value;
         let snapshot = self.snapshot_or(present.revision);
@@ -518,7 +549,8 @@ impl Transaction {
         Ok(found.map(|found| found.record))
     }
 
-    /// The first keys of a range in the snapshot, and the revision of the snapshot.
+    /// Reads the first `limit` records of a range at the snapshot. Also returns the revision of the
+    /// snapshot.
     async fn records(
         &self,
         keys: &KeyRange,
@@ -535,7 +567,8 @@ impl Transaction {
                 records.insert(found.key, found.record);
                 list.set_deadline(until(self.deadline.end));
             }
-            // A concurrent read may have set the snapshot meanwhile.
+            // If a concurrent read has set a different snapshot in the meantime, read again at that
+            // snapshot.
             let revision = list.revision().unwrap_or(Revision::ZERO);
             if self.snapshot_or(revision) == revision {
                 return Ok((records, revision));
@@ -543,8 +576,9 @@ impl Transaction {
         }
     }
 
-    /// The values and revisions in a range, as this attempt sees them when the call begins. Only
-    /// the first `limit` of them count.
+    /// Reads the values and revisions in a range, including the writes that this attempt has
+    /// buffered so far. The result may have more than `limit` entries, but only the first `limit`
+    /// are valid and checked for conflicts.
     async fn read_range(
         &self,
         keys: KeyRange,
@@ -555,7 +589,8 @@ impl Transaction {
             (attempt.written.keys_in(&keys), attempt.written.undeleted(&keys))
         };
         let Some(last_index) = limit.checked_sub(1) else { return Ok(BTreeMap::new()) };
-        // Each own write may hide one stored key.
+
+        // Each buffered write may hide one stored key, so read that many extra keys.
         let wanted = limit.saturating_add(written.len());
         let mut stored = BTreeMap::new();
         let mut snapshot = Revision::ZERO;
@@ -568,6 +603,8 @@ impl Transaction {
                 snapshot = revision;
             }
         }
+
+        // Apply the buffered writes.
         let mut merged = stored.clone();
         for (key, written) in written {
             match written {
@@ -575,9 +612,13 @@ impl Transaction {
                 None => merged.remove(&key),
             };
         }
+
+        // If the limit was reached, keys after the last returned key can't cause a conflict.
         let keys =
             before(&keys, merged.keys().nth(last_index).and_then(|last| KeyRange::one(last.clone()).end));
-        // The conditions on ranges detect new keys. Only those on single keys detect deletions.
+
+        // A condition on a range detects new keys, but not deleted keys. So each key that was read
+        // also needs its own condition.
         let mut attempt = self.open()?;
         let seen = stored.into_iter().filter(|(key, _)| keys.contains(key));
         attempt.read.extend(seen.map(|(key, (_, modified))| (key, modified)));

@@ -1,9 +1,10 @@
-//! Additions to counters, by flat combining (Hendler et al., 2010): one task per key applies all of
-//! the client's waiting additions with one compare-and-swap.
+//! Implements `Counter::add` by flat combining (Hendler et al., 2010): one task per key applies all
+//! of the client's waiting additions with a single compare-and-swap.
 //!
-//! An addition is either waiting, or part of the one write in flight. It moves between the two only
-//! under the lock. So a caller that finds its addition waiting can withdraw it for certain, and a
-//! write is queued before the `settle` of any caller that has given up on it.
+//! An addition is either waiting, or part of the one write in flight. It moves between these states
+//! only while the mutex is held. This has two consequences. A caller that finds its addition
+//! waiting can withdraw it, and knows that it had no effect. And if a caller gives up on an
+//! addition in flight and calls `settle`, the write is already queued, so `settle` covers it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,7 +35,8 @@ struct Addition {
     reply_to: oneshot::Sender<Sum>,
 }
 
-/// An addition in a write, with its id and the sum that it gets if the write succeeds.
+/// An addition that is part of a combined write: its ID, the addition, and the sum that it returns
+/// if the write succeeds.
 type Combined = (u64, Addition, Option<i64>);
 
 #[derive(Debug, Default)]
@@ -47,7 +49,8 @@ struct State {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Additions(Arc<Mutex<State>>);
 
-/// A caller's handle to its addition. Dropping it withdraws the addition if that is still waiting.
+/// A caller's handle to its addition. Dropping the handle withdraws the addition if it is still
+/// waiting.
 struct Caller<'a> {
     additions: &'a Additions,
     key: &'a Bytes,
@@ -56,7 +59,8 @@ struct Caller<'a> {
 }
 
 impl Caller<'_> {
-    /// Returns whether the addition was waiting. It isn't part of any later write.
+    /// Ensures that no later write includes the addition. Returns true if the addition was still
+    /// waiting, and so has had no effect.
     fn withdraw(&mut self) -> bool {
         let mut state = self.additions.state();
         self.reply.close();
@@ -70,7 +74,8 @@ impl Drop for Caller<'_> {
     }
 }
 
-/// The number in a counter's key, or `None` if it has other content.
+/// Parses the value of a counter. An absent key counts as 0. Returns `None` if the value isn't a
+/// decimal `i64`.
 pub(crate) fn parse_count(record: Option<&Record>) -> Option<i64> {
     record.map_or(Some(0), |record| str::from_utf8(&record.value).ok()?.trim().parse().ok())
 }
@@ -91,6 +96,7 @@ impl Additions {
             (id, has_task)
         };
         let mut caller = Caller { additions: self, key, id, reply };
+
         if !has_task {
             let task = Combiner {
                 additions: self.clone(),
@@ -100,6 +106,7 @@ impl Additions {
             };
             runtime.spawn(task.run());
         }
+
         match timeout_at(deadline.end, &mut caller.reply).await {
             Some(sum) => sum.unwrap_or(Err(CallError::Unknown)),
             None if caller.withdraw() => Err(driver.diagnose().await),
@@ -108,7 +115,8 @@ impl Additions {
     }
 }
 
-/// The task of one key.
+/// The task that applies the waiting additions of one key. In each round, it reads the counter and
+/// writes the new total with a compare-and-swap.
 struct Combiner {
     additions: Additions,
     driver: DriverHandle,
@@ -123,6 +131,8 @@ impl Combiner {
         while let Some((before_id, deadline)) = self.next_round() {
             let started_at = Instant::now();
             let too_late = CallError::from(if conflicts > 0 { Failure::Busy } else { Failure::OUT_OF_TIME });
+
+            // Read the counter.
             let read = self.driver.with_deadline(until(deadline.last_commit));
             let read = async {
                 read.submit_read(self.key.clone(), Consistency::Linearizable)?.await.map_err(closed)?
@@ -132,12 +142,15 @@ impl Combiner {
                 other => {
                     let error = other.err().unwrap_or(Failure::Closed.into());
                     let error = if error == Failure::OUT_OF_TIME.into() { too_late } else { error };
-                    // A cluster that is loading refuses at once, so retries would spin.
+                    // During a restore or recovery, the cluster refuses immediately, so retries
+                    // would spin.
                     let is_final = !error.is_transient() || error.is_loading();
                     self.fail(before_id, &error, |late| is_final || !late.allows_commit());
                     continue;
                 }
             };
+
+            // Write the total of the additions that still have time for a commit.
             self.fail(before_id, &too_late, |late| !late.allows_commit());
             let lease =
                 record.as_ref().and_then(|record| record.lease).filter(|lease| Some(*lease) != denied_lease);
@@ -149,6 +162,9 @@ impl Combiner {
                 },
                 None => Ok(true),
             };
+
+            // If the write was denied, find out whether keeping the lease was the cause. In that
+            // case, retry without the lease.
             if succeeded == Err(DENIED)
                 && let Some(lease) = lease
             {
@@ -163,6 +179,8 @@ impl Combiner {
                 }
                 continue;
             }
+
+            // Another write changed the key after the read, so back off and retry.
             if succeeded == Ok(false) {
                 self.requeue(combined);
                 conflicts += 1;
@@ -170,6 +188,7 @@ impl Combiner {
                 self.fail(before_id, &Failure::Busy.into(), |late| !late.allows_commit());
                 continue;
             }
+
             conflicts = 0;
             denied_lease = None;
             for (_, addition, sum) in combined {
@@ -178,8 +197,9 @@ impl Combiner {
         }
     }
 
-    /// The id below which additions take part in the next round, and their latest deadline. Later
-    /// additions wait, since this round's read may be older than their calls.
+    /// Starts a round. Returns the ID below which additions take part, and the latest of their
+    /// deadlines. Later additions wait for the next round, since this round's read may begin before
+    /// they are requested. Returns `None`, which ends the task, if no addition is waiting.
     fn next_round(&mut self) -> Option<(u64, Deadline)> {
         let mut state = self.additions.state();
         let deadline = state.waiting.get(&self.key)?.values().map(|addition| addition.deadline).max();
@@ -190,7 +210,7 @@ impl Combiner {
         Some((state.next_id, deadline?))
     }
 
-    /// Ends those waiting additions of this round whose deadline satisfies `is_over`.
+    /// Fails each waiting addition of this round whose deadline satisfies `is_over`.
     fn fail(&self, before_id: u64, error: &CallError, is_over: impl Fn(Deadline) -> bool) {
         let mut state = self.additions.state();
         let Some(waiting) = state.waiting.get_mut(&self.key) else { return };
@@ -200,7 +220,8 @@ impl Combiner {
         }
     }
 
-    /// Takes the additions of this round, and queues their write unless none of them has a sum.
+    /// Removes this round's additions from the waiting list, and queues one write for their total.
+    /// Queues no write if the value isn't a number, or if every addition would overflow.
     fn submit(
         &self,
         before_id: u64,
@@ -211,18 +232,21 @@ impl Combiner {
         let mut state = self.additions.state();
         let waiting = state.waiting.entry(self.key.clone()).or_default();
         let later = waiting.split_off(&before_id);
+
         let (count, mut total, mut combined) = (parse_count(record), None, Vec::new());
         for (id, addition) in std::mem::replace(waiting, later) {
             let sum = total.or(count).and_then(|count| count.checked_add(addition.delta));
             total = sum.or(total);
             combined.push((id, addition, sum));
         }
+
         let modified = record.map_or(Revision::ZERO, |record| record.stamp.modified);
         let unchanged = Predicate::Modified(Comparison::Equal, modified);
         (combined, total.map(|total| self.put_if(unchanged, total, lease, deadline)))
     }
 
-    /// Queues a put of `count`, provided that the key passes `test`, and has `lease` if any.
+    /// Queues a transaction that puts `count` if the key satisfies `test`. If `lease` is given, the
+    /// key must also be attached to that lease, and keeps it.
     fn put_if(
         &self,
         test: Predicate<Bytes>,
@@ -239,15 +263,19 @@ impl Combiner {
         self.driver.with_deadline(until(deadline.end)).submit_write(Operation::Txn { body: txn.encode() })
     }
 
-    /// Whether the user may keep the key's lease. Below cluster version 5, that takes the right to
-    /// all keys of the lease. Fails if the user may not write the key at all.
+    /// Checks whether the user may write the key and keep its lease. Below cluster version 5, that
+    /// requires permission for all keys of the lease. Fails if the user may not write the key at
+    /// all.
     async fn may_keep(&self, lease: LeaseId, deadline: Deadline) -> Result<bool, CallError> {
         let dry_run = |lease| {
             let write =
                 self.put_if(Predicate::Modified(Comparison::Less, Revision::ZERO), 0, lease, deadline);
             async { write?.await.map_err(closed)? }
         };
-        // In this order, a right that is granted meanwhile costs no lease.
+
+        // Both writes have a condition that is never true, so they only test permissions. Test
+        // without the lease first. In the opposite order, a permission granted between the two
+        // tests would make the counter lose its lease.
         dry_run(None).await?;
         match dry_run(Some(lease)).await {
             Err(error) if error == DENIED => Ok(false),
@@ -255,7 +283,8 @@ impl Combiner {
         }
     }
 
-    /// Lets the additions of a write that lost its compare-and-swap wait again.
+    /// Returns the additions of a write that had no effect to the waiting list, unless their
+    /// callers have given up.
     fn requeue(&self, combined: Vec<Combined>) {
         let mut state = self.additions.state();
         let wanted = combined.into_iter().filter(|(_, addition, _)| !addition.reply_to.is_closed());

@@ -1,10 +1,15 @@
-//! Lease renewal: one task per client renews all its leases, many in one write.
+//! Lease renewal: one task per client renews all of the client's leases, and batches many renewals
+//! into one write.
 //!
-//! The holder's view of a lease is conservative (I21): its time to live is counted from when the
-//! last acknowledged renewal was sent, which is before the cluster began to count. Renewals go on
-//! until the cluster reports that the lease has ended, because a lease outlives an outage of any
-//! length. The task runs in the client's runtime, and the deadline of a renewal follows from the
-//! time to live, not from the deadline of any handle.
+//! The holder's view of a lease is conservative, so that no lease expires before its holder could
+//! know (I21). The client counts the time to live (TTL) from when it *sent* the last acknowledged
+//! renewal, which is before the cluster starts counting. For example, if the renewal of a 10 s
+//! lease is sent at second 3 and acknowledged at second 4, the lease counts as lost from second 13.
+//!
+//! A lease survives an outage of any length, so renewals continue until the cluster reports that
+//! the lease has ended, unless the policy is `LossPolicy::GiveUp`. The task runs in the client's
+//! runtime. The deadline of a renewal is derived from the TTL, and not from the deadline of any
+//! client handle.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -23,15 +28,15 @@ use crate::driver::{DriverHandle, WeakDriverHandle, lease_key};
 use crate::fifo_watch;
 use crate::outcome::{CallError, Failure};
 
-/// The most leases that one write renews.
+/// The maximum number of leases that one write renews.
 const MAX_BATCH_LEASES: Cap<usize> = Cap::size(1_024, 1..=3);
 
 /// What to do with a lease once it may have expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LossPolicy {
-    /// Keep renewing it. If a renewal succeeds, the lease stops counting as lost.
+    /// Keep renewing the lease. If a renewal succeeds, the lease stops counting as lost.
     KeepRenewing,
-    /// Stop renewing it, because the holder of its lock has stopped working.
+    /// Stop renewing the lease, because it belongs to a lock whose holder has stopped working.
     GiveUp,
 }
 
@@ -44,7 +49,8 @@ pub(crate) struct LeaseStatus {
 
 impl LeaseStatus {
     pub(crate) fn is_lost(&self) -> bool {
-        // The renewal task may not have run since this process was paused.
+        // Check the clock too, because the renewal task may not have run since this process was
+        // paused.
         *self.is_lost.borrow() || *self.expires_at.borrow() <= Instant::now()
     }
 
@@ -103,7 +109,8 @@ impl TrackedLease {
         self.is_lost.send_replace(true);
     }
 
-    /// Whether the lease is tracked only so that `close` revokes it.
+    /// Whether renewals have stopped for this lease. It is then tracked only so that `close`
+    /// revokes it.
     fn is_given_up(&self) -> bool {
         self.policy == LossPolicy::GiveUp && *self.is_lost.borrow()
     }
@@ -122,7 +129,8 @@ pub(crate) struct LeaseRenewer {
 #[derive(Debug, Default)]
 struct State {
     leases: Leases,
-    /// When the task has work next. There may be very many leases, so it doesn't scan them sooner.
+    /// When the task must run next. There may be very many leases, so the task doesn't poll them
+    /// before that time.
     wake_at: Option<Instant>,
     is_stopped: bool,
 }
@@ -132,7 +140,7 @@ struct State {
 struct Renewed {
     sent_at: Instant,
     ids: Vec<LeaseId>,
-    /// Those of the leases that had ended.
+    /// The subset of `ids` that had already ended.
     ended: Vec<LeaseId>,
 }
 
@@ -141,8 +149,8 @@ impl LeaseRenewer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins to renew a lease whose grant was sent at `sent_at`. Returns its status, and false if
-    /// renewals have stopped.
+    /// Starts to renew a lease whose grant was sent at `sent_at`. Returns the lease's status, and
+    /// whether the lease will be renewed, which is false after `stop`.
     pub(crate) fn track(
         &self,
         id: LeaseId,
@@ -153,6 +161,7 @@ impl LeaseRenewer {
         let lease = TrackedLease::new(id, ttl, sent_at, policy);
         let status =
             LeaseStatus { is_lost: lease.is_lost.subscribe(), expires_at: lease.expires_at.subscribe() };
+
         let mut state = self.state();
         if state.is_stopped {
             return (status, false);
@@ -165,7 +174,7 @@ impl LeaseRenewer {
         (status, true)
     }
 
-    /// Reports to the holder of a lock that it is lost, which ends the renewals of its lease.
+    /// Marks the lease of a lock as lost. This notifies the lock's holder, and stops the renewals.
     pub(crate) fn give_up(&self, id: LeaseId) {
         self.state().leases.get(&id).inspect(|lease| lease.mark_lost());
     }
@@ -175,7 +184,8 @@ impl LeaseRenewer {
         self.state().leases.remove(&id).inspect(TrackedLease::mark_lost);
     }
 
-    /// Marks all leases as lost, and returns them. They count as ended once they are dropped.
+    /// Stops all renewals, marks all leases as lost, and returns them. Their handles report them as
+    /// ended once the returned values are dropped.
     pub(super) fn stop(&self) -> Vec<TrackedLease> {
         let mut state = self.state();
         state.is_stopped = true;
@@ -187,7 +197,8 @@ impl LeaseRenewer {
     pub(super) async fn run(&self, driver: WeakDriverHandle) {
         let mut in_flight: JoinSet<Result<Renewed, (Vec<LeaseId>, CallError)>> = JoinSet::new();
         let renew = |ids: Vec<LeaseId>, leases: &Leases| {
-            // A later acknowledgement than this would be of no use to one of the leases.
+            // Use the shortest TTL as the deadline. A later acknowledgement would be useless for
+            // that lease.
             let deadline = ids.iter().filter_map(|id| Some(leases.get(id)?.ttl)).min();
             let (driver, sent_at) = (deadline.and_then(|deadline| driver.upgrade(deadline)), Instant::now());
             async move {
@@ -198,6 +209,7 @@ impl LeaseRenewer {
                 }
             }
         };
+
         loop {
             let wake_at = self.state().wake_at;
             let reply = tokio::select! {
@@ -206,11 +218,12 @@ impl LeaseRenewer {
                 () = sleep_until(wake_at) => None,
                 () = self.rescheduled.notified() => continue,
             };
+
             let (State { leases, wake_at, .. }, now) = (&mut *self.state(), Instant::now());
             match reply {
                 Some(Ok(renewed)) => on_renewed(leases, renewed, now),
-                // One lease that the user may not renew any more must not make the others expire,
-                // so the batch is bisected.
+                // The user may have lost permission to renew one of the leases. Bisect the batch,
+                // so that the other leases don't expire.
                 Some(Err((ids, CallError::Failed(Failure::Refused(Refusal::Denied))))) if ids.len() > 1 => {
                     for half in ids.chunks(ids.len().div_ceil(2)) {
                         in_flight.spawn(renew(half.to_vec(), leases));
@@ -250,8 +263,8 @@ fn next_wake(leases: &Leases) -> Option<Instant> {
     leases.values().filter(|lease| !lease.is_given_up()).map(wake).min()
 }
 
-/// If any renewal is due, returns all leases that are due soon, so that they share a batch from
-/// then on. Schedules their next renewal.
+/// If any renewal is due, returns all leases whose renewal is due within a twelfth of their TTL, so
+/// that they share a batch from then on. Schedules their next renewal.
 fn take_due(leases: &mut Leases, now: Instant) -> Vec<LeaseId> {
     if leases.values().all(|lease| lease.renew_at > now || lease.is_given_up()) {
         return Vec::new();
@@ -265,7 +278,7 @@ fn take_due(leases: &mut Leases, now: Instant) -> Vec<LeaseId> {
     .collect()
 }
 
-/// A renewal has failed, so the next one comes sooner.
+/// Schedules an early retry for the leases of a failed renewal.
 fn on_failed(leases: &mut Leases, ids: &[LeaseId], now: Instant) {
     for id in ids {
         if let Some(lease) = leases.get_mut(id) {
@@ -278,9 +291,11 @@ fn on_renewed(leases: &mut Leases, Renewed { sent_at, ids, ended }: Renewed, now
     for id in ended {
         leases.remove(&id).inspect(TrackedLease::mark_lost);
     }
+
     for id in ids {
         if let Some(lease) = leases.get_mut(&id) {
-            // The holder may have seen the expiry before this task did, and a lost lock stays lost.
+            // The holder may have seen the expiry before this task did, and a lost lock must stay
+            // lost.
             if lease.policy == LossPolicy::GiveUp && lease.expires_at() <= now {
                 lease.mark_lost();
             }
@@ -293,7 +308,7 @@ fn on_renewed(leases: &mut Leases, Renewed { sent_at, ids, ended }: Renewed, now
     }
 }
 
-/// Renews leases in batches. Returns those that have ended.
+/// Renews leases in batches. Returns the leases that have already ended.
 pub(crate) async fn renew_leases(driver: &DriverHandle, ids: &[LeaseId]) -> Result<Vec<LeaseId>, CallError> {
     let mut ended = Vec::new();
     let mut batches: Vec<&[LeaseId]> = ids.chunks(MAX_BATCH_LEASES.get()).collect();
@@ -315,8 +330,8 @@ pub(crate) async fn renew_leases(driver: &DriverHandle, ids: &[LeaseId]) -> Resu
     Ok(ended)
 }
 
-/// Finds the leases that have ended, with one round of queries. The reply to a renewal has only
-/// their count, because it is kept in every learner's state.
+/// Finds out which of these leases have ended, with one round of queries. The reply to a renewal
+/// contains only the number of ended leases, because every learner stores that reply in its state.
 async fn find_ended(driver: &DriverHandle, ids: &[LeaseId]) -> Result<Vec<LeaseId>, CallError> {
     let queries: Vec<_> =
         ids.iter().map(|id| driver.query_leases(KeyRange::one(lease_key(id.0.get())))).collect();

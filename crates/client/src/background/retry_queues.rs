@@ -1,9 +1,10 @@
-//! The queues in which a client's conflicting transactions wait to run again, one for each key.
+//! Per-key FIFO queues in which a client's conflicting transactions wait for their next attempt.
 //!
-//! If N transactions on one key retried at once, they would make about N²/2 attempts, and one could
-//! lose every time. In a FIFO queue, each needs one more attempt unless other clients interfere.
-//! Safety doesn't depend on the queues, and neither does progress: a turn ends after a short time,
-//! also if its closure is slow, waits for another transaction, or isn't polled.
+//! If N transactions on one key retried concurrently, they would make about N²/2 attempts in total,
+//! and one of them could lose every time. With a queue, each needs only one more attempt, unless
+//! other clients interfere. Neither safety nor progress depends on the queues: a transaction's turn
+//! ends after a short time, even if its closure is slow, waits for another transaction, or isn't
+//! polled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -14,10 +15,10 @@ use synod_link::host::Spawner;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-/// The longest time for which one transaction keeps the next one waiting.
+/// The maximum time for which a transaction can block the next transaction in its queue.
 const MAX_ATTEMPT_TIME: Duration = Duration::from_millis(500);
 
-/// The transaction that holds this fair lock may run.
+/// A queue is a fair mutex. The transaction that holds the mutex may run.
 type Queue = tokio::sync::Mutex<()>;
 
 #[derive(Debug, Default)]
@@ -42,12 +43,13 @@ impl RetryQueues {
             tokio::time::sleep(MAX_ATTEMPT_TIME).await;
         };
         runtime.spawn_in(&mut turn, hold);
-        // If the runtime has stopped, the transaction's next call fails.
+        // If the runtime has stopped, ignore the error here. The transaction's next request will
+        // fail.
         let _stopped = begun.await;
         turn
     }
 
-    /// The queue of this key.
+    /// Returns the queue of this key, and creates it if necessary.
     fn of(&self, key: Bytes) -> Arc<Queue> {
         let mut queues = self.queues();
         queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {

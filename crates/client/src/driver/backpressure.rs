@@ -1,8 +1,8 @@
-//! Credit-based backpressure between the handles and the driver. A handle that has no credit
-//! refuses a write itself.
+//! Credit-based backpressure between a client's handles and its driver task. When there is no
+//! credit, a handle refuses a write without queuing it.
 //!
-//! If the driver took in every write only to refuse it, it would have no time for replies, and its
-//! queue would have no bound (I14).
+//! If the driver had to receive every write only to refuse it, it would have no time to process
+//! replies, and its queue would be unbounded (I14: queues stay within their limits).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(super) struct WriteCredit {
     /// How many writes the handles have submitted so far.
     submitted: AtomicU64,
-    /// `submitted` may rise to this number, which the driver sets.
+    /// The maximum value of `submitted`. The driver sets it.
     limit: AtomicU64,
 }
 
@@ -29,7 +29,8 @@ impl WriteCredit {
         self.submitted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 
-    /// The driver has taken `received` writes from its queue so far, and can take `credit` more.
+    /// Updates the limit. The driver has dequeued `received` writes so far, and can accept `credit`
+    /// more.
     pub(super) fn grant(&self, received: u64, credit: u64) {
         self.limit.store(received + credit, Ordering::Relaxed);
     }

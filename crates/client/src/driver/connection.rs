@@ -1,4 +1,5 @@
-//! The task of one connection: it dials, reads frames, and reports them to the driver.
+//! The task that runs one connection of a client. It dials the peer, reads frames, and forwards
+//! them as events to the client's driver.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +18,19 @@ use tokio::task::JoinSet;
 use super::crowd::Crowd;
 use crate::session::DownReason;
 
-/// After so many bytes of replies, the reader lets their callers take them. The queue's bound alone
-/// would let large replies pile up (I14).
+/// After reading this many bytes of replies, the task yields so that the application can consume
+/// them. The event queue limits only the number of replies, so large replies could otherwise pile
+/// up (I14: memory stays bounded).
 const TURN_BYTES: usize = 512 << 10;
 
-/// What the task of a connection reports to the driver.
+/// An event that a connection's task reports to the driver.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The peer belongs to this cluster. Only of an older release may this come after `Up`.
+    /// The peer belongs to this cluster. This event precedes `Up`, unless the peer runs an older
+    /// release.
     Cluster(ClusterId),
-    /// The connection is up, to a peer whose newest protocol version is this.
+    /// The connection is established. The number is the newest protocol version that the peer
+    /// supports.
     Up(Outbox, u32),
     Message(ToClient),
     KeepaliveReply,
@@ -36,9 +40,10 @@ pub(super) enum Event {
     PeerProgress,
     /// The peer waits for a transfer between servers.
     Delayed,
-    /// Slow disks add so many milliseconds to a write.
+    /// The latency that slow disks add to a write, in milliseconds.
     DiskDelay(u64),
-    /// The receipt of a write, whose reply follows.
+    /// The receipt of a write, with extra details for a gateway's etcd response. The write's reply
+    /// follows.
     Receipt(Box<Receipt>),
     /// The history before this revision is compacted at every learner.
     Compacted(Revision),
@@ -46,7 +51,7 @@ pub(super) enum Event {
     TryPeer,
     /// These range queries wait for their turn at the learner.
     Queued(Vec<u64>),
-    /// The socket takes bytes again after it was full.
+    /// The socket is writable again after its buffer was full.
     Writable,
     /// The cluster file or the certificate doesn't match the peer's. `Down` follows.
     Mismatch(String),
@@ -61,7 +66,7 @@ pub(super) enum Event {
 pub(super) type EventSender = mpsc::Sender<(NodeId, u64, Event)>;
 
 /// Dials `node`, then reads until the connection ends. Sends `Up` at most once, then `Down` once.
-/// With a `crowd`, the dial waits for its turn there.
+/// If a `crowd` is given, the dial first waits for a permit from it.
 pub(super) async fn connect(
     affiliation: Arc<Affiliation>,
     [configured, cluster]: [Arc<Cluster>; 2],
@@ -86,15 +91,17 @@ pub(super) async fn connect(
     let scope = Scope::Own(Arc::clone(&affiliation));
     let dialed = scope.dial_member(&configured, &cluster, (own_id, node), timeout).await;
     drop(turn);
+
     let why = match dialed {
-        // It may enter any cluster later on.
+        // Don't use a peer that has no cluster ID, because it could later join any cluster.
         Ok((link, _)) if link.reader.introduction().is_some_and(|it| it.cluster.is_none()) => {
             let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
             DownReason::NoCluster
         }
         Ok((link, address)) => {
             let theirs = link.profile().map(|profile| profile.id);
-            // The file's number may be of a cluster that has been recovered since.
+            // Compare the member lists if possible. The roster number in the cluster file may date
+            // from before a disaster recovery.
             let is_stale = link
                 .reader
                 .introduction()
@@ -107,7 +114,8 @@ pub(super) async fn connect(
             }
             let _gone =
                 events.send((node, connection_id, Event::Up(link.outbox, link.reader.protocol()))).await;
-            // Dropping the set aborts its task when this one ends.
+
+            // Dropping the set aborts the spawned task when this connection's task ends.
             let mut identity_task = JoinSet::new();
             if theirs.is_none() {
                 let addresses =
@@ -123,6 +131,7 @@ pub(super) async fn connect(
             } else if affiliation.has_doubtful_seeds() {
                 identity_task.spawn(host::inherit(warn_of_other_clusters(affiliation, Arc::clone(&cluster))));
             }
+
             DownReason::Other(read(link.reader, node, connection_id, &events).await)
         }
         Err(error) => {
@@ -133,12 +142,13 @@ pub(super) async fn connect(
             DownReason::Other(format!("{}: {error}", cluster.address(node).unwrap_or_default()))
         }
     };
-    // When the driver is gone, nobody needs to know.
+
+    // The send fails only if the driver is gone, and then the event isn't needed.
     let _gone = events.send((node, connection_id, Event::Down(why))).await;
 }
 
-/// Polls a node that didn't know its cluster at the handshake, with exponential backoff, until it
-/// does.
+/// Polls a node that didn't report a cluster ID in the handshake, with exponential backoff, until
+/// it reports one.
 async fn await_cluster_id(cluster: &Cluster, own_id: ClientId, node: NodeId, timeout: Duration) -> ClusterId {
     let mut pause = Duration::from_millis(cluster.tuning.reconnect_min_ms);
     let backoff = Backoff::new(pause, Duration::from_millis(cluster.tuning.reconnect_max_ms));
@@ -160,6 +170,7 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
             received_bytes = 0;
             tokio::task::yield_now().await;
         }
+
         let event = match reader.receive().await {
             Ok(Received::Frame(Frame::Message(message, bytes))) => {
                 received_bytes += bytes;
@@ -182,6 +193,7 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
             Ok(_) => continue,
             Err(error) => return error.to_string(),
         };
+
         if events.send((node, connection_id, event)).await.is_err() {
             return "the client is gone".into();
         }

@@ -1,7 +1,8 @@
-//! Limits the handshakes of many frugal clients together.
+//! Limits the total number of concurrent handshakes of the frugal clients in one process. Frugal
+//! clients use one connection each, and a process may have thousands of them.
 //!
-//! When their learner stalls, all of them dial elsewhere, and each failed dial starts a member
-//! discovery. Thousands of TLS handshakes would then sustain the overload that has caused them.
+//! When their learner stalls, all of them dial other members, and each failed dial starts a member
+//! discovery. Thousands of TLS handshakes would then prolong the overload that caused them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,15 +12,17 @@ use synod_protocol::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-/// The most dials to one node at once. A node that is cut off holds up no dial to another.
+/// The maximum number of concurrent dials to one node. The limit is per node, so an unreachable
+/// node doesn't delay dials to other nodes.
 const MAX_DIALS: usize = 2;
-/// How long a dial waits for its turn. After that, its client may not need it any more.
+/// How long a dial waits for a permit. After that, its client may not need the connection any more.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The rate limit of member discovery: the shortest time between two attempts.
 pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What [frugal](crate::Client::frugal) clients share. They must share their affiliation too,
-/// through which all learn what one has discovered.
+/// The limits on dials and member discoveries that [frugal](crate::Client::frugal) clients share.
+/// These clients must also share one `Affiliation`, so that all of them see the result of a
+/// discovery.
 #[derive(Debug, Default)]
 pub struct Crowd {
     dials: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
@@ -27,7 +30,7 @@ pub struct Crowd {
 }
 
 impl Crowd {
-    /// The permit for one dial, unless too many wait.
+    /// Waits for a permit to dial `node`. Returns `None` after `TURN_TIMEOUT`.
     pub(super) async fn turn_to_dial(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
         let permits = {
             let mut dials = self.dials.lock().unwrap_or_else(PoisonError::into_inner);
@@ -36,7 +39,7 @@ impl Crowd {
         timeout(TURN_TIMEOUT, permits.acquire_owned()).await.ok()?.ok()
     }
 
-    /// Runs a discovery, unless another client does or just did.
+    /// Runs a member discovery, unless another client is running one or has just finished one.
     pub(super) async fn discover(&self, discovery: impl Future<Output = ()>) {
         if let Ok(_alone) = self.discovering.try_lock() {
             discovery.await;

@@ -1,4 +1,5 @@
-//! The sending end of the driver's request queue. Every call of the library passes through here.
+//! `DriverHandle`, the sending end of the request queue of a client's driver task. Every request of
+//! the library passes through it.
 //!
 //! A handle applies backpressure to writes, so that the queue stays bounded (I14).
 
@@ -20,29 +21,31 @@ use crate::clock::{FOREVER, timeout_at};
 use crate::outcome::{At, CallError, CallResult, Failure, Response};
 use crate::session::{QueryOptions, QueryRequest};
 
-/// The deadline of a call unless the user sets another, and of the client's background calls.
+/// The default deadline of a request. The client's background requests also use it.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(5);
-/// A driver that takes longer than this for a diagnosis runs in a blocked runtime.
+/// How long to wait for the driver's diagnosis. If the driver takes longer, its runtime is assumed
+/// to be blocked.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Where the driver sends the result of a call.
+/// The channel on which the driver sends the result of a request.
 pub(super) type ReplySender = oneshot::Sender<CallResult>;
-/// Where the result of a call arrives. None does if the driver's runtime is shut down first.
+/// Receives the result of a request. The channel closes without a result if the driver's runtime
+/// shuts down first.
 pub(crate) type ReplyReceiver = oneshot::Receiver<CallResult>;
 
-/// What a handle asks of the driver. The duration of a call is its deadline, counted from when the
-/// driver takes the request.
+/// A request from a handle to the driver. For a request that goes to the cluster, the `Duration` is
+/// its deadline, counted from when the driver dequeues it.
 #[derive(Debug)]
 pub(super) enum Request {
     Write(ReplySender, Operation<Bytes>, Duration),
-    /// A write, and where its receipt goes if one comes.
+    /// A write, with a channel for its receipt in case the learner sends one.
     WriteWithReceipt(ReplySender, Box<(Operation<Bytes>, oneshot::Sender<Receipt>)>, Duration),
     Read(ReplySender, Bytes, Consistency, Duration),
     Query(ReplySender, Box<(QueryRequest, QueryOptions)>, Duration),
     /// Find the revision after which a watch of these keys starts, before any later write.
     StartWatch(ReplySender, KeyRange),
     Settle(ReplySender, Duration),
-    /// Reply with the failure of a call that nobody has taken.
+    /// Reply with the error that a request would get if no node accepted it before its deadline.
     Diagnose(ReplySender),
     /// Cancel the watches whose receivers were dropped.
     CancelDroppedWatches,
@@ -57,17 +60,17 @@ pub(super) enum Request {
     Close(ReplySender, Duration),
 }
 
-/// What the driver publishes to its handles. No other memory depends on these numbers, so relaxed
-/// ordering is enough.
+/// The counters that the driver publishes to its handles. No other memory depends on these numbers,
+/// so relaxed ordering is enough.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) write_credit: WriteCredit,
-    /// How often another cluster has replaced the one that the driver knew.
+    /// How many times a different cluster has replaced the cluster that the driver was using.
     pub(super) cluster_generation: AtomicU64,
 }
 
-/// A handle to a driver, with the deadline of the calls that it makes. The driver ends when its
-/// last handle is dropped.
+/// A handle to a driver, with the deadline for the requests that are made through it. The driver
+/// ends when its last handle is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct DriverHandle {
     requests: mpsc::UnboundedSender<Request>,
@@ -110,7 +113,8 @@ impl DriverHandle {
         DriverHandle { deadline: deadline.min(FOREVER), ..self.clone() }
     }
 
-    /// A number that changes when another cluster answers, which counts its revisions anew.
+    /// Returns a number that changes whenever a different cluster replaces the client's cluster.
+    /// Revisions from different generations can't be compared.
     pub(crate) fn cluster_generation(&self) -> u64 {
         self.shared.cluster_generation.load(Ordering::Relaxed)
     }
@@ -163,7 +167,8 @@ impl DriverHandle {
         receiver.await.unwrap_or(Err(Failure::Closed.into())).map(drop)
     }
 
-    /// The error of a call that has reached its deadline outside the session, without any effect.
+    /// Returns the error for an operation that reached its deadline outside the session, without
+    /// any effect. The error describes the faults that the session has observed.
     pub(crate) async fn diagnose(&self) -> CallError {
         let Ok(reply) = self.submit(Request::Diagnose) else { return Failure::Closed.into() };
         match timeout_at(Instant::now() + DIAGNOSIS_TIMEOUT, reply).await {
@@ -181,7 +186,8 @@ impl DriverHandle {
         }
     }
 
-    /// Like [`DriverHandle::write`], with the receipt that has preceded the reply.
+    /// Like [`DriverHandle::write`], but also returns the write's receipt, if the learner sent one
+    /// before the reply.
     pub(crate) async fn write_with_receipt(
         &self,
         operation: Operation<Bytes>,
@@ -196,8 +202,8 @@ impl DriverHandle {
         }
     }
 
-    /// Makes a range query. It is queued at once, before the future is polled, so that many queries
-    /// can share a round trip.
+    /// Sends a range query. The query is queued immediately, before the future is polled, so that
+    /// many queries can share a round trip.
     pub(crate) fn query(
         &self,
         query: RangeQuery,
@@ -215,8 +221,8 @@ impl DriverHandle {
         self.submit_query(QueryRequest::Look(query), options)?.await.unwrap_or(Err(Failure::Closed.into()))
     }
 
-    /// Queries the first page of the leases whose ids are in `ids`; see [`lease_key`]. It is queued
-    /// at once too.
+    /// Queries the first page of the leases whose IDs are in `ids`; see [`lease_key`]. The query is
+    /// queued immediately, before the future is polled.
     pub(crate) fn query_leases(
         &self,
         ids: KeyRange,
@@ -271,7 +277,7 @@ impl DriverHandle {
         reply.await.ok()?
     }
 
-    /// Waits for the calls in flight, and ends the session in the cluster.
+    /// Waits for the requests in flight, and ends the session in the cluster.
     pub(crate) async fn close(&self, deadline: Duration) -> Result<(), CallError> {
         let receiver = self.submit(|reply_to| Request::Close(reply_to, deadline))?;
         receiver.await.unwrap_or(Err(CallError::Unknown)).map(drop)

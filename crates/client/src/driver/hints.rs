@@ -1,4 +1,5 @@
-//! The control messages that precede a request, and tell a learner what its reply may leave out.
+//! Hints are control messages that a client sends ahead of a range query or watch. They specify
+//! which data the learner may omit from its reply.
 
 use synod_protocol::Control;
 use synod_protocol::message::{Message, ToLearner};
@@ -9,7 +10,8 @@ use crate::session::Session;
 /// The first protocol version with hints.
 const MIN_PROTOCOL: u32 = 19;
 
-/// What the peer of one connection has been told.
+/// The hint state of one connection: whether the peer supports hints, and the last `OldValues`
+/// setting that was sent to it.
 #[derive(Debug, Default)]
 pub(super) struct Hints {
     is_supported: bool,
@@ -26,7 +28,7 @@ impl Hints {
         self.is_supported
     }
 
-    /// Returns the hint that must be sent before `message`, and counts it as sent.
+    /// Returns the hint that must be sent before `message`, if any, and records it as sent.
     #[inline]
     pub(super) fn announce<T>(&mut self, message: &Message, session: &Session<T>) -> Option<Control> {
         if !self.is_supported {

@@ -1,5 +1,6 @@
 //! Reports slow writes to the attached learner, for its slow request log. A learner sees a write
-//! only once it is committed, so only the client knows that one has waited for a leader or failed.
+//! only once it is committed, so only the client knows whether a write had to wait for a leader, or
+//! failed.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,12 +12,13 @@ use crate::session::Session;
 
 /// Writes that begin within this time share one timestamp, which keeps quick writes cheap.
 const RESOLUTION: Duration = Duration::from_millis(10);
-/// Further concurrent slow writes aren't reported, which bounds the memory (I14).
+/// The maximum number of slow writes that are tracked at a time. Further slow writes aren't
+/// reported, which bounds memory use (I14).
 const MAX_WRITES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct SlowWrites {
-    /// The numbers of the recent writes, with the time at which each group began.
+    /// The IDs of recent writes, in groups that share a start time.
     recent: VecDeque<(Range<u64>, Duration)>,
     overdue: Vec<Overdue>,
     /// The reports that wait for a connection to a learner.
@@ -39,8 +41,8 @@ impl SlowWrites {
         }
     }
 
-    /// Describes the writes that have become slow. Call it before anything that can end a write,
-    /// because the session then forgets the operation.
+    /// Starts a report for each pending write that has become slow. Call this before anything that
+    /// can complete a write, because the session then discards the write's operation.
     #[inline]
     pub(super) fn find_overdue<T>(&mut self, session: &Session<T>, now: Duration) {
         while let Some((numbers, began)) = self.recent.front().filter(|it| it.1 + REPORTED_AFTER <= now) {

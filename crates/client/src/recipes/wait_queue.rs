@@ -1,18 +1,20 @@
-//! The wait queue behind the locks and elections of library, command and gateway. It follows the
-//! `concurrency` package of etcd's client, and writes the same keys, so both may share one queue.
+//! The wait queue that implements locks and elections for this library, the `synod` command and the
+//! gateway. It follows the `concurrency` package of etcd's client and writes the same keys, so
+//! Synod and etcd clients can share a queue.
 //!
-//! A ticket is the key `NAME/LEASE`, attached to that lease. Tickets are ordered by their creation
-//! revisions, and the oldest holds the lock. A waiter watches its own ticket and the one before
-//! it, so a release wakes one waiter.
+//! A *ticket* is the key `NAME/LEASE`, attached to that lease. Tickets are ordered by their
+//! creation revisions, and the oldest ticket holds the lock. A waiter watches its own ticket and
+//! the preceding ticket, so a release wakes only one waiter.
 //!
-//! All calls with one lease share one ticket, also in different processes. Two rules keep a call
-//! that gives up from removing a ticket on which another call has reported the lock:
+//! All requests with the same lease share one ticket, even in different processes. One request
+//! creates the ticket, and the others *adopt* it. Two rules prevent a request that gives up from
+//! removing a ticket with which another request has acquired the lock:
 //!
-//! 1. Only the call that created a ticket removes it, and only if nobody has rewritten it since.
-//! 2. A call that adopted a ticket rewrites it before it reports the lock.
+//! 1. Only the request that created a ticket removes it, and only if it hasn't been rewritten.
+//! 2. A request that adopted a ticket rewrites it before it reports the lock as acquired.
 //!
-//! The adopter rewrites as late as it can. Until then the creator's removal still works, so no
-//! ticket is left behind when both give up.
+//! The adopting request rewrites the ticket as late as possible. Until then, the creator can still
+//! remove the ticket, so no ticket is left behind if both requests give up.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -40,37 +42,41 @@ use crate::watch::Watch;
 
 /// The deadline of a write whose outcome must become known, however long an outage lasts.
 const UNTIL_ANSWERED: Duration = Duration::from_secs(365 * 86_400);
-/// The lease IDs that count as generated: positive as an `i64`, with 15 or 16 hexadecimal digits.
+/// The range of lease IDs that look generated, rather than chosen by a user: they are positive as
+/// an `i64`, and have 15 or 16 hexadecimal digits.
 const GENERATED_IDS: Range<u64> = 1 << 56..1 << 63;
 
-/// The wait queue of one name, on which locks and elections are built. [`Client::wait_queue`]
+/// The queue of clients that hold or wait for one named lock or election. [`Client::wait_queue`]
 /// returns it.
 #[derive(Clone, Debug)]
 pub struct WaitQueue {
     client: Client,
-    /// The client that removes the tickets of calls that gave up, if that isn't `client`.
+    /// The client that removes the tickets of abandoned requests, if that isn't `client`.
     cleaner: Option<Client>,
     /// The prefix of the keys of all tickets: `NAME/`.
     prefix: Bytes,
 }
 
-/// A ticket in a wait queue. It exists for at most as long as its lease.
+/// A place in a wait queue. A ticket is a key that is attached to a lease, so it is deleted when
+/// the lease ends at the latest.
 #[derive(Clone, Debug)]
 pub struct Ticket {
     queue: WaitQueue,
     lease: LeaseId,
-    /// Whether another call created the key, and can still remove it.
+    /// Whether another request created the key, and can still remove it.
     is_adopted: Arc<AtomicBool>,
-    /// The client's cluster when the ticket was made. No other cluster owes it a place (S13).
+    /// The client's cluster generation when the ticket was obtained. The ticket is invalid in any
+    /// cluster that later replaces that cluster (S13: only the intended cluster answers).
     cluster_generation: u64,
     /// The ticket's key.
     pub key: Bytes,
-    /// The creation revision of the key, which serves as a fencing token: it is higher than that of
-    /// every ticket that was the first before.
+    /// The creation revision of the key. It serves as a fencing token, because it is higher than
+    /// the creation revision of every previous holder's ticket.
     pub made: Revision,
 }
 
-/// The first ticket of a queue, with a lease of its own that is revoked when this is dropped.
+/// A held lock or leadership: the first ticket of a queue, with a dedicated lease. Dropping the
+/// holder revokes the lease.
 #[derive(Debug)]
 pub(super) struct Holder {
     ticket: Ticket,
@@ -79,7 +85,8 @@ pub(super) struct Holder {
     _watcher: JoinSet<()>,
 }
 
-/// Removes a ticket when it is dropped, unless the call that created it has reported the lock.
+/// A guard that removes a ticket on drop, unless the request that created the ticket has reported
+/// the lock as acquired.
 struct RemovalGuard {
     cleaner: Client,
     operation: Option<Operation<Bytes>>,
@@ -88,7 +95,8 @@ struct RemovalGuard {
 
 impl Drop for RemovalGuard {
     fn drop(&mut self) {
-        // From here on the call can't report the lock.
+        // Close the channel first, so that the request can't report the lock as acquired after the
+        // check below.
         self.reported.close();
         if let Some(operation) = self.operation.take().filter(|_| self.reported.try_recv().is_err()) {
             self.cleaner.clean_up(operation);
@@ -97,8 +105,8 @@ impl Drop for RemovalGuard {
 }
 
 impl Client {
-    /// Returns the wait queue of this name. Most programs want [`Client::lock`] or
-    /// [`Client::elect`]. The queue is for programs that manage their own leases.
+    /// Returns the wait queue with this name, for programs that manage their own leases. Most
+    /// programs should use [`Client::lock`] or [`Client::elect`] instead.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::RecipeError> {
@@ -123,7 +131,8 @@ impl WaitQueue {
         [&self.prefix[..], lease.to_string().as_bytes()].concat().into()
     }
 
-    /// Whether a key is a ticket of this queue, rather than data or a ticket of a longer name.
+    /// Whether a key is a ticket of this queue, rather than data or a ticket of a nested name such
+    /// as `NAME/eu`.
     pub fn is_ticket(&self, key: &[u8], record: &Record) -> bool {
         key.strip_prefix(&self.prefix[..]).is_some_and(|suffix| is_ticket(suffix, record))
     }
@@ -153,20 +162,22 @@ impl WaitQueue {
         self.client.watch(self.keys()).without_old_values().after(revision)
     }
 
-    /// Takes a ticket with a new lease, and waits until it is the first.
+    /// Joins the queue with a new lease, and waits until the ticket is first.
     pub(super) async fn hold(self, value: Bytes, ttl: Duration) -> Result<Holder, RecipeError> {
         let first = |ticket: Ticket| async move { ticket.first().await.map(|()| ticket) };
         let (ticket, lease) = self.enter_with_new_lease(value, ttl, first).await?;
         Ok(Holder::new(ticket, lease))
     }
 
-    /// Takes a ticket with a new lease, and keeps it only if it is the first at once.
+    /// Joins the queue with a new lease, and keeps the ticket only if it is first immediately.
     pub(super) async fn try_hold(self, ttl: Duration) -> Result<Option<Holder>, RecipeError> {
-        // This read saves the writes. But it would overtake the release of a lock that this client
-        // has just dropped, whereas the writes follow that release.
+        // If the lock is taken, this read avoids any writes. Skip it while cleanups are pending,
+        // because a read could overtake the release of a lock that this client has just dropped.
+        // The writes below are ordered after that release.
         if !self.client.background().has_cleanups() && self.leader().await?.0.is_some() {
             return Ok(None);
         }
+
         let first = |ticket: Ticket| async move { Ok(ticket.is_first().await?.then_some(ticket)) };
         match self.enter_with_new_lease(Bytes::new(), ttl, first).await? {
             (Some(ticket), lease) => Ok(Some(Holder::new(ticket, lease))),
@@ -178,7 +189,8 @@ impl WaitQueue {
         }
     }
 
-    /// Takes a ticket with a new lease, and passes it to `then`, unless the lease is lost first.
+    /// Joins the queue with a new lease, and passes the ticket to `then`. Fails if the lease is
+    /// lost before `then` completes.
     async fn enter_with_new_lease<T, F: Future<Output = Result<T, RecipeError>>>(
         &self,
         value: Bytes,
@@ -194,7 +206,8 @@ impl WaitQueue {
         Ok((output.map_err(|error| self.closed_or(error))?, lease))
     }
 
-    /// An unknown write with a new lease holds nothing: it is revoked, or has no keys and expires.
+    /// Converts an unknown outcome into a definite failure. This is correct for a write with a new
+    /// lease, because no lock stays held: the lease is either revoked, or has no keys and expires.
     async fn certain<T>(&self, written: Result<T, CallError>) -> Result<T, CallError> {
         match written {
             Err(CallError::Unknown) => Err(self.client.driver().diagnose().await),
@@ -202,17 +215,17 @@ impl WaitQueue {
         }
     }
 
-    /// Replaces the error if the client is closing. Closing removes the client's tickets, which its
-    /// waiters must not report as a loss.
+    /// Replaces the error with `Closed` if the client is closing. Closing removes the client's
+    /// tickets, and its waiters must not report that as `Lost`.
     fn closed_or(&self, error: RecipeError) -> RecipeError {
         if self.client.background().is_closing() { RecipeError::Call(Failure::Closed.into()) } else { error }
     }
 
-    /// Joins the end of the queue, unless this lease has a ticket in it. The ticket stays until its
-    /// key is deleted or the lease ends, also if this future is dropped.
+    /// Joins the end of the queue, or returns the ticket that this lease already has. The ticket
+    /// remains until its key is deleted or the lease ends, even if this future is dropped.
     ///
-    /// If the ticket's key exists and isn't attached to the lease, it is somebody's data. It is
-    /// left alone, and the call is refused with [`Refusal::LeaseExists`].
+    /// If the ticket's key exists but isn't attached to the lease, it is treated as application
+    /// data and left unchanged. The request then fails with [`Refusal::LeaseExists`].
     pub async fn enter(&self, lease: LeaseId, value: impl Into<Bytes>) -> Result<Ticket, CallError> {
         let value = value.into();
         loop {
@@ -225,14 +238,17 @@ impl WaitQueue {
         }
     }
 
-    /// Joins the queue as [`WaitQueue::enter`] does, and waits to be the first. Returns the ticket
-    /// and a revision at which it was the first. Without a `value`, an existing ticket keeps its
-    /// value.
+    /// Joins the queue as [`WaitQueue::enter`] does, and waits until the ticket is first, which
+    /// acquires the lock. Returns the ticket and a revision at which it was first. If `value` is
+    /// `None`, an existing ticket keeps its value.
     ///
-    /// If the call fails, its future is dropped or the client is closed, a ticket that this call
-    /// created is removed in the background, through outages too. A ticket on which any call has
-    /// reported the lock stays. So does one whose write has an unknown outcome, as when the session
-    /// expires meanwhile: it can't be distinguished from a ticket that another call created.
+    /// If this call fails, its future is dropped, or the client is closed, a ticket that this call
+    /// created is removed in the background. The removal is retried through outages. The ticket
+    /// remains in two cases:
+    ///
+    /// - Any call with the same lease has reported the lock as acquired.
+    /// - The write that creates the ticket had an unknown outcome, for example because the session
+    ///   expired. The ticket then can't be distinguished from one that another call created.
     pub async fn acquire(
         &self,
         lease: LeaseId,
@@ -242,9 +258,9 @@ impl WaitQueue {
         Ok(acquired)
     }
 
-    /// Does what [`WaitQueue::acquire`] does, and calls `check` when the ticket is the first,
-    /// before the lock is taken. If the check fails, the call gives up and returns that error as
-    /// the inner result. The check may be called more than once.
+    /// Like [`WaitQueue::acquire`], but calls `check` when the ticket is first, before the lock is
+    /// acquired. If the check fails, this method gives up and returns the check's error as the
+    /// inner result. `check` may be called more than once.
     pub async fn acquire_checked<E, F: Future<Output = Result<(), E>>>(
         &self,
         lease: LeaseId,
@@ -255,11 +271,13 @@ impl WaitQueue {
             loop {
                 if let Some(ticket) = self.adopt(lease).await? {
                     match ticket.wait(value.as_ref(), &check).await {
-                        // The creator may have given up, which doesn't end this call.
+                        // The request that created the ticket may have given up and removed it.
+                        // While the lease exists, join the queue again.
                         Err(RecipeError::Lost) if self.client.granted(lease).await?.is_some() => continue,
                         first => return Ok(first?.map(|revision| (ticket, revision))),
                     }
                 }
+
                 let (report, reported) = oneshot::channel();
                 let created = self.create_guarded(reported, lease, value.clone().unwrap_or_default());
                 if let Some(ticket) = created.await? {
@@ -274,9 +292,9 @@ impl WaitQueue {
         acquired.await.map_err(|error| self.closed_or(error))
     }
 
-    /// Returns the same queue, but `cleaner` removes the tickets that [`WaitQueue::acquire`] gives
-    /// up, and its [`Client::close`] waits for that. This is for a client that may lose its
-    /// permissions while it waits.
+    /// Returns the same queue, but uses the client `cleaner` to remove the tickets that
+    /// [`WaitQueue::acquire`] abandons. The cleaner's [`Client::close`] waits for these removals.
+    /// Use this if the waiting client may lose its permissions while it waits.
     #[must_use]
     pub fn cleaned_up_by(self, cleaner: &Client) -> WaitQueue {
         WaitQueue { cleaner: Some(cleaner.clone()), ..self }
@@ -300,8 +318,8 @@ impl WaitQueue {
     }
 
     /// Like [`WaitQueue::create`], but removes the ticket again if `reported` closes without a
-    /// message. A task sees the write through, because only its reply shows whether this call
-    /// created the ticket.
+    /// message. A separate task waits for the write's reply even if this future is dropped, because
+    /// only that reply shows whether this request created the ticket.
     async fn create_guarded(
         &self,
         reported: oneshot::Receiver<()>,
@@ -312,6 +330,7 @@ impl WaitQueue {
         let cleaner = self.cleaner.as_ref().unwrap_or(&self.client);
         let closing = cleaner.background().delay_close().ok_or(Failure::Closed)?;
         let mut removal = RemovalGuard { cleaner: cleaner.clone(), operation: None, reported };
+
         let (reply, replied) = oneshot::channel();
         cleaner.background().runtime().spawn(async move {
             let created = create(&client, key.clone(), lease, value).await;
@@ -322,6 +341,9 @@ impl WaitQueue {
                 removal.operation = Some(Operation::Txn { body });
             }
             let _call_dropped = reply.send(created);
+
+            // Keep the ticket if the lock is reported as acquired. Otherwise, dropping the guard
+            // removes the ticket.
             tokio::select! {
                 biased;
                 reported = &mut removal.reported => drop(removal.operation.take_if(|_| reported.is_ok())),
@@ -329,7 +351,9 @@ impl WaitQueue {
             }
             drop((removal, closing));
         });
-        // The runtime that polls this future may have no timers.
+
+        // Run the timeout in the client's runtime, because the runtime that polls this future may
+        // have no timers.
         let deadline = self.client.driver().deadline();
         let replied = async move { tokio::time::timeout(deadline, replied).await.ok()?.ok() };
         let replied = self.client.background().runtime().spawn(replied).await;
@@ -337,7 +361,8 @@ impl WaitQueue {
         Ok(made.map(|made| self.new_ticket(lease, made, false)))
     }
 
-    /// Returns the ticket that the lease has already, if any.
+    /// Returns the lease's existing ticket, if any. Fails if the key exists but isn't attached to
+    /// the lease.
     async fn adopt(&self, lease: LeaseId) -> Result<Option<Ticket>, CallError> {
         match self.client.record(self.key(lease), Consistency::Linearizable).await?.value.record {
             Some(record) if record.lease != Some(lease) => Err(Failure::from(Refusal::LeaseExists).into()),
@@ -345,8 +370,7 @@ impl WaitQueue {
         }
     }
 
-    /// Waits for the first change after a revision that deletes a key or detaches it from its
-    /// lease.
+    /// Waits until the key is deleted or detached from `lease`, at a revision later than `after`.
     async fn wait_detached(
         &self,
         key: &Bytes,
@@ -363,7 +387,8 @@ fn no_check() -> Ready<Result<(), Infallible>> {
     ready(Ok(()))
 }
 
-/// Puts a key if it is absent. Returns the revision of the put if it was.
+/// Creates a key if it doesn't exist. Returns the revision of the put, or `None` if the key already
+/// existed.
 async fn create(
     client: &Client,
     key: Bytes,
@@ -377,11 +402,14 @@ async fn create(
 /// Whether a key with this suffix after `NAME/` is a ticket.
 fn is_ticket(suffix: &[u8], record: &Record) -> bool {
     let Ok(suffix) = str::from_utf8(suffix) else { return false };
-    // Go prints a lease ID with its sign.
+    // etcd's Go client formats a lease ID as a signed number.
     let signed = || i64::from_str_radix(suffix, 16).map(i64::cast_unsigned);
     let Ok(named_lease) = u64::from_str_radix(suffix, 16).or_else(|_| signed()) else { return false };
-    // A leader's key gets another lease from etcd's `ResumeElection` with a new session, and none
-    // from a Proclaim without a lease at a gateway of release 0.1.0. Its owner still leads.
+
+    // A ticket is normally attached to the lease in its name. But etcd's `ResumeElection` with a
+    // new session attaches the leader's key to a different lease, and a Proclaim without a lease at
+    // a gateway of release 0.1.0 detaches it. The key's owner is still the leader, so a rewritten
+    // key with a generated name also counts.
     record.lease.is_some_and(|LeaseId(lease)| lease.get() == named_lease)
         || (record.stamp.version > 1
             && GENERATED_IDS.contains(&named_lease)
@@ -408,7 +436,7 @@ impl Holder {
         &self.ticket
     }
 
-    /// Waits until the lock is lost, or may be.
+    /// Waits until the lock is lost, or may have been lost.
     pub(super) async fn lost(&self) {
         self.lease.lost().await;
     }
@@ -474,16 +502,19 @@ impl Ticket {
         }
     }
 
-    /// Waits until this ticket is [gone](Ticket::gone), or could go unnoticed because the client
-    /// was closed or may no longer read its key. This is cancel-safe.
+    /// Waits until this ticket is [gone](Ticket::gone), or until the client can't detect its
+    /// removal any more, because the client was closed or has lost permission to read the key. This
+    /// is cancel-safe.
     pub async fn lost(&self) {
-        // While certificates are refused the lease isn't renewed either, so its end is noticed.
+        // Retry while the cluster rejects the client's certificate. The lease can't be renewed
+        // during that time either, so the holder still notices the loss through the lease.
         while let Err(CallError::Failed(Failure::Mismatch { .. })) = self.gone().await {
             self.queue.client.background().pause_before_retry().await;
         }
     }
 
-    /// Whether a record of the key is still this ticket, and not a later one or a copy.
+    /// Whether `record` still belongs to this ticket, rather than to a later ticket with the same
+    /// key, or to a copy in a different cluster.
     fn matches(&self, record: &Record) -> bool {
         record.stamp.created == self.made
             && record.lease == Some(self.lease)
@@ -498,8 +529,9 @@ impl Ticket {
         self.queue.tickets(self.queue.client.list(self.queue.keys()).keys_only()).await
     }
 
-    /// Returns a revision at which this ticket is the first, or the error of `check`, which is
-    /// called then. If the check passes, an adopted ticket gets `value`.
+    /// Waits until this ticket is first, and then calls `check`. Returns the error of `check`, or a
+    /// revision at which the ticket was first. If the check passes, an adopted ticket is rewritten,
+    /// with `value` if that is given.
     async fn wait<E, F: Future<Output = Result<(), E>>>(
         &self,
         value: Option<&Bytes>,
@@ -515,6 +547,7 @@ impl Ticket {
                 }
                 waited => waited,
             };
+
             match claimed {
                 Ok(Some(revision)) => return Ok(Ok(revision)),
                 Ok(None) => {}
@@ -528,8 +561,8 @@ impl Ticket {
         }
     }
 
-    /// Returns the revision if this ticket is the first. Otherwise waits until this ticket or its
-    /// predecessor is gone, and returns nothing.
+    /// If this ticket is first, returns the revision at which the queue was read. Otherwise waits
+    /// until this ticket or its predecessor is gone, and returns `None`.
     async fn wait_once(&self) -> Result<Option<Revision>, RecipeError> {
         let (tickets, revision) = self.list_queue().await?;
         let position = self.position(&tickets).ok_or(RecipeError::Lost)?;
@@ -544,15 +577,18 @@ impl Ticket {
         Ok(None)
     }
 
-    /// Rewrites an adopted ticket that was the first at `revision`, so that its creator can't
-    /// remove it. Returns nothing if the key has changed meanwhile.
+    /// Rewrites an adopted ticket that was first at `revision`, so that its creator can't remove
+    /// it. Returns the revision of the rewrite, or `None` if the key has changed in the meantime.
+    /// For a ticket that isn't adopted, just returns `revision`.
     async fn claim(&self, value: Option<&Bytes>, revision: Revision) -> Result<Option<Revision>, CallError> {
         if !self.is_adopted.load(Ordering::Relaxed) {
             return Ok(Some(revision));
         }
+
         let (client, key) = (&self.queue.client, self.key.clone());
         let read = client.record(key.clone(), Consistency::Linearizable).await?.value;
         let Some(record) = read.record.filter(|record| self.matches(record)) else { return Ok(None) };
+
         let unchanged = Txn::new()
             .when(KeyRange::one(key.clone()), Predicate::Modified(Comparison::Equal, record.stamp.modified));
         let put = Action::Put { key, value: value.cloned().unwrap_or(record.value), lease: record.lease };

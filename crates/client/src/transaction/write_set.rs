@@ -1,5 +1,9 @@
-//! The buffered writes of an attempt: deleted ranges, and on top of them the later writes of single
-//! keys. A commit may change a key only once (D4), so ranges are split around those keys.
+//! The buffered writes of a transaction attempt. They consist of deleted ranges, and of writes to
+//! single keys, which override those ranges.
+//!
+//! A commit may change each key only once (D4), so the ranges are split around the written keys.
+//! For example, deleting `a..z` and then putting `m` commits as two deletes, one on each side of
+//! `m`, and one put.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +18,7 @@ pub(super) type KeyState = Option<(Bytes, Option<LeaseId>)>;
 #[derive(Debug, Default)]
 pub(super) struct WriteSet {
     keys: BTreeMap<Bytes, KeyState>,
-    /// In order, disjoint, and none of them empty.
+    /// The deleted ranges. They are sorted, disjoint and non-empty.
     deleted: Vec<KeyRange>,
 }
 
@@ -35,7 +39,7 @@ impl WriteSet {
         self.deleted.sort_by(|one, other| one.first.cmp(&other.first));
     }
 
-    /// What these writes make of a key, if they touch it.
+    /// Returns the state of a key after these writes, or `None` if they don't affect the key.
     pub(super) fn get(&self, key: &Bytes) -> Option<KeyState> {
         let before = &self.deleted[..self.deleted.partition_point(|range| range.first <= key)];
         self.keys.get(key).cloned().or_else(|| before.last()?.contains(key).then_some(None))
@@ -69,7 +73,7 @@ pub(super) fn before(range: &KeyRange, end: Option<Bytes>) -> KeyRange {
     KeyRange { first: range.first.clone(), end: range.end.clone().into_iter().chain(end).min() }
 }
 
-/// The parts of `range` outside of `holes`, which are in order. No part is empty.
+/// Returns the non-empty parts of `range` that are outside `holes`. The holes must be sorted.
 fn subtract(range: &KeyRange, holes: impl Iterator<Item = KeyRange>) -> Vec<KeyRange> {
     let mut parts = Vec::new();
     let mut rest = range.clone();

@@ -1,10 +1,10 @@
-//! The settings of a workload.
+//! The settings of the load test that `workload::run` and `synod workload` perform.
 
 use std::time::Duration;
 
 use crate::client::Options;
 
-/// The mix of operations. What isn't a put or a get is a delete.
+/// The mix of operations. The remaining percentage, after puts and gets, consists of deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mix {
     /// The percentage of puts.
@@ -16,24 +16,24 @@ pub struct Mix {
 /// The settings of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The number of logical clients. Each has one call in flight.
+    /// The number of logical clients. Each has one request in flight.
     pub clients: usize,
     /// The number of sessions that the clients share, each with its own connections. With 0, a
     /// suitable number is chosen.
     pub sessions: usize,
-    /// For how long the clients begin new calls.
+    /// How long the clients keep starting new requests.
     pub duration: Duration,
-    /// The clients also stop once this many calls have succeeded.
+    /// If set, the clients also stop once this many requests have succeeded.
     pub calls: Option<u64>,
     /// The mix of operations.
     pub mix: Mix,
-    /// The number of keys of all clients together. Every client has at least one.
+    /// The total number of keys across all clients. Every client has at least one key.
     pub keys: usize,
-    /// The size of a value in bytes. Values have at least 16.
+    /// The size of a value in bytes. Sizes below 16 are rounded up to 16.
     pub value_bytes: usize,
     /// The seed from which operations and keys are drawn.
     pub seed: u64,
-    /// Every call ends within this time.
+    /// The deadline of each request.
     pub deadline: Duration,
 }
 
@@ -54,8 +54,8 @@ impl Default for Config {
 }
 
 impl Config {
-    /// How many sessions to open. By default few, so that many clients' calls share messages, but
-    /// more than one, so that they use different learners.
+    /// Returns how many sessions to open. The default is small, so that the requests of many
+    /// clients share messages, but greater than one, so that the sessions use different learners.
     pub(super) fn session_count(&self) -> usize {
         let wanted = if self.sessions == 0 { self.clients.div_ceil(64).max(4) } else { self.sessions };
         wanted.min(self.clients).max(1)

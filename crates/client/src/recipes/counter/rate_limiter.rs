@@ -1,11 +1,11 @@
-//! A rate limiter with fixed windows.
+//! Example of a rate limiter with fixed windows.
 
 use std::time::Duration;
 
 use synod_client::txn::{Action, Comparison, Predicate, Txn};
 use synod_client::{CallError, Client, Consistency, KeyRange};
 
-/// Admits two calls in each window of ten seconds.
+/// Admits two requests in each window of ten seconds.
 pub(crate) async fn admit(client: &Client, key: &'static str) -> Result<bool, CallError> {
     loop {
         let found = client.record(key, Consistency::Linearizable).await?.value.record;
