@@ -117,7 +117,7 @@ pub struct AssumedSessions {
     /// The last slot of the archive.
     end: Slot,
     /// The sessions that were inferred. Some may have ended since.
-    seen: BTreeSet<SessionId>,
+    inferred: BTreeSet<SessionId>,
     /// The highest cluster version seen so far, if it is 3 or higher. Such a version also applies
     /// to all later slots, even if their batch headers name a lower one.
     version: Option<ClusterVersion>,
@@ -126,7 +126,7 @@ pub struct AssumedSessions {
 impl AssumedSessions {
     /// Starts the inference for an archive whose last slot is `end`.
     pub fn new(end: Slot) -> AssumedSessions {
-        AssumedSessions { end, seen: BTreeSet::new(), version: None }
+        AssumedSessions { end, inferred: BTreeSet::new(), version: None }
     }
 
     /// Updates the sessions and leases of `machine` with what one slot reveals about them. Call
@@ -145,7 +145,7 @@ impl AssumedSessions {
                 Command::Open { nonce } if is_archived => {
                     let id = new_session_id(slot, value, position, version);
                     let opened = sessions.open(nonce, id, actor, u64::MAX);
-                    self.seen.extend(opened.session);
+                    self.inferred.extend(opened.session);
                 }
                 // Learners skip a request that its batch's version doesn't support, so a retry of
                 // that request is not a duplicate. A session whose id names a slot after the
@@ -154,7 +154,7 @@ impl AssumedSessions {
                 Command::Call(call)
                     if call.session.slot <= self.end.min(slot) && call.operation.is_supported_at(version) =>
                 {
-                    if self.seen.insert(call.session) && sessions.get(call.session).is_none() {
+                    if self.inferred.insert(call.session) && sessions.get(call.session).is_none() {
                         let (nonce, replies) = (wire::hash_of(&call.session), ReplyCache::default());
                         let actor = actor.map(|actor| Arc::new(actor.owned()));
                         sessions.set(

@@ -196,7 +196,7 @@ pub struct History {
     page_bytes: usize,
     resume: ResumeState,
     /// The oldest revision at which a list is in progress.
-    listed: Option<Revision>,
+    oldest_listed: Option<Revision>,
     store: Option<Arc<dyn HistoryStore>>,
     holes: Holes,
     index: Index,
@@ -216,7 +216,7 @@ impl History {
             max_bytes,
             page_bytes,
             resume,
-            listed: None,
+            oldest_listed: None,
             store: None,
             holes: Holes::default(),
             index: Index::default(),
@@ -336,7 +336,7 @@ impl History {
     /// changes.
     #[doc(hidden)]
     pub fn keep_for_lists(&mut self, oldest: Option<Revision>) {
-        if std::mem::replace(&mut self.listed, oldest) != oldest {
+        if std::mem::replace(&mut self.oldest_listed, oldest) != oldest {
             self.store.iter().for_each(|store| store.keep_for_lists(oldest));
         }
     }
@@ -490,10 +490,10 @@ impl History {
         self.check_no_pending_deletes(keys, after.revision)?;
 
         // The client already has the first `after.more` watched changes of the next revision.
-        let (keys, known) = (RefCell::new(keys), Cell::new(after.more));
+        let (keys, left_to_skip) = (RefCell::new(keys), Cell::new(after.more));
         let were_delivered = |revision, count| {
-            let left = known.get().checked_sub(count).filter(|_| revision == after.revision.next());
-            left.inspect(|left| known.set(*left)).is_some()
+            let left = left_to_skip.get().checked_sub(count).filter(|_| revision == after.revision.next());
+            left.inspect(|left| left_to_skip.set(*left)).is_some()
         };
 
         let skips = |KeySpan { from, to, revision, keys: span_keys }: &KeySpan| {

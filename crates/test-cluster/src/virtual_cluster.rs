@@ -188,8 +188,9 @@ impl VirtualCluster {
     /// have exited.
     fn check_started<T>(&self, result: Result<T, impl std::fmt::Display>) {
         if let Err(error) = result {
-            let failure =
-                |node| Some(format!("; {node} has ended: {}", self.with(node, |machine| machine.failure())?));
+            let failure = |node| {
+                Some(format!("; {node} has ended: {}", self.with_machine(node, |machine| machine.failure())?))
+            };
             panic!(
                 "the cluster doesn't start: {error}{}",
                 String::from_iter(self.members().filter_map(failure))
@@ -226,7 +227,7 @@ impl VirtualCluster {
     /// The address at which a member listens. A member that isn't in the cluster file can be
     /// started too, and then be added to the cluster at this address.
     pub fn address(&self, host: impl Into<NodeId>) -> String {
-        self.with(host.into(), |machine| machine.address())
+        self.with_machine(host.into(), |machine| machine.address())
     }
 
     /// Gives a member a new address from its next start on, and returns that address. The member
@@ -235,12 +236,12 @@ impl VirtualCluster {
     #[doc(hidden)]
     #[track_caller]
     pub fn relocate(&self, member: impl Into<NodeId>) -> String {
-        self.with(self.known(member), Machine::relocate)
+        self.with_machine(self.existing_host(member), Machine::relocate)
     }
 
     /// A member's data directory, if the cluster has [directories](Builder::directory).
     pub fn data_dir(&self, member: impl Into<NodeId>) -> Option<PathBuf> {
-        self.with(member.into(), |machine| machine.directory.clone())
+        self.with_machine(member.into(), |machine| machine.directory.clone())
     }
 
     /// A new client with the default deadline, on the host of the calling code. That is the test's
@@ -277,7 +278,7 @@ impl VirtualCluster {
     /// The number of tasks that run on a host. Use it to detect leaked tasks.
     #[track_caller]
     pub fn tasks_on(&self, host: impl Into<NodeId>) -> usize {
-        self.host(self.known(host)).task_count()
+        self.host(self.existing_host(host)).task_count()
     }
 
     /// Starts a member, unless it runs already. It catches up in the background.
@@ -288,7 +289,7 @@ impl VirtualCluster {
             !matches!(node, NodeId::Client(_)),
             "{node} needs no start: call client_on or spawn_on again"
         );
-        self.with(node, |machine| {
+        self.with_machine(node, |machine| {
             if !machine.is_running() {
                 machine.start(Setup::embedded(
                     node,
@@ -305,7 +306,7 @@ impl VirtualCluster {
     /// restart.
     #[track_caller]
     pub fn stop(&self, host: impl Into<NodeId>) {
-        let host = self.with(self.known(host), |machine| {
+        let host = self.with_machine(self.existing_host(host), |machine| {
             machine.run = None;
             machine.host.clone()
         });
@@ -317,7 +318,7 @@ impl VirtualCluster {
     pub async fn shut_down(&self, member: impl Into<NodeId>) {
         let node = member.into();
         self.resume(node);
-        self.with(node, |machine| machine.run.iter().for_each(|run| run.stop.notify_one()));
+        self.with_machine(node, |machine| machine.run.iter().for_each(|run| run.stop.notify_one()));
         if let (1.., why) = self.ended(node).await {
             panic!("{node} didn't stop well: {why}");
         }
@@ -332,14 +333,14 @@ impl VirtualCluster {
     /// which is empty after a clean exit.
     pub async fn ended(&self, member: impl Into<NodeId>) -> (u8, String) {
         let node = member.into();
-        let run = self.with(node, |machine| machine.run.clone());
+        let run = self.with_machine(node, |machine| machine.run.clone());
         let run = run.unwrap_or_else(|| panic!("{node} wasn't started, or was crashed"));
         let is_current = |machine: &mut Machine| machine.run.as_ref().is_some_and(|it| Arc::ptr_eq(it, &run));
         loop {
             match run.result.get() {
                 Some(Ok(())) => return (0, String::new()),
                 Some(Err(failure)) => return (failure.exit_code(), failure.to_string()),
-                None if !self.with(node, is_current) => panic!("{node} was crashed before it ended"),
+                None if !self.with_machine(node, is_current) => panic!("{node} was crashed before it ended"),
                 None => sleep(POLL_INTERVAL).await,
             }
         }
@@ -350,7 +351,7 @@ impl VirtualCluster {
     pub fn wipe(&self, member: impl Into<NodeId>) {
         let node = member.into();
         self.stop(node);
-        self.with(node, |machine| {
+        self.with_machine(node, |machine| {
             machine.votes = None;
             if let Some(directory) = machine.directory.as_ref().filter(|directory| directory.exists()) {
                 fs::remove_dir_all(directory).expect("a member's directory can be removed");
@@ -363,27 +364,27 @@ impl VirtualCluster {
     /// [`resume`](Self::resume) is called.
     #[track_caller]
     pub fn pause(&self, host: impl Into<NodeId>) {
-        self.host(self.known(host)).set_paused(true);
+        self.host(self.existing_host(host)).set_paused(true);
     }
 
     /// Resumes a paused host.
     #[track_caller]
     pub fn resume(&self, host: impl Into<NodeId>) {
-        self.host(self.known(host)).set_paused(false);
+        self.host(self.existing_host(host)).set_paused(false);
     }
 
     /// The network link from one host to another, for injecting a partition, a delay or a bandwidth
     /// limit.
     #[track_caller]
     pub fn link(&self, from: impl Into<NodeId>, to: impl Into<NodeId>) -> Link {
-        Link::new(self.host(self.known(from)), self.host(self.known(to)))
+        Link::new(self.host(self.existing_host(from)), self.host(self.existing_host(to)))
     }
 
     /// Partitions a host from all other hosts, in both directions. That includes hosts that are
     /// created later.
     #[track_caller]
     pub fn isolate(&self, host: impl Into<NodeId>) {
-        let node = self.known(host);
+        let node = self.existing_host(host);
         self.isolates_own_host.fetch_or(node == OWN_HOST, Relaxed);
         self.host(node).isolate();
     }
@@ -412,14 +413,14 @@ impl VirtualCluster {
         self.machines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with<T>(&self, node: NodeId, work: impl FnOnce(&mut Machine) -> T) -> T {
+    fn with_machine<T>(&self, node: NodeId, work: impl FnOnce(&mut Machine) -> T) -> T {
         work(self.machines().entry(node).or_insert_with(|| self.disks.machine(node)))
     }
 
     /// Returns the id of `host`. Panics for a member that has no host yet, because injecting a
     /// fault there indicates a mistyped id.
     #[track_caller]
-    fn known(&self, host: impl Into<NodeId>) -> NodeId {
+    fn existing_host(&self, host: impl Into<NodeId>) -> NodeId {
         let node = host.into();
         let is_known = matches!(node, NodeId::Client(_)) || self.machines().contains_key(&node);
         assert!(is_known, "the cluster has no {node}");
@@ -427,7 +428,7 @@ impl VirtualCluster {
     }
 
     fn host(&self, node: NodeId) -> Host {
-        self.with(node, |machine| machine.host.clone())
+        self.with_machine(node, |machine| machine.host.clone())
     }
 }
 

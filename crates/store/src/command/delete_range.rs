@@ -65,9 +65,9 @@ impl<S: Storage> ApplyContext<'_, S> {
             end: KeyRange::one(keys.last().unwrap_or(next).clone()).end,
         });
 
-        for some in first.chunks(PREFETCH_KEYS.get()) {
-            self.storage.expect(some.iter().map(|key| &key[..]));
-            some.iter().for_each(|key| _ = self.remove(key, revision));
+        for batch in first.chunks(PREFETCH_KEYS.get()) {
+            self.storage.expect(batch.iter().map(|key| &key[..]));
+            batch.iter().for_each(|key| _ = self.remove(key, revision));
         }
         if let Some(rest) = rest {
             self.remove_by_tombstone(rest, Some(lease), revision, None);

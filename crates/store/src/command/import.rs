@@ -24,19 +24,19 @@ impl<S: Storage> ApplyContext<'_, S> {
             return Err(Refusal::NotEmpty { revision });
         }
 
-        for (taken, step) in (0..).zip(steps) {
-            match self.take_step(step) {
+        for (applied_steps, step) in (0..).zip(steps) {
+            match self.apply_step(step) {
                 Ok(()) => {}
                 // A refused command must change nothing, so only the first step can refuse the
                 // command.
-                Err(refusal) if taken == 0 => return Err(refusal),
-                Err(_) => return Ok(Outcome::number(taken)),
+                Err(refusal) if applied_steps == 0 => return Err(refusal),
+                Err(_) => return Ok(Outcome::number(applied_steps)),
             }
         }
         Ok(Outcome::number(steps.len() as u64))
     }
 
-    fn take_step(&mut self, step: &FollowStep) -> Result<(), Refusal> {
+    fn apply_step(&mut self, step: &FollowStep) -> Result<(), Refusal> {
         match *step {
             FollowStep::Change(ref actions) => self.change(actions),
             FollowStep::End { lease, unless_renewed_since } => {
@@ -58,15 +58,15 @@ impl<S: Storage> ApplyContext<'_, S> {
             return Err(Refusal::Unsound);
         }
 
-        let mut others = 0;
+        let mut mismatch_bits = 0;
         for (bit, (lease, mark)) in leases.iter().enumerate() {
             let renewed = self.leases.get(*lease).map(|found| found.renewed);
-            others |= u64::from(renewed != Some(*mark)) << bit;
+            mismatch_bits |= u64::from(renewed != Some(*mark)) << bit;
             if let Some(renewed) = renewed {
                 self.leases.renew(*lease, renewed.max(prolonged_at(self.slot())));
             }
         }
-        Ok(Outcome::number(others))
+        Ok(Outcome::number(mismatch_bits))
     }
 
     /// Advances the store to `revision`, unless it is there already, and compacts the older

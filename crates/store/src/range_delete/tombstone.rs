@@ -63,7 +63,7 @@ impl RangeTombstone {
         visit: &mut dyn FnMut(&[u8], RecordRef<'_>),
     ) -> Option<Bytes> {
         let (mut bytes, mut last) = (0, None);
-        let mut pass = |key: &[u8], record: Option<RecordRef<'_>>, more_bytes: usize| {
+        let mut on_key = |key: &[u8], record: Option<RecordRef<'_>>, more_bytes: usize| {
             if let Some(record) = record.filter(|record| self.hides(key, record.stamp.modified)) {
                 visit(key, record);
             }
@@ -74,12 +74,12 @@ impl RangeTombstone {
         let stopped_at = match self.lease {
             None => {
                 snapshot.slice(Bound::Included(first), self.keys.end.as_deref(), max_bytes, |key, record| {
-                    pass(key, Some(record), KEY_BYTES)
+                    on_key(key, Some(record), KEY_BYTES)
                 })
             }
             Some(lease) => {
                 let look_up =
-                    |key: &Bytes| pass(key, snapshot.get(key).as_ref().map(RecordRef::of), LOOKUP_BYTES);
+                    |key: &Bytes| on_key(key, snapshot.get(key).as_ref().map(RecordRef::of), LOOKUP_BYTES);
                 let _stopped = self.leases.keys_of(lease, first.clone()).try_for_each(look_up);
                 None
             }

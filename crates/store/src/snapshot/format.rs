@@ -167,7 +167,7 @@ pub(crate) struct Encoder {
     out: Vec<u8>,
     /// Whether the next item is written even if it exceeds `max_bytes`. Set for the first item of a
     /// chunk, and for items that must stay in the chunk of their predecessor.
-    first: bool,
+    may_overflow: bool,
     items: u64,
     digest: u64,
     max_bytes: u64,
@@ -180,7 +180,7 @@ impl Encoder {
         // several times.
         let capacity = max_bytes.min(MAX_PREALLOCATED_BYTES);
         let out = Vec::with_capacity((capacity + capacity / 16) as usize);
-        let mut encoder = Encoder { out, first: true, items, digest, max_bytes };
+        let mut encoder = Encoder { out, may_overflow: true, items, digest, max_bytes };
         encoder.number(items);
         encoder.number(digest);
         encoder
@@ -206,7 +206,7 @@ impl Encoder {
 
     /// Writes the quota into the same chunk as the users and roles, even if that chunk is full.
     pub(crate) fn quota(&mut self, quota: &Quota) -> bool {
-        self.first = true;
+        self.may_overflow = true;
         self.item(kind::QUOTA, |encoder| encoder.encoded(quota))
     }
 
@@ -241,7 +241,7 @@ impl Encoder {
         for (slot, position) in
             marks.chain(records.into_iter().flatten().flatten()).chain(passwords).chain(compacted).chain(time)
         {
-            self.first = true;
+            self.may_overflow = true;
             self.session_ended(SessionId { slot: Slot(slot), position });
         }
     }
@@ -249,7 +249,7 @@ impl Encoder {
     /// Writes a lease's owner into the same chunk as the lease, even if that chunk is full.
     /// `position` is the owner's index among the possible owners.
     pub(crate) fn owner(&mut self, position: u32) -> bool {
-        self.first = true;
+        self.may_overflow = true;
         self.session_ended(SessionId { slot: Slot(OWNER_SLOT | self.items), position })
     }
 
@@ -335,11 +335,11 @@ impl Encoder {
         let start = self.out.len();
         self.out.push(kind);
         write(self);
-        if self.out.len() as u64 > self.max_bytes && !self.first {
+        if self.out.len() as u64 > self.max_bytes && !self.may_overflow {
             self.out.truncate(start);
             return false;
         }
-        self.first = false;
+        self.may_overflow = false;
         self.items += 1;
         self.digest = digest(self.digest, &self.out[start..]);
         true

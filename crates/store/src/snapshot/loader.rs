@@ -223,7 +223,7 @@ impl<S: Storage> SnapshotLoader<S> {
         if items != self.items {
             return Err(SnapshotError::OutOfOrder { expected: self.items, got: items });
         }
-        self.compare(digest)?;
+        self.check_digest(digest)?;
 
         while !decoder.is_empty() {
             let (item, bytes) = decoder.item().ok_or(malformed(self.items))?;
@@ -488,7 +488,7 @@ impl<S: Storage> SnapshotLoader<S> {
             return self.check(false, "an end in the wrong place");
         };
         self.check(items == self.items, "an end after another number of items")?;
-        self.compare(digest)?;
+        self.check_digest(digest)?;
         self.check(
             self.skips_tables || self.sessions.len() == header.sessions,
             "another number of sessions than the header says",
@@ -509,7 +509,7 @@ impl<S: Storage> SnapshotLoader<S> {
         }
     }
 
-    fn compare(&self, digest: u64) -> Result<(), SnapshotError> {
+    fn check_digest(&self, digest: u64) -> Result<(), SnapshotError> {
         if digest == self.digest { Ok(()) } else { Err(SnapshotError::Digest { items: self.items }) }
     }
 
