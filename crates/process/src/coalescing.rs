@@ -1,17 +1,19 @@
-//! Timer coalescing: routine timers fire on a grid that all processes of a cluster share.
+//! Timer coalescing: routine timers fire on a grid of instants that all processes of a cluster
+//! share.
 //!
-//! At rest, nearly all CPU time goes into waking threads. On the grid, one wake-up serves a
-//! process's heartbeat, probes, subscriptions and pings, and most of its peers' too. The grid
-//! follows the wall clock, so hosts need no messages to agree on it. If their clocks differ, only
-//! that saving is lost. Election timeouts, backoffs and the clocks of leases are never moved.
+//! In an idle cluster, nearly all CPU time goes into waking threads. On the grid, one wake-up
+//! serves a process's heartbeat, probes, subscriptions and pings, and most of those from its peers
+//! too. The grid follows the wall clock, so hosts need no messages to agree on it. If their clocks
+//! differ, only the shared wake-ups between hosts are lost. Election timeouts, backoffs and lease
+//! timers are never moved.
 
 use std::time::Duration;
 
-/// Moments at a fixed interval.
+/// A series of instants at a fixed interval, aligned to the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grid {
     interval_us: u64,
-    /// The wall clock's time at the process's time zero.
+    /// The wall-clock time at the process's time zero.
     origin_us: u64,
 }
 
@@ -20,19 +22,20 @@ impl Grid {
         Grid { interval_us: (interval.as_micros() as u64).max(1), origin_us: origin.as_micros() as u64 }
     }
 
-    /// The moment that is nearest to `now + delay`, after at least half of the delay. A timer that
-    /// repeats at a multiple of the interval thus keeps its rate.
+    /// The grid instant that is nearest to `now + delay`, but at least half of `delay` away from
+    /// `now`. A timer whose period is a multiple of the grid's interval thus keeps its rate.
     #[cold]
     pub(crate) fn nearest(self, now: Duration, delay: Duration) -> Duration {
         self.next(now + delay - delay.min(Duration::from_micros(self.interval_us)) / 2)
     }
 
-    /// The finest grid of some of these moments whose interval is longer than `interval`.
+    /// The finest subgrid whose interval is longer than `interval`. For example, a 50 ms grid and
+    /// an `interval` of 120 ms give a 150 ms grid.
     pub(crate) fn coarser_than(self, interval: Duration) -> Grid {
         Grid { interval_us: (interval.as_micros() as u64 + 1).next_multiple_of(self.interval_us), ..self }
     }
 
-    /// The first moment after `time`.
+    /// The first grid instant after `time`.
     pub(crate) fn next(self, time: Duration) -> Duration {
         let wall_us = time.as_micros() as u64 + self.origin_us;
         Duration::from_micros((wall_us + 1).next_multiple_of(self.interval_us) - self.origin_us)

@@ -1,4 +1,5 @@
-//! The names of release 15f95a26, as re-exports and forwarding methods. No other code uses them.
+//! Keeps the public names of release 15f95a26 available, as re-exports and forwarding methods. No
+//! other code in Synod uses these names.
 
 use std::time::Duration;
 

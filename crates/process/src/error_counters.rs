@@ -1,5 +1,5 @@
-//! Counters of connection errors. Unauthenticated callers can cause most of them, so their log
-//! lines have a rate limit.
+//! Counters of connection errors. Unauthenticated peers can cause most of these errors, so their
+//! log lines are rate-limited.
 
 use std::time::Duration;
 
@@ -7,24 +7,25 @@ use tracing::warn;
 
 /// Minimum time between two log lines for one counter.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of reasons for refusals that are logged in that time.
+/// The maximum number of distinct refusal reasons that are logged per `LOG_INTERVAL`.
 const MAX_REASONS: usize = 8;
 
 /// The connection errors so far, by kind.
 #[derive(Clone, Debug, Default)]
 pub struct ErrorCounters {
-    /// Callers that were refused, or left during the handshake.
+    /// Inbound connections that were refused, or that ended during the handshake.
     pub refused: RateLimitedCounter,
     /// Connections closed because of bytes that aren't a message for this process.
     pub garbage: RateLimitedCounter,
-    /// Callbacks that revealed a duplicate: another process that dialed with this one's id.
+    /// Callbacks that revealed a duplicate: another process that dials with this process's ID.
     pub namesake: RateLimitedCounter,
     /// Connections closed because the peer didn't answer a ping.
     pub silent: u64,
 }
 
 impl ErrorCounters {
-    /// A caller was closed without a reply.
+    /// Counts an inbound connection that was closed without a reply, and logs `why` within the rate
+    /// limit.
     pub fn record_refusal(&mut self, now: Duration, why: &str) {
         if let Some(total) = self.refused.record_reason(now, why) {
             warn!(%why, total, "refused a caller");
@@ -32,7 +33,7 @@ impl ErrorCounters {
     }
 }
 
-/// Counts errors, and lets one be logged every ten seconds.
+/// Counts errors, and allows one of them to be logged every ten seconds.
 #[derive(Clone, Debug, Default)]
 pub struct RateLimitedCounter {
     count: u64,
@@ -52,13 +53,14 @@ impl RateLimitedCounter {
         })
     }
 
-    /// Counts an error that isn't logged, and so doesn't silence the next one.
+    /// Counts an error that isn't logged, and so doesn't suppress the log line of the next error.
     pub(crate) fn record_quietly(&mut self) {
         self.count += 1;
     }
 
-    /// Like [`RateLimitedCounter::record`], but a frequent reason doesn't hide a few others.
-    /// Reasons that differ only in numbers are the same.
+    /// Like [`RateLimitedCounter::record`], but allows one log line for each of up to `MAX_REASONS`
+    /// reasons, so that a frequent reason doesn't hide the others. Words that contain digits are
+    /// ignored when reasons are compared.
     fn record_reason(&mut self, now: Duration, why: &str) -> Option<u64> {
         self.record(now);
         let words = String::from_iter(why.split(' ').filter(|word| !word.contains(char::is_numeric)));

@@ -1,8 +1,9 @@
-//! The interface between a process and its host.
+//! The interface between a process, which does no I/O, and its *host*: the daemon or the simulator
+//! that performs the I/O. The host passes events in, and executes the commands that come out.
 //!
-//! A connection begins with the caller's greeting and one reply. It carries messages only from
-//! [`HostCommand::Open`] on. The host answers a peer's pings by itself, on every connection that
-//! has exchanged hellos, even if it isn't open yet.
+//! A connection begins with the dialing side's greeting and one reply. It carries messages only
+//! after [`HostCommand::Open`]. The host itself answers a peer's pings on every connection that has
+//! exchanged hellos, even if the connection isn't open yet.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use synod_protocol::transport::handshake::{Greeting, SocketAddr};
 pub struct ConnectionId(u64);
 
 impl ConnectionId {
-    /// The id of an inbound connection. The host numbers these.
+    /// The id of an inbound connection. The host assigns `number`.
     pub fn inbound(number: u64) -> ConnectionId {
         ConnectionId(2 * number)
     }
@@ -45,12 +46,13 @@ pub enum HostEvent<M> {
     Ended { connection: ConnectionId, why: String },
 }
 
-/// A command of a process to its host. Every connection ends with `Reply`, `Close` or `HangUp`.
+/// A command from a process to its host. The process ends every connection with `Reply`, `Close` or
+/// `HangUp`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the variants explain their fields")]
 pub enum HostCommand {
-    /// Dial: resolve this address, connect, and greet. With TLS, the certificate there must be
-    /// `to`'s.
+    /// Dial: resolve `address`, connect, and send the greeting. With TLS, the peer must present the
+    /// certificate of `to`.
     Call { connection: ConnectionId, to: NodeId, address: String, greeting: Box<Greeting> },
     /// Accept an inbound connection with this hello. `Open` follows.
     Welcome { connection: ConnectionId, greeting: Box<Greeting> },
@@ -58,7 +60,8 @@ pub enum HostCommand {
     Reply { connection: ConnectionId, greeting: Box<Greeting> },
     /// Close a connection that isn't open.
     Close { connection: ConnectionId },
-    /// From here on, this connection carries the messages of `node`, which has no other.
+    /// From here on, this connection carries the messages of `node`. A node has at most one open
+    /// connection.
     Open { connection: ConnectionId, node: NodeId },
     /// Ping this node on its open connection.
     Ask(NodeId),
@@ -66,17 +69,17 @@ pub enum HostCommand {
     HangUp(NodeId),
 }
 
-/// The output of an event-loop step, whose records are durable.
+/// The output of one step of the event loop. The step's records are already durable.
 #[derive(Debug)]
 #[must_use]
 pub struct StepOutput {
-    /// Send each on the open connection of its node, if there is one, after
-    /// [`Process::commands`](crate::Process::commands).
+    /// The messages to send, each on the open connection of its node if there is one. Send them
+    /// after executing [`Process::commands`](crate::Process::commands).
     pub messages: Vec<(NodeId, Message)>,
-    /// Why the process must end.
+    /// The reason why the process must exit, if it must.
     pub halt: Option<String>,
-    /// When the disk began to write, if there were records.
+    /// When the step began to write its records to disk, if it had any.
     pub synced_from: Option<Duration>,
-    /// When the batch was released.
+    /// When the step's messages were released for sending, after any sync.
     pub at: Duration,
 }

@@ -1,10 +1,14 @@
-//! Admission of inbound connections: which callers are accepted, and what the others are sent.
+//! Admission of inbound connections: decides which are accepted, and what the refused ones are
+//! sent. The dialing side of an inbound connection is called the *caller* here.
 //!
-//! A member is admitted once its id is authenticated, by its certificate or by a callback
+//! A member is admitted once its ID is authenticated, by its certificate or by a callback
 //! (`callback.rs`). Its new connection replaces its older one. *Guests*, which are clients and
-//! unlisted observers, may only make requests. Each guest id can have one connection at a time, so
-//! that nobody can end another guest's connection by claiming its id. A refused caller is sent the
-//! reason, but no more than anybody can ask for: the log here has the rest. Upholds S12.
+//! unlisted observers, may only make requests. Each guest ID can have only one connection at a
+//! time, so that a caller can't close another guest's connection by claiming its ID.
+//!
+//! A refused caller is sent the reason, but only information that is public anyway. The details go
+//! to this process's log. Refusing callers from other clusters upholds S12 (each process knows
+//! which cluster it belongs to).
 
 use std::time::Duration;
 
@@ -23,7 +27,7 @@ use super::{Network, Notification};
 use crate::host::{ConnectionId, HostCommand};
 
 impl Network {
-    /// An inbound connection has sent its greeting.
+    /// Handles the greeting of an inbound connection.
     pub(crate) fn on_inbound(
         &mut self,
         now: Duration,
@@ -53,7 +57,7 @@ impl Network {
     }
 
     fn on_hello(&mut self, now: Duration, caller: Caller) {
-        // This process was looking for a duplicate, and has reached itself.
+        // This process sent a hello to look for a duplicate of itself, and has reached itself.
         if caller.hello.from == self.node && self.handshakes.has_dialed(caller.hello.call, self.node) {
             return self.close(caller.connection);
         }
@@ -68,8 +72,9 @@ impl Network {
         }
     }
 
-    /// A cluster dials an acceptor only after a formation or a reconfiguration has prepared its
-    /// disk. So one that is dialed while it is empty has lost that disk.
+    /// Warns if a running cluster dials this acceptor although its disk is empty. A cluster dials
+    /// an acceptor only after a formation or a reconfiguration has prepared the acceptor's disk, so
+    /// the acceptor must have lost that disk.
     fn warn_if_disk_is_missed(&mut self, now: Duration, hello: &Hello) {
         if let (NodeId::Acceptor(id), NodeId::Proposer(caller)) = (self.node, hello.from)
             && hello.to == self.node
@@ -86,27 +91,31 @@ impl Network {
         matches!(self.file.protection, Protection::Tls(_))
     }
 
-    /// Whether this caller may connect, provided that its id is authentic.
+    /// Checks whether this caller may connect, assuming that its ID is authentic.
     fn check_admission(&self, hello: &Hello) -> Result<(), HandshakeRefusal> {
         let refused_by = self.node;
         let from = hello.from;
         handshake::check(&self.hello(from), hello)?;
+
         let dials = self.cluster().dials(from, self.node);
         let is_served = match from {
             NodeId::Learner(_) => dials,
-            // A certificate for a proposer is only issued to one that is to be a member.
+            // A proposer's certificate is issued only to a process that is meant to be a member, so
+            // with TLS it needn't be listed yet.
             NodeId::Acceptor(_) | NodeId::Proposer(_) => {
                 dials && (self.is_listed(from) || self.has_certificates())
             }
             NodeId::Client(_) => true,
         };
         let needs_cluster = !matches!(self.node, NodeId::Acceptor(_)) && !matches!(from, NodeId::Client(_));
+
         if !is_served {
             Err(HandshakeRefusal::NotServed { refused_by, from })
         } else if needs_cluster && (self.adoption.adopted().is_none() || self.is_yielding) {
             Err(HandshakeRefusal::NotReady { refused_by })
         } else if self.is_listed(from) {
-            // The connection limit doesn't apply to members: they are few, and needed.
+            // The connection limit doesn't apply to members, because they are few and the cluster
+            // needs them.
             Ok(())
         } else if self.peers.guests() as u64 >= self.file.tuning.connections {
             Err(HandshakeRefusal::Full { refused_by })
@@ -117,7 +126,7 @@ impl Network {
         }
     }
 
-    /// Lets a caller wait until the member that it claims to be was called back.
+    /// Queues a caller until a callback has asked the member that the caller claims to be.
     fn await_callback(&mut self, now: Duration, caller: Caller) {
         let addresses = self.membership.addresses(&self.file, caller.hello.from);
         let wake_at = self.callbacks.enqueue(now, caller, addresses, now + self.hello_timeout());
@@ -132,7 +141,7 @@ impl Network {
         self.close(connection);
     }
 
-    /// Closes the callers that have timed out, and sends the callbacks that are due.
+    /// Closes the connections of callers that have timed out, and sends the callbacks that are due.
     pub(super) fn send_callbacks(&mut self, now: Duration) {
         while let Some(expired) = self.callbacks.pop_expired(now) {
             self.evict(now, expired);
@@ -179,8 +188,8 @@ impl Network {
         self.wake_by(next_at);
     }
 
-    /// Answers a peer's callback with the attempts that this process made. Any other attempt is
-    /// logged: two processes may be running with one id.
+    /// Answers a peer's callback with those of the listed dial attempts that this process made. Any
+    /// other attempt is logged, because two processes may be running with the same ID.
     fn confirm_dials(&mut self, now: Duration, request: &CallbackRequest) -> Vec<u64> {
         let node = self.node;
         if request.to != node {
@@ -189,7 +198,7 @@ impl Network {
 
         let is_own = |attempt: &&DialAttempt| self.handshakes.has_dialed(attempt.number, request.from);
         let (own, others): (Vec<&DialAttempt>, Vec<_>) = request.calls.iter().partition(is_own);
-        // Shortly after the start, the attempt may be of an earlier incarnation of this process.
+        // Shortly after startup, the attempt may come from an earlier incarnation of this process.
         if let Some(other) = others.first()
             && now > self.started_at + self.hello_timeout()
         {
@@ -227,7 +236,7 @@ impl Network {
     fn refuse(&mut self, now: Duration, caller: &Caller, why: HandshakeRefusal) {
         let Caller { connection, address, hello, .. } = caller;
         if why.is_routine() {
-            // The caller warns if this lasts.
+            // The caller logs a warning itself if the refusals continue.
             self.complaints.refused.record_quietly();
             debug!(caller = %hello.from, %address, %why, "doesn't serve a caller yet");
         } else if let Some(total) = self.complaints.refused.record(now) {

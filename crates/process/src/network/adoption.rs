@@ -1,19 +1,25 @@
-//! Cluster adoption and rollback detection: which cluster a proposer or learner belongs to, and
-//! which acceptors' disks it may trust (S12).
+//! Cluster adoption and rollback detection: determines which cluster a proposer or learner belongs
+//! to, and which acceptors' disks it may trust (S12: a disk that has lost votes isn't counted, and
+//! each process knows its cluster).
 //!
-//! Proposers and learners *adopt* the cluster that they mean (`neighbours.rs`) at each start, once
-//! a Phase-1 quorum of acceptors, by its own newest roster, claims to be a part of it. Until
-//! then they take part in nothing. It is a Phase-1 quorum because they need one for anything they
-//! do, and because two formations of the same acceptors can't both have a majority. One that
-//! knows its cluster already also takes an acceptor's word that it hears a leader, which has such a
-//! quorum. So it serves through a relay after a restart, as it did before.
+//! At each start, a proposer or learner *adopts* the cluster that it intends to join
+//! (`neighbours.rs`). It does so once a Phase-1 quorum of acceptors, according to that cluster's
+//! newest roster, claims to belong to the cluster. Until then, the process takes part in nothing.
+//! The threshold is a Phase-1 quorum because the process needs such a quorum for anything it does,
+//! and because two formations of the same acceptors can't both have a majority.
 //!
-//! A client that connects before that is *early*: its hello names no cluster. If it has outlived a
-//! restore, it holds a session of the former cluster, whose id may be somebody else's in this one.
-//! So it has to connect again before it uses a session here.
+//! A process that already knows its cluster from its data also adopts the cluster when an acceptor
+//! reports that it hears from a leader, because a leader has such a quorum. This lets the process
+//! keep serving through a relay after a restart.
 //!
-//! The highest journal position reported for each disk, by its acceptor or by others, is
-//! remembered. A hello with a lower position comes from a disk that was rolled back.
+//! A client that connects before adoption is *early*: the hello that it receives names no cluster.
+//! If the client has outlived a restore, it holds a session of the former cluster, and that
+//! session's ID may belong to another client in this cluster. So an early client must reconnect
+//! before it uses a session here.
+//!
+//! This module also remembers the highest journal position of each disk, as reported by the disk's
+//! acceptor or by other processes. A hello with a lower position comes from a disk that was rolled
+//! back. For example, if a2 once reported position 500 and reconnects with 400, it has lost votes.
 
 use std::collections::BTreeMap;
 
@@ -23,43 +29,46 @@ use synod_protocol::{AcceptorId, ClusterId, DiskId, DiskPositions, NodeId, Roste
 /// Why an early client is disconnected.
 pub(super) const EARLY_SESSION: &str = "it names a session, and wasn't told of which cluster this process is";
 
-/// How many rolled-back copies of one disk are told apart.
+/// The maximum number of rolled-back copies of one disk that are tracked individually.
 const MAX_COPIES: usize = 64;
 
-/// What follows from an acceptor's hello.
+/// The result of verifying an acceptor's hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The peer belongs to the adopted cluster: use the link.
     Member,
-    /// Like `Member`, and this hello completed the quorum of these rosters.
+    /// Like `Member`, but the cluster has only just been adopted, with these rosters.
     Adopted(ClusterId, Rosters),
-    /// No quorum has reported its cluster yet. Keep the link parked.
+    /// The acceptor's cluster can't be adopted yet. Keep the link parked.
     Waiting,
     /// The acceptor isn't formed, so it doesn't vote.
     NotFormed,
     /// The peer belongs to a cluster other than the adopted one.
     Foreign(ClusterId),
-    /// The acceptor's disk was rolled back.
+    /// The acceptor's disk was rolled back from position `from` to position `to`.
     RolledBack { disk: DiskId, from: u64, to: u64 },
 }
 
-/// What a process that dials acceptors knows of its cluster.
+/// The adoption state of a process that dials acceptors, and the history of their disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Adoption {
     adopted: Option<ClusterId>,
-    /// Until one is adopted: the newest rosters of each cluster, and the acceptors that claim it.
+    /// Until a cluster is adopted: the newest rosters of each cluster, and the acceptors that claim
+    /// to belong to it.
     candidates: BTreeMap<ClusterId, (Rosters, BTreeMap<AcceptorId, DiskId>)>,
-    /// The candidates that mustn't be adopted, because this process doesn't mean them (S13).
+    /// The candidates that must not be adopted, because they aren't this process's intended cluster
+    /// (S13).
     barred: Vec<ClusterId>,
-    /// The cluster of this process's data, once an acceptor has said that it has a leader.
+    /// The cluster of this process's data, once an acceptor has reported that the cluster has a
+    /// leader.
     led: Option<ClusterId>,
-    /// What each acceptor has said of its directory with its latest hello.
+    /// The IDs of the recent starts from each acceptor's directory, as sent with its latest hello.
     starts: BTreeMap<NodeId, Starts>,
-    /// The journal positions seen of each disk.
+    /// The journal positions that have been seen for each disk.
     seen: BTreeMap<DiskId, DiskHistory>,
-    /// The highest disk positions that the role knew whenever an acceptor was dialed.
+    /// The highest disk positions that the role has known at any time when a peer was dialed.
     positions: DiskPositions,
-    /// The early clients that are connected, each with whether it has named a session.
+    /// The connected early clients, and whether each has referred to a session.
     early_clients: BTreeMap<NodeId, bool>,
 }
 
@@ -67,8 +76,9 @@ pub(super) struct Adoption {
 struct DiskHistory {
     /// The highest position reported.
     highest: u64,
-    /// Each copy that was rolled back, with its position then. It stays refused: new records don't
-    /// bring back the votes that it forgot. Only the directory that has never left them may return.
+    /// Each copy of the disk that was found rolled back: its starts, and its position at that time.
+    /// A copy stays refused, because new records don't bring back the votes that it forgot. Only a
+    /// directory whose starts show that it doesn't continue such a copy may return.
     rolled_back: Vec<(Starts, u64)>,
 }
 
@@ -92,26 +102,27 @@ impl Adoption {
         !self.early_clients.is_empty()
     }
 
-    /// A peer names a session. Returns whether it may: without a cluster, no session exists yet.
+    /// Records that `peer` has referred to a session, and returns whether that is allowed. An early
+    /// client may do so only before adoption, when no session exists here yet.
     pub(super) fn on_session(&mut self, peer: NodeId) -> bool {
         let Some(has_named) = self.early_clients.get_mut(&peer) else { return true };
         *has_named = true;
         self.adopted.is_none()
     }
 
-    /// The early clients that have named a session.
+    /// The early clients that have referred to a session.
     pub(super) fn early_sessions(&self) -> Vec<NodeId> {
         self.early_clients.iter().filter(|(_, has_named)| **has_named).map(|(client, _)| *client).collect()
     }
 
-    /// A process has reported the members of its cluster.
+    /// Records the rosters that a process has reported, if no cluster is adopted yet.
     pub(super) fn learn_members(&mut self, reported: &Members) {
         if let (None, Some(cluster)) = (self.adopted, reported.cluster) {
             self.candidates.entry(cluster).or_default().0.merge(&reported.rosters.in_force());
         }
     }
 
-    /// The newest rosters reported for `cluster`, until one is adopted.
+    /// The newest rosters reported for `cluster`. `None` once a cluster is adopted.
     pub(super) fn rosters_of(&self, cluster: Option<ClusterId>) -> Option<&Rosters> {
         self.candidates.get(&cluster?).map(|(rosters, _)| rosters)
     }
@@ -124,12 +135,12 @@ impl Adoption {
         self.positions.clone()
     }
 
-    /// An acceptor hears a leader of the cluster to which this process's data belongs.
+    /// Records that an acceptor hears from a leader of `own`, the cluster of this process's data.
     pub(super) fn on_led(&mut self, own: ClusterId) {
         self.led = Some(own);
     }
 
-    /// The next hello of `node` comes from a directory with these starts.
+    /// Records the starts of the directory from which the next hello of `node` comes.
     pub(super) fn expect_starts(&mut self, node: NodeId, starts: Starts) {
         self.starts.insert(node, starts);
     }
@@ -152,7 +163,8 @@ impl Adoption {
                 seen.rolled_back.iter().find(|(copy, _)| starts.may_continue(copy)).map(|(_, to)| *to);
             let is_behind = position < seen.highest;
             if earlier.is_none() && is_behind {
-                // Without starts, the entry stands for all copies, and so is the last one (I14).
+                // Bound the list (I14). An entry without starts matches every copy, so no further
+                // entry is ever added.
                 let copy = if seen.rolled_back.len() < MAX_COPIES { starts } else { Starts::default() };
                 seen.rolled_back.push((copy, position));
             }
@@ -162,7 +174,7 @@ impl Adoption {
             seen.highest = position;
         }
 
-        // This hello replaces what the acceptor has claimed before.
+        // This hello replaces the acceptor's earlier claims.
         for (_, acceptors) in self.candidates.values_mut() {
             acceptors.remove(&acceptor);
         }
@@ -178,12 +190,14 @@ impl Adoption {
         }
     }
 
-    /// Bars the candidates that `may_adopt` refuses, and no others.
+    /// Bars exactly those candidates that `may_adopt` refuses.
     pub(super) fn restrict(&mut self, may_adopt: impl Fn(ClusterId) -> bool) {
         self.barred = self.candidates.keys().copied().filter(|id| !may_adopt(*id)).collect();
     }
 
-    /// Adopts this cluster, if the acceptors that claim it are a quorum of its newest roster.
+    /// Adopts `cluster` if the acceptors that claim it are a Phase-1 quorum of its newest rosters.
+    /// One acceptor is enough if the cluster is known to have a leader. A barred cluster is never
+    /// adopted.
     pub(super) fn try_adopt(&mut self, cluster: ClusterId) -> Verdict {
         let Some((rosters, acceptors)) = self.candidates.get(&cluster) else { return Verdict::Waiting };
         let voters: Vec<Voter> = acceptors.iter().map(|(id, disk)| (*id, *disk)).collect();

@@ -1,11 +1,12 @@
-//! Authentication by callback, for clusters without TLS (like XMPP's server dialback): when a
-//! caller claims to be a member, this process asks that member, at each of its known addresses,
-//! whether it made the dial attempt.
+//! Authentication by callback, for clusters without TLS (like XMPP's server dialback). When an
+//! inbound connection (a *caller*) claims to be a member, this process asks that member, at each of
+//! its known addresses, whether it made the dial attempt.
 //!
-//! Anybody can claim any id. Messages of proposers and learners move votes and floors, so they
-//! count only from a process at the member's address. All callers with the same id share one
-//! request to each address, and those requests have a rate limit. So a flood of impostors can't
-//! make this process call back more often than that, and can't delay the member's own attempt.
+//! Without TLS, any caller can claim any ID. Messages from proposers and learners change votes and
+//! truncate the log, so they must count only if they come from a process at the member's address.
+//! All callers with the same ID share one request to each address, and those requests are
+//! rate-limited. So a flood of impostors can't cause a flood of callbacks, and can't delay the real
+//! member's attempt.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::host::ConnectionId;
 
 /// Minimum time from the reply to one callback until the next one to the same address.
 const CALLBACK_INTERVAL: Duration = Duration::from_millis(10);
-/// Maximum callers that wait for a callback. Beyond that, the oldest is closed.
+/// The maximum number of callers that wait for a callback. Beyond that, the oldest caller's
+/// connection is closed.
 const MAX_WAITING: usize = 1_024;
 
 /// An inbound connection that has sent its hello.
@@ -54,7 +56,7 @@ pub(super) struct DueCallback {
 pub(super) enum Verification {
     /// The member made the attempt.
     Confirmed,
-    /// No address confirmed the attempt, and one denied it.
+    /// No address confirmed the attempt, and at least one address denied it.
     Denied,
     /// No address replied.
     Unreachable,
@@ -62,15 +64,17 @@ pub(super) enum Verification {
 
 #[derive(Debug, Default)]
 pub(super) struct Callbacks {
-    /// Ordered by age, since the host numbers inbound connections in ascending order.
+    /// The waiting callers. They are ordered by age, because the host numbers inbound connections
+    /// in ascending order.
     waiting: BTreeMap<ConnectionId, Waiting>,
-    /// When a node may be called back again at an address. `Duration::MAX` while a callback to it
-    /// is pending.
+    /// When each node may next be called back at each address. `Duration::MAX` while a callback to
+    /// that address is pending.
     next_at: BTreeMap<(NodeId, String), Duration>,
 }
 
 impl Callbacks {
-    /// Lets a caller wait until its member was asked at these addresses. Returns when to wake up.
+    /// Queues a caller until the member that it claims to be has been asked at `addresses`. Returns
+    /// when the process must next wake up.
     pub(super) fn enqueue(
         &mut self,
         now: Duration,
@@ -108,7 +112,8 @@ impl Callbacks {
             .map(|oldest| oldest.remove_entry().0)
     }
 
-    /// Takes a callback for each address for which callers wait, once its interval is over.
+    /// Returns a callback for each address that has waiting callers and whose rate limit allows
+    /// one. Marks those callbacks as pending.
     pub(super) fn take_due(&mut self, now: Duration) -> Vec<DueCallback> {
         let mut due = Vec::new();
         self.next_at.retain(|(to, address), next_at| {
@@ -138,8 +143,9 @@ impl Callbacks {
         self.next_at.values().min().copied().unwrap_or(Duration::MAX)
     }
 
-    /// Applies the reply from `address` to one caller. `confirmed` are the attempts that the member
-    /// made; `None` if it didn't reply. Returns the caller once its verification has ended.
+    /// Applies the reply from `address` to one caller. `confirmed` lists the attempts that the
+    /// member made, or is `None` if it didn't reply. Returns the caller and the outcome once its
+    /// verification has ended.
     pub(super) fn verify(
         &mut self,
         connection: ConnectionId,
@@ -163,7 +169,7 @@ impl Callbacks {
         }
     }
 
-    /// A callback has ended. Returns when the next one to that address may start.
+    /// Records that a callback has ended. Returns when the next callback to that address may start.
     pub(super) fn finish(&mut self, now: Duration, to: NodeId, address: String) -> Duration {
         self.next_at.insert((to, address), now + CALLBACK_INTERVAL);
         now + CALLBACK_INTERVAL

@@ -1,9 +1,10 @@
 //! Gossip of the cluster version: the first step of an upgrade ([`ClusterVersion`]).
 //!
-//! The version only rises, so the highest one that any member knows is right. A process sends its
-//! version first on each connection with a daemon, to all daemons when it rises, and in reply to a
-//! lower one. So a process knows a version before any slot of that version reaches it (S7). The
-//! host stores the version, and refuses peers whose release is too old for it.
+//! The version only increases, so the highest version that any member knows is the correct one. A
+//! process sends its version as the first message on each connection with a daemon, to all daemons
+//! when the version increases, and in reply to a lower version. So a process knows a version before
+//! any slot of that version reaches it (S7: a slot never reaches a learner that doesn't support its
+//! version). The host stores the version, and refuses peers whose release is too old for it.
 
 use synod_protocol::ClusterVersion;
 
@@ -13,11 +14,11 @@ pub(super) struct KnownVersion(Option<ClusterVersion>);
 
 /// What to do about a version that a peer has sent.
 pub(super) enum Reaction {
-    /// It is newer than this release supports.
+    /// The version is newer than this release supports.
     Unsupported(ClusterVersion),
-    /// It is lower than the known one: send that back.
+    /// The version is lower than the known version, so send the known version back.
     Correct,
-    /// Raise the known version to it, unless they are equal.
+    /// Raise the known version to this version, unless they are equal.
     Raise(ClusterVersion),
     Ignore,
 }
@@ -28,14 +29,14 @@ impl KnownVersion {
         self.0
     }
 
-    /// Returns whether `version` was higher than the known one.
+    /// Raises the known version to `version` if that is higher, and returns whether it was.
     pub(super) fn raise(&mut self, version: ClusterVersion) -> bool {
         let is_higher = Some(version) > self.0;
         self.0 = self.0.max(Some(version));
         is_higher
     }
 
-    /// Only a trusted sender can raise the version.
+    /// Decides what to do about a received version. Only a trusted sender can raise the version.
     pub(super) fn react_to(&self, version: Option<ClusterVersion>, is_trusted: bool) -> Reaction {
         match version {
             Some(version) if version > ClusterVersion::NEWEST => Reaction::Unsupported(version),

@@ -1,18 +1,20 @@
-//! Keeps one connection to each node that this one dials ([`synod_protocol::Cluster::dials`]), and
-//! reconnects with exponential backoff.
+//! Outbound connections: keeps one connection to each node that this process dials
+//! ([`synod_protocol::Cluster::dials`]), and reconnects with exponential backoff.
 //!
-//! A node may have several addresses. The cluster file's is dialed first. The others are only asked
-//! for their roster. If one replies, the pending hello is cut short, and that address is dialed
-//! next. So a dead address costs little time. There is one hello at a time: two addresses may lead
-//! to one process, and its second connection would replace the first.
+//! A node may have several addresses. The address in the cluster file is dialed first, and the
+//! other addresses are only asked for their roster. If one of them replies, the pending hello's
+//! timeout is shortened, and that address is dialed next. So a dead address costs little time. Only
+//! one hello is pending at a time, because two addresses may lead to the same process, whose second
+//! connection would replace the first.
 //!
-//! A reply from the hello's own address cuts it short too. A host that loses power forgets the
-//! hellos that it has received, and nothing tells their senders. So while a hello waits, each round
-//! of member discovery asks all addresses of its node, whatever other links seem to be up.
+//! A roster reply from the hello's own address shortens the timeout too. A host that loses power
+//! forgets the hellos that it has received, and their senders aren't notified. So while a hello is
+//! overdue, each round of member discovery queries all addresses of that node, even if other links
+//! appear to be up.
 //!
-//! A peer's state is logged when it changes, not at each attempt. Upholds S12: no link is opened
-//! before the cluster is adopted, and none to an acceptor that isn't formed, belongs to another
-//! cluster, or has a disk that was rolled back.
+//! A peer's state is logged when it changes, not at each attempt. This module upholds S12: no link
+//! is opened before the cluster is adopted, and none to an acceptor that isn't formed, belongs to
+//! another cluster, or has a disk that was rolled back.
 
 use std::time::Duration;
 
@@ -31,9 +33,10 @@ use super::handshakes::{Handshake, Purpose, Reply, failure_reason};
 use super::{Network, Notification};
 use crate::host::{ConnectionId, HostCommand};
 
-/// Minimum time for a hello, if the node answers another request.
+/// The minimum timeout of a hello that is shortened because the node has answered another request.
 pub(super) const HEAD_START: Duration = Duration::from_millis(250);
-/// A hello and its callback each take one round trip to connect, and one for the greeting.
+/// The round trips that a handshake takes. A hello and its callback each need one to connect, and
+/// one for the greeting.
 pub(super) const HELLO_ROUND_TRIPS: u32 = 4;
 
 /// The state of the outbound connection to one node.
@@ -42,20 +45,21 @@ pub(super) struct Dial {
     state: State,
     /// The address that was dialed last.
     address: String,
-    /// Another address to dial next: the node has moved there, or a process has replied there.
+    /// A different address to dial next, because the node has moved there or a process has replied
+    /// there.
     next_address: Option<String>,
-    /// Failed attempts since a connection last stayed up for a while.
+    /// The number of failed attempts since a connection last stayed up for `reconnect_max_ms`.
     failures: u32,
-    /// Hellos whose timeout was shortened since a connection was last opened.
+    /// The number of hellos whose timeout was shortened since a connection was last opened.
     shortened_hellos: u32,
-    /// Why the node isn't connected, as logged last.
+    /// The last logged reason why the node isn't connected.
     logged_error: Option<(Level, String)>,
-    /// When the first attempt failed since a connection was last opened.
+    /// The time of the first failed attempt since a connection was last opened.
     failing_since: Option<Duration>,
 }
 
 impl Dial {
-    /// The node has moved: dial this address next.
+    /// Makes the next attempt dial `address`, because the node has moved.
     pub(super) fn redirect(&mut self, address: Option<String>) {
         self.next_address = address;
     }
@@ -71,13 +75,13 @@ enum State {
     },
     /// A hello or a stop order waits for its reply.
     Handshaking,
-    /// The node's hello has shown a newer roster, which is fetched before the hello is verified.
+    /// The node's hello refers to a newer roster, which is fetched before the hello is verified.
     FetchingRoster {
         connection: ConnectionId,
         identity: NodeIdentity,
         known: DiskPositions,
     },
-    /// A formed acceptor, whose link waits until a quorum has reported the cluster's id.
+    /// The node is a formed acceptor. Its link waits until this process has adopted a cluster.
     AwaitingAdoption {
         connection: ConnectionId,
         theirs: ClusterId,
@@ -101,25 +105,27 @@ impl State {
 
 /// Why a dial attempt failed.
 enum DialError {
-    /// The peer starts, joins or stops. This is logged only if it lasts, as a warning.
+    /// The peer is starting, joining or stopping. This is logged at debug level, and as a warning
+    /// if it lasts.
     Routine(String),
     /// The peer may be down. This is logged at once, and as a warning if it lasts.
     Ordinary(String),
-    /// The two don't fit together. This is logged as a warning.
+    /// The two processes are incompatible. This is logged as a warning.
     Refused(String),
-    /// Logged as an error: an operator must act at once.
+    /// An operator must act at once. This is logged as an error.
     Severe(String),
 }
 
-/// This process's own handshakes.
+/// Outbound handshakes.
 impl Network {
-    /// The other members that this process couldn't find through `file`, or by default through the
-    /// cluster file with which it started.
+    /// The other members that this process couldn't find at their addresses in `file`. `file`
+    /// defaults to the cluster file with which the process started.
     #[doc(hidden)]
     pub fn unlisted_members(&self, file: Option<&synod_protocol::Cluster>) -> Vec<NodeId> {
         let is_listed = |node: NodeId, recorded: &str| {
             let Some(listed) = file.unwrap_or(&self.file).address(node) else { return false };
-            // The roster may be the outdated one, so a connection must prove the file wrong.
+            // If the file and the roster differ, either may be outdated. So for a node that this
+            // process dials, only a connection at another address proves the file wrong.
             let may_work = |dial: &Dial| dial.address == listed || !self.is_connected(node);
             listed == recorded || self.dials.get(&node).is_some_and(may_work)
         };
@@ -127,7 +133,7 @@ impl Network {
         others.filter(|(node, recorded)| !is_listed(*node, recorded)).map(|(node, _)| node).collect()
     }
 
-    /// How this process introduces itself to `to`.
+    /// The hello with which this process introduces itself to `to`.
     pub(super) fn hello(&self, to: NodeId) -> Hello {
         let known = self.membership.rosters().in_force().version();
         Hello { standing: self.identity(), known, ..Hello::new(self.node, to, &self.file) }
@@ -136,7 +142,8 @@ impl Network {
     /// The hello for a new dial attempt. This process confirms the attempt if `to` calls back.
     pub fn outbound_hello(&mut self, to: NodeId) -> Hello {
         let mut hello = Hello { call: self.handshakes.new_dial_number(to), ..self.hello(to) };
-        // Otherwise a stranger with the same certificates would take this caller for its member.
+        // Name the server's cluster even before adoption. Otherwise an unrelated cluster with the
+        // same certificates would accept this process as its own member.
         hello.standing.cluster = hello.standing.cluster.or(self.neighbours.of_server());
         hello
     }
@@ -145,7 +152,7 @@ impl Network {
         Duration::from_millis(self.file.tuning.hello_timeout_ms)
     }
 
-    /// Has the host connect to `address` and send `greeting`.
+    /// Starts a handshake: commands the host to connect to `address` and send `greeting`.
     pub(super) fn greet(
         &mut self,
         now: Duration,
@@ -166,7 +173,7 @@ impl Network {
         self.wake_by(now + timeout);
     }
 
-    /// A handshake has got its reply, or has failed.
+    /// Handles the reply to a handshake, or its failure.
     pub(crate) fn on_reply(&mut self, now: Duration, connection: ConnectionId, reply: Reply) {
         let Some((Handshake { to, address, purpose }, started_at)) = self.handshakes.finish(connection)
         else {
@@ -179,7 +186,7 @@ impl Network {
             }
             Ok(Greeting::Rosters(members)) => self.neighbours.record(to, &address, Profile::of(members)),
             Err(_) => self.neighbours.record(to, &address, None),
-            // Only an introduction says whose refusal this is.
+            // Only an introduction shows which cluster a refusal comes from. See `on_introduction`.
             Ok(_) => {}
         }
 
@@ -208,7 +215,8 @@ impl Network {
         }
     }
 
-    /// Keeps a report of slow syncs that arrives on a parked connection. It counts once that opens.
+    /// Stores a report of slow syncs that arrives on a parked connection. The report takes effect
+    /// once the connection opens.
     pub(crate) fn on_early_sync_time(&mut self, connection: ConnectionId, sync: Duration) {
         let parked = self.dials.iter().find(|(_, dial)| dial.state.parked() == Some(connection));
         if let Some((from @ NodeId::Acceptor(_), _)) = parked {
@@ -228,6 +236,8 @@ impl Network {
         let (mut before, cluster) = (std::mem::take(&mut self.dials), self.cluster());
         let dialed = cluster.nodes().map(|(peer, _)| peer).filter(|peer| cluster.dials(self.node, *peer));
         self.dials = dialed.map(|peer| (peer, before.remove(&peer).unwrap_or_default())).collect();
+
+        // Drop the handshakes and connections of the nodes that are no longer dialed.
         for (peer, dial) in before {
             if let Some(connection) = self.handshakes.dial_to(peer).or(dial.state.parked()) {
                 self.handshakes.finish(connection);
@@ -238,7 +248,8 @@ impl Network {
         self.wake_by(now);
     }
 
-    /// See [`Control::AlsoAt`](synod_protocol::Control::AlsoAt).
+    /// Records an operator's hint that `node` may be at `address`. See
+    /// [`Control::AlsoAt`](synod_protocol::Control::AlsoAt).
     pub(crate) fn on_also_at(&mut self, node: NodeId, address: &str) {
         self.membership.expect_at(node, address);
     }
@@ -246,7 +257,8 @@ impl Network {
     /// Dials the nodes whose backoff is over.
     pub(super) fn dial_due_peers(&mut self, now: Duration, positions: Option<&DiskPositions>) {
         for to in self.dials.keys().copied().collect::<Vec<_>>() {
-            // Only acceptors can prove which cluster they belong to.
+            // Until a cluster is adopted, dial only acceptors, because only they can prove which
+            // cluster they belong to.
             let may_dial = matches!(to, NodeId::Acceptor(_)) || self.adoption.adopted().is_some();
             match self.dials[&to].state {
                 State::BackingOff { until } if now < until => self.wake_by(until),
@@ -266,7 +278,7 @@ impl Network {
         dial.state = State::Handshaking;
         dial.address = address.clone();
 
-        // A reply without an introduction must not inherit the starts of an earlier one.
+        // A reply without an introduction must not inherit the starts from an earlier reply.
         self.adoption.expect_starts(to, Starts::default());
         let hello = self.outbound_hello(to);
         let known = self.adoption.positions_before_dial(positions);
@@ -275,7 +287,7 @@ impl Network {
         addresses.into_iter().for_each(|other| self.fetch_members(now, to, other));
     }
 
-    /// A hello has got its reply, or has failed.
+    /// Handles the reply to a hello, or its failure.
     pub(super) fn on_hello_reply(
         &mut self,
         now: Duration,
@@ -284,7 +296,8 @@ impl Network {
         known: DiskPositions,
         reply: Reply,
     ) {
-        // An earlier connection may have brought a report, and ended while it was parked.
+        // Forget any report of slow syncs from an earlier connection that ended while it was
+        // parked.
         self.sync_times.on_disconnect(to);
 
         let address = self.dials[&to].address.clone();
@@ -296,7 +309,7 @@ impl Network {
                     HandshakeRefusal::OtherCluster { .. } | HandshakeRefusal::Certificate { .. }
                 ))
         {
-            // Only its roster tells a successor from a stranger.
+            // Only the peer's roster shows whether its cluster is a successor or is unrelated.
             self.fetch_members(now, to, address);
             if let Some(why) = stranger {
                 return self.fail(now, to, connection, DialError::Severe(why));
@@ -329,8 +342,8 @@ impl Network {
         self.fail(now, to, connection, error);
     }
 
-    /// The request for the roster of `to` at this address has ended. `result` is the time that
-    /// its reply took, or why it has failed.
+    /// Handles the end of a request for the roster of `to` at `address`. `result` is the time that
+    /// the reply took, or the reason for the failure.
     pub(super) fn on_members_fetched(
         &mut self,
         now: Duration,
@@ -354,7 +367,8 @@ impl Network {
                 if address != dial.address {
                     dial.next_address = Some(address);
                 }
-                // The hello may only be slow, so each further one gets twice the time.
+                // The hello may merely be slow, so each further shortened hello gets twice the
+                // time.
                 let timeout = Backoff::new(HEAD_START + 3 * took, hello_timeout).delay(dial.shortened_hellos);
                 dial.shortened_hellos += u32::from(self.handshakes.shorten_hello(to, timeout));
                 self.wake_by(now);
@@ -426,7 +440,8 @@ impl Network {
         self.cluster().address(node) != Some(address) && !rosters.any(|roster| roster.is_member((id, disk)))
     }
 
-    /// The cluster is adopted: notifies the role, and then opens the links that waited for that.
+    /// Notifies the role that `cluster` is adopted, and then opens the links that were waiting for
+    /// the adoption.
     pub(super) fn on_adopted(&mut self, now: Duration, cluster: ClusterId, rosters: Rosters) {
         info!(%cluster, "a quorum of acceptors belongs to this cluster; takes part");
         if self.neighbours.is_renamed(cluster) {
@@ -481,7 +496,8 @@ impl Network {
         }
     }
 
-    /// The open connection with `peer` has ended. If it had been up for a while, redials at once.
+    /// Handles the end of the open connection with `peer`. Redials at once if the connection had
+    /// been up for `reconnect_max_ms`, and otherwise backs off.
     pub(super) fn on_link_lost(&mut self, now: Duration, peer: NodeId, why: &str) {
         let Some(dial) = self.dials.get_mut(&peer) else { return };
         let State::Open { since } = dial.state else { return };
@@ -528,7 +544,7 @@ impl Network {
         let tuning = &self.file.tuning;
         let failures = self.dials[&to].failures;
         let [min, max] = [tuning.reconnect_min_ms, tuning.reconnect_max_ms].map(Duration::from_millis);
-        // Jitter adds up to a quarter, and the delay must stay within its maximum.
+        // Jitter adds up to a quarter, so scale by 4/5 to keep the delay within its maximum.
         let until = now + Backoff::new(min, max.max(min)).jittered(failures, &mut self.random) * 4 / 5;
 
         let dial = self.dial_of(to);
@@ -542,15 +558,19 @@ impl Network {
     }
 }
 
-/// Yielding to another process with this one's id (M10). The proposer and learner of a replaced
-/// host have the ids of their successors, and each pair would keep replacing the other's
-/// connections. So the one that isn't at the roster's address stays disconnected from all members.
-/// It doesn't stop, because it may be the successor, and about to be listed.
+/// Yielding to another process that has this process's ID (M10: a removed process must stop taking
+/// part).
+///
+/// The proposer and learner of a replaced host have the same IDs as their replacements, and the
+/// duplicates would keep displacing each other's connections. So the process that isn't at the
+/// roster's address stays disconnected from all members. It doesn't exit, because it may be the
+/// replacement, which the roster is about to list.
 impl Network {
-    /// A link to `peer` has opened, which may have replaced that of the listed process.
+    /// Checks for a duplicate after a link to `peer` has opened, because the link may have
+    /// displaced that of the process that the roster lists.
     fn check_for_duplicate(&mut self, now: Duration, peer: NodeId) {
-        // A copy of a whole cluster reaches its acceptors at other addresses than the roster's, and
-        // doesn't compete with the original.
+        // Skip a copy of a whole cluster. It reaches its acceptors at addresses that differ from
+        // the roster's, and doesn't compete with the original.
         let dialed = &self.dials[&peer].address;
         if matches!(peer, NodeId::Acceptor(_))
             && self.membership.rosters().now.addresses.get(&peer) == Some(dialed)
@@ -560,8 +580,9 @@ impl Network {
         }
     }
 
-    /// Sends a hello to this process's listed address, if its file gives it another one. It doesn't
-    /// answer its own hello, so another spelling of its address does no harm.
+    /// Sends a hello to this process's address in the roster, if that differs from its address in
+    /// the cluster file. A process doesn't answer its own hello, so it does no harm if both
+    /// addresses lead to this process.
     pub(super) fn send_self_check(&mut self, now: Duration) {
         let in_file = self.file.address(self.node);
         let Some(listed) = self.cluster().address(self.node).filter(|listed| Some(*listed) != in_file) else {
@@ -609,16 +630,17 @@ impl Network {
     }
 }
 
-/// Telling this process's cluster from others (S13): see `neighbours.rs`.
+/// Distinguishing this process's intended cluster from other clusters (S13). See `neighbours.rs`.
 impl Network {
     pub(crate) fn tie_to_data(&mut self, cluster: ClusterId) {
         self.neighbours.tie_to_data(cluster);
     }
 
-    /// A server calls this before the first step, with the cluster of its data if it has any.
+    /// A server calls this before the first step, with the cluster's name, and with the cluster
+    /// that its data belongs to, if it has data.
     #[doc(hidden)]
     pub fn tie_to_server(&mut self, name: ClusterName, cluster: Option<Profile>) {
-        // An acceptor is what its own disk says.
+        // An acceptor's cluster is determined only by its own disk.
         let cluster = if matches!(self.node, NodeId::Acceptor(_)) { None } else { cluster };
         self.neighbours.tie_to_server(name, cluster.as_ref().map(|cluster| cluster.id));
         if let Some(cluster) = cluster.filter(|cluster| cluster.rosters.now.is_known()) {
@@ -639,7 +661,8 @@ impl Network {
         self.neighbours.stranger_at(self.chosen_cluster()?, node, address)
     }
 
-    /// The members of its current roster, or of its file if it knows no roster.
+    /// The layout of the members in this process's current roster, or in its cluster file if it
+    /// knows no roster.
     fn layout(&self) -> Layout {
         let roster = &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now;
         if roster.is_known() {
@@ -653,7 +676,8 @@ impl Network {
         self.membership.has_reached(address) || self.layout().has(address)
     }
 
-    /// What follows this process's hello to the address `dialed`, or without one its reply.
+    /// The introduction that follows this process's hello to the address `dialed`. If `dialed` is
+    /// `None`, the introduction follows a reply to an inbound connection.
     #[doc(hidden)]
     pub fn introduction(&self, dialed: Option<&str>) -> Introduction {
         Introduction {
@@ -666,7 +690,8 @@ impl Network {
         }
     }
 
-    /// The host calls this before it passes on a reply that has an introduction.
+    /// Records the introduction in a reply. The host calls this before it passes on the reply
+    /// itself.
     #[doc(hidden)]
     pub fn on_introduction(&mut self, connection: ConnectionId, introduction: &Introduction) {
         if let Some(handshake) = self.handshakes.get(connection) {
@@ -684,8 +709,9 @@ impl Network {
         }
     }
 
-    /// Adopts `cluster` if that is due. Otherwise gives up the links that wait at other clusters'
-    /// acceptors, if its own may be at further addresses.
+    /// Adopts `cluster` if the conditions are met. Otherwise reports the parked links that lead to
+    /// the wrong cluster's acceptors. Such a link is closed if the node has further addresses,
+    /// where the right cluster may be.
     pub(super) fn try_adopt(&mut self, now: Duration, cluster: Option<ClusterId>) {
         self.adoption.restrict(|id| self.neighbours.may_adopt(&self.file, id));
         if let Some(Verdict::Adopted(cluster, rosters)) = cluster.map(|id| self.adoption.try_adopt(id)) {

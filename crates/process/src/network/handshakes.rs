@@ -1,6 +1,6 @@
-//! This process's outbound handshakes. Each is one greeting to one address, and waits a limited
-//! time for one reply. The latest dial attempts are remembered, since the peer may call back to
-//! verify them.
+//! Tracks this process's outbound handshakes. Each handshake sends one greeting to one address, and
+//! waits a limited time for one reply. The latest dial attempts are remembered, because the peer
+//! may call back to verify them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -11,22 +11,25 @@ use synod_protocol::{DiskPositions, NodeId};
 
 use crate::host::ConnectionId;
 
-/// Dial attempts that are remembered: more than are made within any timeout.
+/// The number of dial attempts that are remembered. This is more than are made within any timeout.
 const MAX_RECENT_DIALS: usize = 1_024;
-/// For how long hellos report a duplicate: another process that uses this one's id.
+/// How long this process's hellos keep reporting a duplicate: another process that uses the same
+/// ID.
 const DUPLICATE_REPORT_TIME: Duration = Duration::from_secs(10);
 
-/// The reply to a greeting, or why there is none.
+/// The reply to a greeting, or the reason why there is none.
 pub(super) type Reply = Result<Greeting, String>;
 
 /// What a handshake is for.
 #[derive(Debug, PartialEq)]
 pub(super) enum Purpose {
-    /// To open a connection for messages. These disk positions were known before it started.
+    /// To open a connection for messages. Holds the disk positions that were known before the
+    /// handshake started.
     Link(DiskPositions),
     /// To order an acceptor to stop.
     Stop,
-    /// To find out whether another process has this one's id and its address in the roster.
+    /// To find out whether another process with this process's ID runs at its address in the
+    /// roster.
     SelfCheck,
     /// To fetch the roster.
     Members,
@@ -52,13 +55,14 @@ struct Pending {
 #[derive(Debug, Default)]
 pub(super) struct Handshakes {
     pending: BTreeMap<ConnectionId, Pending>,
-    /// Rises with each handshake and each dial number.
+    /// A counter that increases with each handshake and each dial number.
     count: u64,
     /// Makes the dial numbers unpredictable.
     secret: u128,
     /// The number and the target of the latest dial attempts.
     recent_dials: VecDeque<(u64, NodeId)>,
-    /// From where and when another process last dialed with this process's id.
+    /// The source address and the time of the latest dial by another process with this process's
+    /// ID.
     duplicate: Option<(SocketAddr, Duration)>,
 }
 
@@ -79,12 +83,12 @@ impl Handshakes {
         connection
     }
 
-    /// Removes the handshake on `connection`, if one is pending, and returns it with its start.
+    /// Removes the pending handshake on `connection`, if any, and returns it with its start time.
     pub(super) fn finish(&mut self, connection: ConnectionId) -> Option<(Handshake, Duration)> {
         self.pending.remove(&connection).map(|pending| (pending.handshake, pending.started_at))
     }
 
-    /// Each pending handshake with its start and its timeout.
+    /// The connection, the start time and the timeout of each pending handshake.
     pub(super) fn timeouts(&self) -> Vec<(ConnectionId, Duration, Duration)> {
         self.pending
             .iter()
@@ -100,20 +104,21 @@ impl Handshakes {
         })
     }
 
-    /// The nodes that haven't answered a hello which began before this moment.
+    /// The nodes that haven't answered a hello that started before `moment`.
     pub(super) fn hellos_before(&self, moment: Duration) -> impl Iterator<Item = NodeId> {
         let earlier = self.pending.values().filter(move |pending| pending.started_at < moment);
         earlier.filter(|it| matches!(it.handshake.purpose, Purpose::Link(_))).map(|it| it.handshake.to)
     }
 
-    /// Whether a request for the roster is pending that began at `since` or later.
+    /// Whether a roster request to `to` at `address` is pending that started at `since` or later.
     pub(super) fn is_fetching_members(&self, to: NodeId, address: &str, since: Duration) -> bool {
         self.pending.values().filter(|it| it.started_at >= since).any(|Pending { handshake, .. }| {
             handshake.to == to && handshake.purpose == Purpose::Members && handshake.address == address
         })
     }
 
-    /// Lowers the timeout of the pending hello to `to`. Returns whether it had a longer one.
+    /// Lowers the timeout of the pending hello to `to`. Returns whether the hello had a longer
+    /// timeout.
     pub(super) fn shorten_hello(&mut self, to: NodeId, timeout: Duration) -> bool {
         let hello = self.pending.values_mut().find(|pending| {
             let Handshake { to: target, purpose, .. } = &pending.handshake;
@@ -125,7 +130,7 @@ impl Handshakes {
     /// The number for a new dial attempt to `to`, which is remembered for its callback.
     pub(super) fn new_dial_number(&mut self, to: NodeId) -> u64 {
         self.count += 1;
-        // Not from `Random`: anybody who has seen one of its numbers can compute the next.
+        // Don't use `Random`, because an observer of one of its numbers can compute the next.
         let number = BuildHasherDefault::<DefaultHasher>::new().hash_one((self.secret, self.count));
         self.recent_dials.push_back((number, to));
         if self.recent_dials.len() > MAX_RECENT_DIALS {
@@ -149,7 +154,7 @@ impl Handshakes {
     }
 }
 
-/// Why a handshake failed that didn't get the expected reply.
+/// Describes why a handshake didn't get the expected reply.
 pub(super) fn failure_reason(reply: Reply) -> String {
     match reply {
         Err(why) => why,

@@ -1,13 +1,14 @@
-//! The members and their addresses, and the state of member discovery.
+//! Tracks the members and their addresses, and the state of member discovery.
 //!
-//! A process may have been down or partitioned during a reconfiguration. Then unknown nodes dial
-//! it, or it reaches no quorum of the acceptors that it knew; an acceptor that was removed
-//! meanwhile isn't dialed at all. Such a process asks every address that it knows for the roster.
-//! One live process is enough. Unknown callers aren't asked, since they could name any members.
-//! Upholds M10.
+//! A process may have been down or partitioned during a reconfiguration. It notices that when
+//! unknown nodes dial it, or when it reaches no quorum of the acceptors that it knew. An acceptor
+//! that was removed meanwhile isn't dialed at all. Such a process asks every address that it knows
+//! for the roster, and a reply from one live process is enough. Unknown nodes that dial in aren't
+//! asked, because they could name any members. This is how a removed process learns of its removal,
+//! and stops (M10).
 //!
-//! A roster names a member's new address before the member is started there. So the member's former
-//! addresses count too, until it has answered at the new one.
+//! A roster lists a member's new address before the member is started there. So the member's former
+//! addresses stay valid until it has answered at the new address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,31 +18,34 @@ use synod_protocol::{AcceptorId, Cluster, NodeId, Roster, Rosters};
 
 /// Time between two rounds of discovery while this process is isolated.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum time between two rounds, however many callers claim to know a newer roster.
+/// The minimum time between two rounds, however many inbound peers claim to know a newer roster.
 const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(super) struct Membership {
-    /// The cluster with the members known at the moment.
+    /// The cluster file, updated with the currently known members.
     cluster: Cluster,
     /// The rosters that the role knows.
     rosters: Rosters,
     /// Another roster whose members the role must reach.
     other: Option<Arc<Roster>>,
-    /// The addresses that earlier rosters gave to members that haven't answered at their new one.
+    /// The addresses from earlier rosters, for members that haven't answered at their new address
+    /// yet.
     former_addresses: BTreeMap<NodeId, Vec<String>>,
-    /// Where an operator has said that a member is, until it answers at its roster's address.
+    /// The address at which an operator has said that a member runs. It is kept until the member
+    /// answers at its address in the roster.
     expected: BTreeMap<NodeId, String>,
-    /// Where each member has answered last. The cluster file may know better than the roster.
+    /// The address at which each member last answered. That may be the cluster file's address
+    /// instead of the roster's.
     reached: BTreeMap<NodeId, String>,
-    /// The number of the newest roster that each acceptor has reported as in force, among the
-    /// rosters that leave out this acceptor.
+    /// For each other acceptor, the number of the newest roster that it has reported as in effect
+    /// and that leaves out this acceptor.
     confirmed_removals: BTreeMap<AcceptorId, u64>,
     /// Whether this process has been a member since its start.
     was_member: bool,
     /// When a round of discovery was last due.
     last_round_at: Duration,
-    /// Whether a refused caller has claimed a newer roster since then.
+    /// Whether this process has had reason to suspect a newer roster since the last round.
     is_suspected_stale: bool,
 }
 
@@ -79,8 +83,8 @@ impl Membership {
         self.rosters != *rosters || self.other.as_ref() != other
     }
 
-    /// Takes over the role's rosters, and the `cluster` with their members. Returns whether `own`
-    /// has been removed.
+    /// Stores the role's rosters, and the `cluster` that has their members. Returns whether the
+    /// node `own` has been removed.
     pub(super) fn update(
         &mut self,
         own: NodeId,
@@ -103,7 +107,8 @@ impl Membership {
         self.was_member && !self.all().any(|roster| roster.contains(own))
     }
 
-    /// Before a cluster is adopted: the nodes to dial are those of `reported` and those of `file`.
+    /// Sets the nodes to dial before a cluster is adopted: those in the `reported` roster, and
+    /// those in `file`.
     pub(super) fn set_candidates(&mut self, file: &Cluster, reported: &Roster) {
         let mut union = reported.clone();
         for (node, address) in file.nodes() {
@@ -112,8 +117,9 @@ impl Membership {
         self.cluster = file.with_rosters(&Rosters::formed(union), None);
     }
 
-    /// The addresses at which a listed node may be, the cluster file's first. Each may be wrong:
-    /// the file's after a move, the roster's during a move or after all hosts got new addresses.
+    /// The addresses at which a listed node may be, starting with the cluster file's. Any of them
+    /// may be wrong. The file's address is wrong after a move, and the roster's is wrong during a
+    /// move or after all hosts got new addresses.
     pub(super) fn addresses(&self, file: &Cluster, node: NodeId) -> Vec<String> {
         let in_force = self.rosters.now.addresses.get(&node).map(String::as_str);
         let current = [file.address(node), self.cluster.address(node), in_force];
@@ -129,8 +135,8 @@ impl Membership {
         addresses
     }
 
-    /// A member has answered at `address`. If that is the roster's, its move is over, and a process
-    /// at a former address is a duplicate.
+    /// Records that a member has answered at `address`. If that is its address in the roster, its
+    /// move is complete, and any process at a former address is a duplicate.
     pub(super) fn on_reached(&mut self, node: NodeId, address: &str) {
         self.reached.insert(node, address.into());
         if self.rosters.now.addresses.get(&node).is_some_and(|in_force| in_force == address) {
@@ -139,20 +145,20 @@ impl Membership {
         }
     }
 
-    /// Adds an address of a member.
+    /// Adds an address at which an operator expects a member to be.
     pub(super) fn expect_at(&mut self, node: NodeId, address: &str) {
         if self.cluster.address(node).is_some() {
             self.expected.insert(node, address.into());
         }
     }
 
-    /// Whether a member of the roster in force has answered last at this address.
+    /// Whether a member of the current roster last answered at this address.
     pub(super) fn has_reached(&self, address: &str) -> bool {
         self.reached.iter().any(|(node, at)| at == address && self.rosters.now.contains(*node))
     }
 
-    /// `from` reports that `roster`, which leaves out this acceptor, is in force. Returns the
-    /// acceptors of that roster that haven't reported it, or a later one, yet.
+    /// Records that `from` reports `roster`, which leaves out this acceptor, as in effect. Returns
+    /// the acceptors of that roster that haven't yet reported it or a later roster.
     pub(super) fn confirm_removal(&mut self, from: NodeId, roster: &Roster) -> Vec<AcceptorId> {
         if let NodeId::Acceptor(from) = from {
             let confirmed = self.confirmed_removals.entry(from).or_default();
@@ -162,7 +168,8 @@ impl Membership {
         roster.quorums.acceptors().filter(is_unconfirmed).collect()
     }
 
-    /// A refused caller claims a newer roster, so the next round of discovery comes early.
+    /// Makes the next round of discovery come early, for example because a refused peer claims a
+    /// newer roster.
     pub(super) fn suspect_stale(&mut self) {
         self.is_suspected_stale = true;
     }
@@ -171,7 +178,8 @@ impl Membership {
         self.last_round_at + if self.is_suspected_stale { MIN_DISCOVERY_INTERVAL } else { DISCOVERY_INTERVAL }
     }
 
-    /// Starts a round if one is due, and then returns whether the roster was suspected to be stale.
+    /// Starts a round of discovery if one is due, and returns whether the roster was suspected to
+    /// be stale. Returns `None` if no round is due.
     pub(super) fn start_discovery_round(&mut self, now: Duration) -> Option<bool> {
         if now < self.discovery_due_at() {
             return None;

@@ -1,6 +1,7 @@
-//! Which cluster this process means before it has adopted one, and which others it has met (S13).
+//! Tracks which clusters this process has seen at which addresses, and which cluster it intends to
+//! join before it has adopted one. That keeps it out of other clusters at the same addresses (S13).
 //!
-//! This is what it knows and has seen. The protocol's policy decides.
+//! This module only holds the observations. `synod_protocol::policy` makes the choice.
 
 use synod_protocol::policy::{Caller, Daemon, Tie, Verdict, judge};
 use synod_protocol::{Cluster, ClusterId, ClusterName, NodeId, Profile, Sightings};
@@ -36,7 +37,7 @@ impl Neighbours {
         &self.name
     }
 
-    /// The cluster of its own data, or of its server's.
+    /// The cluster that this process's data, or its server's data, belongs to.
     pub(super) fn stored(&self) -> Option<ClusterId> {
         match self.tie {
             Tie::OnlyFile => None,
@@ -44,7 +45,7 @@ impl Neighbours {
         }
     }
 
-    /// The cluster of its server's data.
+    /// The cluster that the data of this process's server belongs to.
     pub(super) fn of_server(&self) -> Option<ClusterId> {
         if let Tie::Server(id) = self.tie { Some(id) } else { None }
     }
@@ -57,7 +58,8 @@ impl Neighbours {
         self.sightings.describe(cluster);
     }
 
-    /// Why `node` at `address` counts as down for the cluster `own`, if another one answers there.
+    /// If a cluster other than `own` answers for `node` at `address`, explains why the node counts
+    /// as down.
     pub(super) fn stranger_at(&self, own: ClusterId, node: NodeId, address: &str) -> Option<String> {
         let other = self.sightings.at(node, address).filter(|other| other.id != own)?;
         let own = Profile { name: Some(self.name.clone()), ..Profile::new(own) };
@@ -67,13 +69,13 @@ impl Neighbours {
         ))
     }
 
-    /// The cluster that answers for `node` at `address`, if its processes send introductions.
-    /// Without one, a refusal doesn't say which cluster it is from.
+    /// The cluster that answers for `node` at `address`, if that cluster's processes send
+    /// introductions. A refusal without an introduction doesn't show which cluster it comes from.
     pub(super) fn introduced_at(&self, node: NodeId, address: &str) -> Option<ClusterId> {
         self.sightings.at(node, address).filter(|cluster| cluster.name.is_some()).map(|cluster| cluster.id)
     }
 
-    /// Whether this cluster has another name than the file.
+    /// Whether the name of the cluster `id` differs from the name in the cluster file.
     pub(super) fn is_renamed(&self, id: ClusterId) -> bool {
         self.sightings.profile(id).is_some_and(|cluster| !cluster.may_be_called(Some(&self.name)))
     }
@@ -82,13 +84,13 @@ impl Neighbours {
         Daemon { node: self.node, name: &self.name, file, tie: self.tie }
     }
 
-    /// The cluster that this process looks for, by what it has seen so far.
+    /// The cluster that this process should join, judging by the answers so far.
     pub(super) fn choice(&self, file: &Cluster) -> Option<ClusterId> {
         let verdict = judge(Caller::Daemon(self.as_caller(file)), &self.sightings);
         if let Verdict::Move(cluster, _) = verdict { Some(cluster) } else { None }
     }
 
-    /// Why its file can't tell, if it can't.
+    /// If the policy refuses all clusters that have answered, explains why.
     pub(super) fn refusal(&self, file: &Cluster) -> Option<String> {
         let verdict = judge(Caller::Daemon(self.as_caller(file)), &self.sightings);
         if let Verdict::Refuse(reason) = verdict { Some(reason.to_string()) } else { None }

@@ -1,8 +1,8 @@
-//! The open connections, one for each node, and failure detection on them.
+//! Tracks the open connections, at most one for each node, and detects failures on them.
 //!
 //! Listed nodes are pinged regularly ([`Keepalive`]), and the role's timeouts follow the measured
-//! round trips. Guests (clients, and observers outside the file) send pings themselves.
-//! [Transfers](synod_protocol::transport#transfers) are tracked for both.
+//! round trips. Guests (clients, and observers that aren't in the cluster file) send pings
+//! themselves. [Transfers](synod_protocol::transport#transfers) are tracked for both kinds of peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,14 @@ use synod_protocol::{Cluster, NodeId, Roster};
 use crate::coalescing::Grid;
 use crate::host::ConnectionId;
 
-/// If a poll is later than this, this process itself was stalled.
+/// If a poll is late by more than this, this process itself was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(50);
-/// Time to read what arrived during a stall, before any peer counts as silent.
+/// The time allowed for reading the data that arrived during a stall, before any peer counts as
+/// silent.
 const STALL_GRACE: Duration = Duration::from_millis(10);
 
-/// With each pong, the usual round trip may grow by this much. So a longer route becomes the usual
-/// one within an hour or so.
+/// With each pong, the recorded shortest round trip may grow by this much. So after a route has
+/// become longer, the record catches up within an hour or so.
 const USUAL_DRIFT: Duration = Duration::from_micros(20);
 
 #[derive(Debug, Default)]
@@ -30,21 +31,23 @@ pub(super) struct Peers {
     connections: BTreeMap<NodeId, ConnectionId>,
     /// The inverse of `connections`.
     nodes: BTreeMap<ConnectionId, NodeId>,
-    /// One for each listed node, connected or not.
+    /// The keepalive state of each listed node, whether or not it is connected.
     keepalives: BTreeMap<NodeId, Keepalive>,
-    /// The shortest round trip to each listed node: what it takes when nothing is slow.
+    /// The shortest round trip to each listed node, which estimates the latency without queueing or
+    /// load.
     shortest_trips: BTreeMap<NodeId, Duration>,
-    /// When each unanswered ping was sent.
+    /// When each unanswered ping was sent, unless the ping waits behind a transfer.
     pinged_at: BTreeMap<NodeId, Duration>,
-    /// When each unanswered ping was sent that waits behind a transfer.
+    /// The send time of each unanswered ping that waits behind a transfer.
     queued_at: BTreeMap<NodeId, Duration>,
     /// How long the latest answered ping took, if it waited behind a transfer.
     queued_trips: BTreeMap<NodeId, Duration>,
-    /// The peers with a transfer under way, and when it ends unless it makes progress.
+    /// The peers with a transfer in progress, and when each transfer counts as ended unless it
+    /// makes further progress.
     transfers: BTreeMap<NodeId, Duration>,
     /// When the next keepalive is due, or a transfer ends.
     poll_at: Duration,
-    /// When keepalives are polled, if the host coalesces them.
+    /// The grid on which keepalives are polled, if the host coalesces timers.
     grid: Option<Grid>,
     /// The round trips that the role's timeouts were computed from.
     round_trips: RoundTrips,
@@ -101,7 +104,7 @@ impl Peers {
         true
     }
 
-    /// From here on pings the nodes of `cluster`, and no others.
+    /// Sets the nodes to ping: the members and observers of `cluster`, and no others.
     pub(super) fn monitor(&mut self, now: Duration, own: NodeId, cluster: &Cluster) {
         let mut before = std::mem::take(&mut self.keepalives);
         let timeout = Duration::from_millis(cluster.tuning.election_timeout_ms);
@@ -123,8 +126,9 @@ impl Peers {
         self.poll_at
     }
 
-    /// Calls `ping` for each peer that is due one, and `transfer_ended` for each whose transfer has
-    /// made no progress for long. Returns the peers that are silent.
+    /// Calls `ping` for each peer that is due for a ping, and `transfer_ended` for each peer whose
+    /// transfer has made no progress for `LINGER`. Returns the peers that have been silent for too
+    /// long.
     pub(super) fn poll(
         &mut self,
         now: Duration,
@@ -133,8 +137,8 @@ impl Peers {
     ) -> Vec<NodeId> {
         let mut silent = Vec::new();
         if now > self.poll_at + STALL_THRESHOLD {
-            // A slow disk or a pause stalled this process: it hasn't read yet what peers sent
-            // meanwhile.
+            // A slow disk or a pause has stalled this process, so it hasn't yet read what its peers
+            // sent meanwhile.
             self.poll_at = now + STALL_GRACE;
             return silent;
         }
@@ -165,7 +169,7 @@ impl Peers {
         silent
     }
 
-    /// A transfer to or from `peer` has made progress.
+    /// Records that a transfer to or from `peer` has made progress.
     pub(super) fn on_transfer(&mut self, now: Duration, peer: NodeId) {
         self.transfers.insert(peer, now + LINGER);
         self.queued_at.extend(self.pinged_at.remove_entry(&peer));
@@ -185,7 +189,7 @@ impl Peers {
         self.transfers.keys().copied()
     }
 
-    /// A pong has arrived. Returns whether the round trips may have changed.
+    /// Handles a pong. Returns whether the round trips may have changed.
     pub(super) fn on_pong(&mut self, now: Duration, connection: ConnectionId) -> bool {
         if let Some(peer) = self.node_of(connection) {
             self.queued_trips.remove(&peer);
@@ -206,14 +210,18 @@ impl Peers {
         let whole_ms = |keepalive: &Keepalive| keepalive.round_trip_time().map(|time| time.as_millis());
         let before = whole_ms(keepalive);
         keepalive.on_pong(now);
+
         if let Some(grid) = self.grid
             && keepalive.next_poll() >= now + STEADY_PING_INTERVAL
         {
-            // All steady links are pinged in one wake-up, and none later than it would be alone.
+            // Ping all steady links in one wake-up, but no link later than it would be pinged on
+            // its own.
             let round = grid.coarser_than(STEADY_PING_INTERVAL).next(now);
-            // `next_poll` moves on to the first moment of the grid after this one.
+            // `next_poll` rounds up to the first grid instant strictly after this time, which is
+            // `round`.
             keepalive.set_next_ping(round - Duration::from_micros(1));
         }
+
         self.poll_at = self.poll_at.min(next_poll(keepalive, self.grid));
         std::mem::take(&mut self.have_changed) || whole_ms(keepalive) != before
     }
@@ -234,7 +242,7 @@ impl Peers {
         self.pinged_at.get(&node).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
     }
 
-    /// How long pings to `node` wait behind transfers. Timeouts ignore that.
+    /// How long pings to `node` wait behind transfers. The timeouts ignore this delay.
     pub(super) fn queueing_delay(&self, now: Duration, node: NodeId) -> Duration {
         let waiting = self.queued_at.get(&node).map(|at| now.saturating_sub(*at));
         waiting.max(self.queued_trips.get(&node).copied()).unwrap_or_default()

@@ -1,6 +1,9 @@
-//! Slow syncs. An acceptor answers nobody while it syncs, and pings notice that only under steady
-//! writes, and late. So it measures its syncs and reports the slow ones, before the votes that
-//! have waited for them. A disk that hangs reports nothing, and lengthens no timeout.
+//! Measures and reports slow disk syncs, so that peers extend their timeouts instead of treating a
+//! slow acceptor as failed.
+//!
+//! An acceptor can't reply while it syncs. Pings detect that only under steady writes, and late. So
+//! the acceptor measures its syncs, and reports a slow sync before it sends the votes that waited
+//! for that sync. A disk that hangs reports nothing, and so extends no timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,19 +11,23 @@ use std::time::Duration;
 use synod_protocol::NodeId;
 use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
 
-/// How long a slow sync counts after quicker ones: throttled disks are slow in bursts.
+/// How long a slow sync is remembered although faster syncs have followed. Throttled disks are slow
+/// in bursts.
 const MEMORY: Duration = Duration::from_secs(5);
-/// Work that can wait leaves a slow disk alone for the time of this many syncs.
+/// After a slow sync, deferrable work leaves the disk alone for this many times the sync's
+/// duration.
 const REST_SYNCS: u32 = 32;
 
-/// An acceptor's own syncs, or what the acceptors have reported.
+/// The durations of an acceptor's own syncs, and the durations that acceptors have reported to this
+/// process.
 #[derive(Debug, Default)]
 pub(super) struct SyncTimes {
-    /// Shorter syncs count as zero, and longer ones as a multiple of this.
+    /// The granularity. Shorter syncs count as zero, and longer syncs are rounded up to a multiple
+    /// of this.
     unit: Duration,
-    /// The latest sync. It stays the best guess while nothing is written.
+    /// The duration of the latest sync. It remains the best estimate while nothing is written.
     latest: Duration,
-    /// When the latest slow one ended.
+    /// When the latest slow sync ended.
     latest_at: Duration,
     /// The longest recent sync, and when it ended.
     peak: Duration,
@@ -33,7 +40,7 @@ impl SyncTimes {
         SyncTimes { unit, ..SyncTimes::default() }
     }
 
-    /// A sync has ended. Returns whether [`SyncTimes::own`] has changed.
+    /// Records a finished sync. Returns whether [`SyncTimes::own`] has changed.
     #[inline]
     pub(super) fn on_sync(&mut self, now: Duration, took: Duration) -> bool {
         if took < self.unit {
@@ -62,7 +69,7 @@ impl SyncTimes {
         is_outdated
     }
 
-    /// What this acceptor reports.
+    /// The sync duration that this acceptor reports to its peers.
     pub(super) fn own(&self) -> Duration {
         self.peak
     }
@@ -72,7 +79,7 @@ impl SyncTimes {
         self.latest
     }
 
-    /// From when on the disk may do work that can wait.
+    /// The earliest time at which the disk may do deferrable work.
     pub(super) fn rested_at(&self) -> Duration {
         self.latest_at + REST_SYNCS * self.latest
     }
