@@ -29,7 +29,7 @@ struct Doubt {
     reason: Reason,
     /// The time since which every survey has found that waiting is futile. `None` if the latest
     /// survey found that waiting may help.
-    hopeless_since: Option<Instant>,
+    futile_since: Option<Instant>,
     /// When a survey last made this finding.
     confirmed_at: Instant,
 }
@@ -68,7 +68,7 @@ pub struct Affiliation {
     /// runs.
     surveyed_at: tokio::sync::Mutex<Option<Instant>>,
     /// Held by the one task that polls the doubtful seeds (see `has_doubtful_seeds`).
-    questioning: tokio::sync::Mutex<()>,
+    seed_polling: tokio::sync::Mutex<()>,
 }
 
 impl RefUnwindSafe for Affiliation {}
@@ -82,7 +82,7 @@ impl Affiliation {
             version: AtomicU64::new(0),
             changed: Notify::new(),
             surveyed_at: tokio::sync::Mutex::default(),
-            questioning: tokio::sync::Mutex::default(),
+            seed_polling: tokio::sync::Mutex::default(),
         }
     }
 
@@ -169,8 +169,8 @@ impl Affiliation {
         &self.surveyed_at
     }
 
-    pub(crate) fn questioning(&self) -> &tokio::sync::Mutex<()> {
-        &self.questioning
+    pub(crate) fn seed_polling(&self) -> &tokio::sync::Mutex<()> {
+        &self.seed_polling
     }
 
     fn on_change(&self) {
@@ -257,7 +257,7 @@ impl Affiliation {
     pub fn firm_refusal(&self) -> Option<String> {
         let state = self.state();
         let doubt = state.doubt.as_ref().filter(|doubt| doubt.is_recent())?;
-        doubt.hopeless_since.map(|_| doubt.reason.to_string())
+        doubt.futile_since.map(|_| doubt.reason.to_string())
     }
 
     /// Like `firm_refusal`, but only once the refusal has lasted for `REFUSAL_PATIENCE`. Requests
@@ -265,7 +265,7 @@ impl Affiliation {
     pub fn lasting_refusal(&self) -> Option<String> {
         let state = self.state();
         let doubt = state.doubt.as_ref().filter(|doubt| doubt.is_recent())?;
-        (doubt.confirmed_at >= doubt.hopeless_since? + REFUSAL_PATIENCE).then(|| doubt.reason.to_string())
+        (doubt.confirmed_at >= doubt.futile_since? + REFUSAL_PATIENCE).then(|| doubt.reason.to_string())
     }
 
     /// Explains why a process of the cluster `other` must count as down. `None` if `other` is the
@@ -280,7 +280,7 @@ impl Affiliation {
     }
 
     /// Warns that the foreign cluster `other` answers at `address`, unless that was already logged.
-    pub(crate) fn log_stranger(&self, address: &str, other: &Profile) {
+    pub(crate) fn log_foreign_cluster(&self, address: &str, other: &Profile) {
         let State { known, logged, .. } = &mut *self.state();
         let Some(own) = known.own().filter(|own| own.id != other.id) else { return };
         if logged.insert(address.into(), other.id) == Some(other.id) {
@@ -315,7 +315,7 @@ impl Affiliation {
         }
 
         let earlier = state.doubt.take().filter(Doubt::is_recent);
-        let (reason, is_hopeless) = match self.verdict(&state.known, seen) {
+        let (reason, is_futile) = match self.verdict(&state.known, seen) {
             Verdict::Stay | Verdict::Wait(Reason::TooFewAnswers) => return,
             Verdict::Move(cluster, ground) => return self.move_to(&mut state.known, cluster, ground, seen),
             // A client without a cluster has no watch or lock that would justify a longer wait.
@@ -328,8 +328,8 @@ impl Affiliation {
         }
 
         let now = Instant::now();
-        let since = earlier.and_then(|doubt| doubt.hopeless_since).unwrap_or(now);
-        state.doubt = Some(Doubt { reason, hopeless_since: is_hopeless.then_some(since), confirmed_at: now });
+        let since = earlier.and_then(|doubt| doubt.futile_since).unwrap_or(now);
+        state.doubt = Some(Doubt { reason, futile_since: is_futile.then_some(since), confirmed_at: now });
     }
 
     fn move_to(&self, known: &mut ClientKnowledge, cluster: ClusterId, ground: Ground, seen: &Sightings) {

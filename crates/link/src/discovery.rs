@@ -69,14 +69,15 @@ impl Scope {
             }
             if affiliation.id() != Some(theirs.id) {
                 let survey = Survey::new(Arc::clone(affiliation), cluster, hello.from, timeout);
-                let met = Encounter { node: hello.to, address: address.into(), cluster: theirs.clone() };
+                let encounter =
+                    Encounter { node: hello.to, address: address.into(), cluster: theirs.clone() };
                 // A separate task lets the survey finish even if every dial is cancelled first.
-                host::spawn(survey.explain(met, began)).await.map_err(io::Error::other)?;
+                host::spawn(survey.run_after_encounter(encounter, began)).await.map_err(io::Error::other)?;
             }
         }
 
         let Some(why) = affiliation.objection_to(&theirs) else { return Ok(link) };
-        affiliation.log_stranger(address, &theirs);
+        affiliation.log_foreign_cluster(address, &theirs);
         Err(io::Error::other(why).into())
     }
 

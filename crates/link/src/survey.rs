@@ -24,7 +24,7 @@ use crate::socket::sockets_of;
 /// The minimum time between two surveys that are triggered by connections.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval at which `warn_of_other_clusters` polls a client's doubtful seeds.
-const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
+const SEED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The extra time to wait for a silent address. TCP retransmits a lost SYN after this time.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -84,12 +84,12 @@ impl Survey {
 
     /// Runs a survey because a dial that started at `began` has reached an unexpected cluster.
     /// Dials that start at about the same time share one survey.
-    pub(crate) async fn explain(self, met: Encounter, began: Instant) {
+    pub(crate) async fn run_after_encounter(self, encounter: Encounter, began: Instant) {
         let end = last_call(began);
         let mut surveyed_at = self.affiliation.surveyed_at().lock().await;
         if surveyed_at.is_none_or(|at| at + SURVEY_INTERVAL <= began) {
-            self.affiliation.set_surveyed(Some(met.node));
-            self.run(Goal::Cluster, Some(met), Some(end)).await;
+            self.affiliation.set_surveyed(Some(encounter.node));
+            self.run(Goal::Cluster, Some(encounter), Some(end)).await;
             self.affiliation.set_surveyed(None);
             *surveyed_at = Some(Instant::now());
         }
@@ -102,12 +102,12 @@ impl Survey {
 
     /// Queries addresses until the goal is reached, all have answered, or the deadline `end` has
     /// passed. Then passes the answers to the affiliation, and returns them.
-    async fn run(&self, goal: Goal, met: Option<Encounter>, mut end: Option<Instant>) -> Sightings {
+    async fn run(&self, goal: Goal, encounter: Option<Encounter>, mut end: Option<Instant>) -> Sightings {
         let began = Instant::now();
         let known = self.affiliation.known();
         let own = known.own().map(|own| own.id);
         let mut seen = known.new_sightings();
-        if let Some(Encounter { node, address, cluster }) = met {
+        if let Some(Encounter { node, address, cluster }) = encounter {
             seen.record(node, &address, Some(cluster));
         }
 
@@ -117,7 +117,7 @@ impl Survey {
         let mut looked_up = BTreeSet::new();
         let mut replies = FuturesUnordered::new();
         let mut lookups = FuturesUnordered::new();
-        let mut traced = BTreeSet::new();
+        let mut lineage_requested = BTreeSet::new();
         let mut lineages = FuturesUnordered::new();
 
         loop {
@@ -148,7 +148,7 @@ impl Survey {
             places.extend(candidates.flat_map(members_of));
 
             // A cluster that was passed over may be acceptable once its lineage is known.
-            for other in verdict.lacking_sources().into_iter().filter(|it| traced.insert(it.id)) {
+            for other in verdict.lacking_sources().into_iter().filter(|it| lineage_requested.insert(it.id)) {
                 lineages.push(with_lineage(self.cluster.clone(), other, self.timeout));
             }
 
@@ -158,7 +158,7 @@ impl Survey {
             if let Some(chosen) = chosen.filter(|it| it.rosters.now.is_known() && seen.has_quorum(it)) {
                 let is_outdated =
                     known.own().is_some_and(|own| own.rosters.now.number > chosen.rosters.now.number);
-                if self.is_beyond_doubt(&verdict, chosen, &seen)
+                if self.is_choice_clear(&verdict, chosen, &seen)
                     && (goal == Goal::Cluster || seen.has_reached_quorum(chosen) && !is_outdated)
                 {
                     break;
@@ -177,7 +177,7 @@ impl Survey {
     }
 
     /// Whether the choice is clear enough that the survey needn't wait for the missing answers.
-    fn is_beyond_doubt(&self, verdict: &Verdict, chosen: &Profile, seen: &Sightings) -> bool {
+    fn is_choice_clear(&self, verdict: &Verdict, chosen: &Profile, seen: &Sightings) -> bool {
         let fits = matches!(verdict, Verdict::Move(_, Ground::MostAddresses))
             && chosen.may_be_called(Some(self.affiliation.name()));
         !seen.are_mixed() && self.affiliation.id().map_or(fits, |own| own == chosen.id)
@@ -232,15 +232,15 @@ pub async fn other_clusters(
 pub async fn warn_of_other_clusters(affiliation: Arc<Affiliation>, cluster: Arc<Cluster>) {
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let survey = &Survey::new(affiliation, &cluster, ClientId(host::random()).into(), timeout);
-    let _turn = survey.affiliation.questioning().lock().await;
+    let _turn = survey.affiliation.seed_polling().lock().await;
 
     let check = |(node, address): (NodeId, String)| async move {
         if let Ok(RosterReply { cluster: Some(other), .. }) = survey.ask(node, &address).await {
-            survey.affiliation.log_stranger(&address, &other);
+            survey.affiliation.log_foreign_cluster(&address, &other);
         }
     };
     loop {
         join_all(survey.affiliation.known().doubtful_seeds().into_iter().map(check)).await;
-        sleep(QUESTION_INTERVAL).await;
+        sleep(SEED_POLL_INTERVAL).await;
     }
 }

@@ -359,8 +359,8 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     };
 
     // Refuse a certificate here that peers would refuse, because the error is clearer on this side.
-    let is_holders = |name: &str| has_name(&chain[0], name) || user_under(&chain[0], name).is_some();
-    if let Some(name) = name.filter(|name| !is_holders(name)) {
+    let is_valid_for = |name: &str| has_name(&chain[0], name) || user_under(&chain[0], name).is_some();
+    if let Some(name) = name.filter(|name| !is_valid_for(name)) {
         return Err(refuse(file, format!("it isn't the certificate of {name}")));
     }
     if name.is_some() {

@@ -36,7 +36,7 @@ pub(super) struct Expiry {
 
 /// Whether the certificate `parts` was signed with the key of `signer`. `None` if that can't be
 /// checked, for example because the provider lacks the algorithm.
-fn has_signers_key(signer: &StandIn<'_>, parts: &Parts<'_>) -> Option<bool> {
+fn key_has_signed(signer: &StandIn<'_>, parts: &Parts<'_>) -> Option<bool> {
     let key = EndEntityCert::try_from(&signer.der).ok()?;
     let signed = parts.signed.to_der().ok()?;
     // A bit string begins with the number of its unused bits.
@@ -73,7 +73,7 @@ impl Expiry {
         let path = std::iter::successors(StandIn::new(own, 0), |below| {
             let parts = &below.original.parts;
             let has_signed = |one: &StandIn<'_>| {
-                one.original.parts.subject == parts.issuer && has_signers_key(one, parts).unwrap_or(true)
+                one.original.parts.subject == parts.issuer && key_has_signed(one, parts).unwrap_or(true)
             };
             if has_signed(below) {
                 return None;

@@ -78,7 +78,7 @@ impl ExternalCertificates {
     pub fn is_cipher_suite(name: &str) -> bool {
         // rustls has no names for the suites that it would never support.
         let is_obsolete = name.starts_with("TLS_") && (name.contains("_RC4_") || name.contains("_3DES_"));
-        is_obsolete || (0..=u16::MAX).any(|number| is_called(number.into(), name))
+        is_obsolete || (0..=u16::MAX).any(|number| has_go_name(number.into(), name))
     }
 
     /// Reads `external.toml` in `directory`, if it exists.
@@ -296,7 +296,7 @@ impl ExternalCertificates {
             if suite.tls13().is_some() {
                 return !self.refuses_tls13;
             }
-            let is_listed = self.cipher_suites.iter().any(|name| is_called(suite.suite(), name));
+            let is_listed = self.cipher_suites.iter().any(|name| has_go_name(suite.suite(), name));
             !self.refuses_tls12 && (is_listed || self.cipher_suites.is_empty())
         });
 
@@ -360,7 +360,7 @@ pub fn etcd_client_config(
 
 /// Whether `name` is Go's name for `suite`. Go also accepts the names of the ChaCha20 suites
 /// without the suffix `_SHA256`.
-fn is_called(suite: CipherSuite, name: &str) -> bool {
+fn has_go_name(suite: CipherSuite, name: &str) -> bool {
     suite.as_str().map(|own| own.replace("TLS13_", "TLS_")).is_some_and(|own| {
         own == name || name.ends_with("POLY1305") && own.strip_suffix("_SHA256") == Some(name)
     })

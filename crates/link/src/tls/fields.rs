@@ -43,7 +43,7 @@ pub(super) struct Fields<'a> {
     /// Whether the basic constraints say `CA:TRUE`.
     pub(super) is_authority: bool,
     /// The path length constraint: how many intermediates may be below this certificate.
-    max_below: Option<u64>,
+    max_path_length: Option<u64>,
     /// The key usage bits. If no bit is set, every usage is allowed.
     key_usage: Vec<bool>,
     /// The object identifiers in the extended key usage. If there are none, every purpose is
@@ -139,7 +139,7 @@ impl<'a> Fields<'a> {
         let [not_before, not_after] = items(&parts.validity)?[..] else { return None };
 
         let count = |length: &AnyRef<'_>| u64::try_from(integer(length, Tag::Integer)?).ok();
-        let (is_authority, max_below) = match parts.list(rfc5280::ID_CE_BASIC_CONSTRAINTS)?[..] {
+        let (is_authority, max_path_length) = match parts.list(rfc5280::ID_CE_BASIC_CONSTRAINTS)?[..] {
             [] => (false, None),
             [length] if length.tag() == Tag::Integer => (false, Some(count(&length)?)),
             [flag] => (flag.decode_as::<bool>().ok()?, None),
@@ -159,7 +159,7 @@ impl<'a> Fields<'a> {
             names: Names::of(&parts)?,
             policies: Policies::of(&parts)?,
             is_authority,
-            max_below,
+            max_path_length,
             key_usage,
             purposes: purposes
                 .iter()
@@ -201,7 +201,7 @@ impl<'a> Fields<'a> {
             Some("lacks CA:TRUE in its basic constraints")
         } else if self.key_usage.contains(&true) && self.key_usage.get(KEY_CERT_SIGN) != Some(&true) {
             Some("lacks keyCertSign in its key usage")
-        } else if self.max_below.is_some_and(|max| below as u64 > max) {
+        } else if self.max_path_length.is_some_and(|max| below as u64 > max) {
             Some("allows fewer intermediates (pathlen)")
         } else {
             None

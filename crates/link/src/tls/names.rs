@@ -63,7 +63,7 @@ impl<'a> Names<'a> {
             Ok(address) => {
                 self.addresses.contains(&address) || self.addresses.contains(&address.to_canonical())
             }
-            Err(_) => self.dns.iter().any(|name| stands_for(name, host)),
+            Err(_) => self.dns.iter().any(|name| matches_host(name, host)),
         }
     }
 }
@@ -72,7 +72,7 @@ impl<'a> Names<'a> {
 #[derive(Debug)]
 pub(super) struct Constraints {
     /// The extension's value, without the kinds of names that Go ignores, such as directory names.
-    pub(super) obeyed: Vec<u8>,
+    pub(super) enforced: Vec<u8>,
     /// Whether there is at least one constraint, and Go enforces all of them. Only then may the
     /// extension be critical.
     pub(super) are_understood: bool,
@@ -95,7 +95,7 @@ impl Constraints {
             lists.extend(encode(list.tag(), &known)?);
         }
         Some(Constraints {
-            obeyed: encode(Tag::Sequence, &lists)?,
+            enforced: encode(Tag::Sequence, &lists)?,
             are_understood: has_known && !has_unknown,
         })
     }
@@ -110,7 +110,7 @@ fn is_pattern(name: &str) -> bool {
     is_host_name(name.strip_prefix("*.").unwrap_or(name))
 }
 
-fn stands_for(name: &str, host: &str) -> bool {
+fn matches_host(name: &str, host: &str) -> bool {
     // If either side is malformed as a host name, compare them literally. An example is a wildcard
     // in the list of allowed hosts.
     let relative = host.strip_suffix('.').unwrap_or(host);

@@ -66,7 +66,7 @@ impl<'a> StandIn<'a> {
             if id == rfc5280::ID_CE_NAME_CONSTRAINTS
                 && let Some(constraints) = Constraints::of(kept.value)
             {
-                extensions.extend(extension(id, &constraints.obeyed)?);
+                extensions.extend(extension(id, &constraints.enforced)?);
             } else if id != rfc5280::ID_CE_EXT_KEY_USAGE || !original.purposes.is_empty() {
                 extensions.extend(extension(id, kept.value)?);
             }

@@ -62,7 +62,7 @@ impl Network {
             return self.close(caller.connection);
         }
 
-        self.warn_if_disk_is_missed(now, &caller.hello);
+        self.warn_if_disk_is_lost(now, &caller.hello);
         match self.check_admission(&caller.hello) {
             Ok(()) if self.is_listed(caller.hello.from) && !self.has_certificates() => {
                 self.await_callback(now, caller)
@@ -75,7 +75,7 @@ impl Network {
     /// Warns if a running cluster dials this acceptor although its disk is empty. A cluster dials
     /// an acceptor only after a formation or a reconfiguration has prepared the acceptor's disk, so
     /// the acceptor must have lost that disk.
-    fn warn_if_disk_is_missed(&mut self, now: Duration, hello: &Hello) {
+    fn warn_if_disk_is_lost(&mut self, now: Duration, hello: &Hello) {
         if let (NodeId::Acceptor(id), NodeId::Proposer(caller)) = (self.node, hello.from)
             && hello.to == self.node
             && hello.standing.cluster.is_some()

@@ -61,7 +61,7 @@ pub(super) struct Adoption {
     barred: Vec<ClusterId>,
     /// The cluster of this process's data, once an acceptor has reported that the cluster has a
     /// leader.
-    led: Option<ClusterId>,
+    cluster_with_leader: Option<ClusterId>,
     /// The IDs of the recent starts from each acceptor's directory, as sent with its latest hello.
     starts: BTreeMap<NodeId, Starts>,
     /// The journal positions that have been seen for each disk.
@@ -136,8 +136,8 @@ impl Adoption {
     }
 
     /// Records that an acceptor hears from a leader of `own`, the cluster of this process's data.
-    pub(super) fn on_led(&mut self, own: ClusterId) {
-        self.led = Some(own);
+    pub(super) fn on_leader_reported(&mut self, own: ClusterId) {
+        self.cluster_with_leader = Some(own);
     }
 
     /// Records the starts of the directory from which the next hello of `node` comes.
@@ -201,8 +201,9 @@ impl Adoption {
     pub(super) fn try_adopt(&mut self, cluster: ClusterId) -> Verdict {
         let Some((rosters, acceptors)) = self.candidates.get(&cluster) else { return Verdict::Waiting };
         let voters: Vec<Voter> = acceptors.iter().map(|(id, disk)| (*id, *disk)).collect();
-        let is_led = self.led == Some(cluster) && rosters.now.is_known() && !voters.is_empty();
-        if !(is_led || rosters.is_phase1(&voters)) || self.barred.contains(&cluster) {
+        let has_leader =
+            self.cluster_with_leader == Some(cluster) && rosters.now.is_known() && !voters.is_empty();
+        if !(has_leader || rosters.is_phase1(&voters)) || self.barred.contains(&cluster) {
             return Verdict::Waiting;
         }
 

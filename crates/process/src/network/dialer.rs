@@ -301,9 +301,9 @@ impl Network {
         self.sync_times.on_disconnect(to);
 
         let address = self.dials[&to].address.clone();
-        let stranger = self.stranger_at(to, &address);
+        let foreign = self.foreign_cluster_at(to, &address);
         if let Ok(Greeting::Refused(why)) = &reply
-            && (stranger.is_some()
+            && (foreign.is_some()
                 || matches!(
                     why,
                     HandshakeRefusal::OtherCluster { .. } | HandshakeRefusal::Certificate { .. }
@@ -311,7 +311,7 @@ impl Network {
         {
             // Only the peer's roster shows whether its cluster is a successor or is unrelated.
             self.fetch_members(now, to, address);
-            if let Some(why) = stranger {
+            if let Some(why) = foreign {
                 return self.fail(now, to, connection, DialError::Severe(why));
             }
         }
@@ -352,7 +352,7 @@ impl Network {
         result: Result<Duration, String>,
     ) {
         let hello_timeout = self.hello_timeout();
-        let is_stranger = self.stranger_at(to, &address).is_some();
+        let is_foreign = self.foreign_cluster_at(to, &address).is_some();
         let Some(dial) = self.dials.get_mut(&to) else { return };
 
         match (&dial.state, result) {
@@ -363,7 +363,7 @@ impl Network {
                     Err(why) => self.fail(now, to, connection, DialError::Ordinary(why)),
                 }
             }
-            (State::Handshaking | State::BackingOff { .. }, Ok(took)) if !is_stranger => {
+            (State::Handshaking | State::BackingOff { .. }, Ok(took)) if !is_foreign => {
                 if address != dial.address {
                     dial.next_address = Some(address);
                 }
@@ -657,8 +657,8 @@ impl Network {
         self.identity().cluster.or_else(|| self.neighbours.choice(&self.file))
     }
 
-    fn stranger_at(&self, node: NodeId, address: &str) -> Option<String> {
-        self.neighbours.stranger_at(self.chosen_cluster()?, node, address)
+    fn foreign_cluster_at(&self, node: NodeId, address: &str) -> Option<String> {
+        self.neighbours.foreign_cluster_at(self.chosen_cluster()?, node, address)
     }
 
     /// The layout of the members in this process's current roster, or in its cluster file if it
@@ -701,7 +701,7 @@ impl Network {
                 && let Some(own) =
                     introduction.cluster.filter(|theirs| Some(*theirs) == self.neighbours.stored())
             {
-                self.adoption.on_led(own);
+                self.adoption.on_leader_reported(own);
             }
             if matches!(handshake.purpose, Purpose::Link(_)) {
                 self.adoption.expect_starts(handshake.to, introduction.starts.clone());
@@ -722,7 +722,7 @@ impl Network {
             let dial = &self.dials[&to];
             if let State::AwaitingAdoption { connection, .. } = dial.state
                 && let Some(why) =
-                    self.stranger_at(to, &dial.address).or_else(|| self.neighbours.refusal(&self.file))
+                    self.foreign_cluster_at(to, &dial.address).or_else(|| self.neighbours.refusal(&self.file))
             {
                 if self.membership.addresses(&self.file, to).len() > 1 {
                     self.fail(now, to, connection, DialError::Severe(why));

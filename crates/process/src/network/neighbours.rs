@@ -60,7 +60,7 @@ impl Neighbours {
 
     /// If a cluster other than `own` answers for `node` at `address`, explains why the node counts
     /// as down.
-    pub(super) fn stranger_at(&self, own: ClusterId, node: NodeId, address: &str) -> Option<String> {
+    pub(super) fn foreign_cluster_at(&self, own: ClusterId, node: NodeId, address: &str) -> Option<String> {
         let other = self.sightings.at(node, address).filter(|other| other.id != own)?;
         let own = Profile { name: Some(self.name.clone()), ..Profile::new(own) };
         Some(format!(

@@ -24,7 +24,7 @@ const STALL_GRACE: Duration = Duration::from_millis(10);
 
 /// With each pong, the recorded shortest round trip may grow by this much. So after a route has
 /// become longer, the record catches up within an hour or so.
-const USUAL_DRIFT: Duration = Duration::from_micros(20);
+const SHORTEST_TRIP_DRIFT: Duration = Duration::from_micros(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
@@ -201,7 +201,7 @@ impl Peers {
         {
             let took = now.saturating_sub(pinged_at);
             let shortest = self.shortest_trips.entry(peer).or_insert(took);
-            *shortest = took.min(*shortest + USUAL_DRIFT);
+            *shortest = took.min(*shortest + SHORTEST_TRIP_DRIFT);
         }
 
         let Some(keepalive) = self.node_of(connection).and_then(|peer| self.keepalives.get_mut(&peer)) else {

@@ -13,7 +13,7 @@ use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
 
 /// How long a slow sync is remembered although faster syncs have followed. Throttled disks are slow
 /// in bursts.
-const MEMORY: Duration = Duration::from_secs(5);
+const PEAK_RETENTION: Duration = Duration::from_secs(5);
 /// After a slow sync, deferrable work leaves the disk alone for this many times the sync's
 /// duration.
 const REST_SYNCS: u32 = 32;
@@ -61,7 +61,7 @@ impl SyncTimes {
 
     /// Forgets an old peak. Returns whether [`SyncTimes::own`] has changed.
     pub(super) fn expire(&mut self, now: Duration) -> bool {
-        let is_outdated = self.latest < self.peak && now >= self.peak_at + MEMORY;
+        let is_outdated = self.latest < self.peak && now >= self.peak_at + PEAK_RETENTION;
         if is_outdated {
             self.peak = self.latest;
             self.peak_at = now;
@@ -119,6 +119,6 @@ fn a_slow_sync_counts_until_quick_ones_have_followed_for_a_while() {
     assert!(syncs.rested_at() <= ms(61_001), "a quick disk needs no rest");
     assert!(!syncs.expire(ms(62_000)));
     assert_eq!(syncs.own(), ms(1_000));
-    assert!(syncs.expire(ms(61_000) + MEMORY));
+    assert!(syncs.expire(ms(61_000) + PEAK_RETENTION));
     assert_eq!(syncs.own(), ms(0));
 }
