@@ -3,15 +3,18 @@
 //!
 //! [`Admission::admit`] makes these checks, in this order, as far as they apply to the [`Request`]:
 //!
-//! 1. **Divergence** (S7). A state that may be wrong is revealed to nobody.
-//! 2. **Loading**. Neither is a state that is restored only in part. Reads are refused with that
-//!    reason; watches and archivers, which have no deadline, wait.
-//! 3. **Rights** (A7), as they are in the state from which the reply is built.
-//! 4. **Backpressure** (I14) on the memory for replies. This comes after the rights, so that a
-//!    client isn't asked to retry what it will be refused.
+//! 1. **Divergence** (S7: all learners have the same state). A state that may be wrong is not
+//!    revealed to any client.
+//! 2. **Loading**. A state that is only partly restored is not revealed either. Reads are refused
+//!    with that reason. Watches and archivers have no deadline, so they wait.
+//! 3. **Permissions** (A7: users see only the keys that their roles allow). They are checked in the
+//!    state from which the reply is built.
+//! 4. **Backpressure** on the memory for replies (I14: memory is bounded). This check comes last,
+//!    so that a client isn't asked to retry a request that will be denied.
 //!
-//! Before that, **fair scheduling** (A8) decides when a request is served: see
-//! [`Admission::take_turn`]. The work that an admitted request causes is charged here too.
+//! Before these checks, **fair scheduling** (A8: no user can take all resources) decides when a
+//! request is served: see [`Admission::take_turn`]. The work that an admitted request causes is
+//! charged to its tenant here too. The code calls a tenant a "caller".
 
 mod fair_scheduling;
 mod hints;
@@ -37,30 +40,31 @@ use hints::Hints;
 use reply_budget::ReplyBudget;
 use rights::Identities;
 
-/// Milliseconds after which a client retries that has used up its reply memory.
+/// Milliseconds after which a client should retry if it has used up its reply memory.
 const RETRY_MS: u64 = 2;
 
-/// What a client is to be admitted for.
+/// The operation for which a client needs admission.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request<'a> {
-    /// Attaching to a session. Whether the client owns it is part of the reply: see
+    /// Attaching to a session. The reply says whether the client owns the session: see
     /// [`Admission::may_attach`].
     Attach,
-    /// A group of gets is answered.
+    /// Answering a group of gets.
     Gets,
-    /// The get of this key is answered, in a group that was admitted.
+    /// Answering the get of this key, in a group that was admitted.
     Get(&'a [u8]),
-    /// A range query is answered.
+    /// Answering a range query.
     RangeQuery(&'a RangeQuery),
-    /// The results of the client's own range delete are sent.
+    /// Sending the results of the client's own range delete.
     RangeDeleteResults,
-    /// A watch of these keys arrives.
+    /// Starting a watch of these keys.
     Watch(&'a KeyRange),
-    /// Events are sent to a watch of these keys that has waited. Its rights may have changed.
+    /// Sending events to a waiting watch of these keys. The client's permissions may have changed
+    /// since the watch started.
     WatchEvents(&'a KeyRange),
-    /// A history fetch arrives.
+    /// Answering a history fetch.
     HistoryFetch(&'a HistoryRequest),
-    /// More replies to gets, or more watch events, are about to be built.
+    /// Building more replies to gets, or more watch events. Only the reply memory is checked.
     ReplySpace,
 }
 
@@ -71,24 +75,25 @@ pub(crate) enum Rejection {
     SuspectedDivergence,
     /// The cluster is loading, and the request has to wait.
     Loading,
-    /// The caller has used up its reply memory (I14).
+    /// The client has used up its reply memory (I14).
     Throttled {
         /// Milliseconds after which the client should retry.
         retry_ms: u64,
     },
-    /// The client lacks the right (A7).
+    /// The request is refused, because the client lacks a permission (A7) or the cluster is
+    /// loading.
     Denied(Refusal),
 }
 
-/// Whether anything about the replicated state may be sent to clients: not while it may be wrong
-/// (S7). Replies that no request triggers, such as the outcomes of applied commands, check this
-/// directly.
+/// Whether anything about the replicated state may be sent to clients. That is forbidden while the
+/// state may have diverged (S7). Code that sends replies without a request, such as the outcomes of
+/// applied commands, calls this function directly.
 #[inline]
 pub(crate) fn may_serve<S: Storage>(state: &State<S>) -> bool {
     !state.suspects_divergence
 }
 
-/// Which client acts for which user, and what each caller has consumed.
+/// Tracks the user for which each client acts, and the resources that each tenant has consumed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Admission {
     identities: Identities,
@@ -133,8 +138,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Admits a request, or says why not. It is always inlined, so that each caller keeps only the
-    /// checks of its own kind of request.
+    /// Admits a request, or returns the reason for its rejection. The function is always inlined,
+    /// so that each call site keeps only the checks for its own kind of request.
     #[inline(always)]
     pub(crate) fn admit<S: Storage>(
         &mut self,
@@ -149,11 +154,12 @@ impl Admission {
             return Err(request.rejection_while_loading());
         }
         self.check_rights(client, request, &state.machine).map_err(Rejection::Denied)?;
+
         if request.needs_reply_memory() && !self.scheduler.has_reply_memory(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
-        // Watches count towards the budget, but don't wait for it: a compaction could overtake
-        // them, and cancel a watcher that has kept up.
+        // Watch events count towards the reply budget, but don't wait for it. During such a wait, a
+        // compaction could discard the events and so cancel a watcher that has kept up.
         if matches!(request, Request::RangeQuery(_)) && !self.fits_budget(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
@@ -187,8 +193,8 @@ impl Admission {
         }
     }
 
-    /// Whether a session is open and the client may have its replies, which show what its
-    /// transactions read (A7).
+    /// Whether the session is open and the client may receive its replies. The replies reveal what
+    /// the session's transactions have read, so they need authorization (A7).
     pub(crate) fn may_attach<S: Storage>(
         &self,
         client: ClientId,
@@ -198,12 +204,13 @@ impl Admission {
         self.identities.may_attach(client, session, &state.machine)
     }
 
-    /// Whether the client has only the rights of the user for which it acts.
+    /// Whether the client is limited to the permissions of a user for which it acts.
     pub(crate) fn is_restricted(&self, client: ClientId) -> bool {
         self.identities.is_restricted(client)
     }
 
-    /// The users and roles that the client may see, or of those only this user.
+    /// The users and roles that the client may see. An unrestricted client may pass `user` to get
+    /// only that user.
     pub(crate) fn visible_rights<S: Storage>(
         &self,
         client: ClientId,
@@ -213,25 +220,26 @@ impl Admission {
         self.identities.visible_rights(client, user, &state.machine)
     }
 
-    /// Whether fair scheduling is active. Until it is, every request has its turn at once.
+    /// Whether fair scheduling is active. While it is inactive, every request is served
+    /// immediately.
     #[inline]
     pub(crate) fn is_scheduling(&self) -> bool {
         self.scheduler.is_active()
     }
 
-    /// Whether this client is a gateway's connection for several callers.
+    /// Whether this client is a gateway connection that several tenants share.
     pub(crate) fn is_shared(&self, client: ClientId) -> bool {
         self.scheduler.caller_of(client) == CallerId::Several
     }
 
-    /// Whether a request of this client may be served in this step. If so, `bytes` are charged for
-    /// it. If not, it must be [deferred](Admission::defer).
+    /// Whether a request of this client may be served in this event-loop step. If so, `bytes` are
+    /// charged for the request. If not, the request must be [deferred](Admission::defer).
     #[inline]
     pub(crate) fn take_turn(&mut self, client: ClientId, bytes: u64) -> bool {
         !self.scheduler.is_active() || self.scheduler.take_turn(client, bytes)
     }
 
-    /// Keeps a job until [`Admission::next_job`] returns it.
+    /// Queues a job until [`Admission::next_job`] returns it.
     pub(crate) fn defer(&mut self, client: ClientId, job: Job) {
         self.scheduler.defer(client, job);
     }
@@ -246,7 +254,7 @@ impl Admission {
         self.scheduler.next_job()
     }
 
-    /// Tells clients which of their range queries are deferred.
+    /// Reports to clients which of their range queries are deferred.
     pub(crate) fn on_queued_timer(&mut self, effects: &mut Out) {
         self.scheduler.on_queued_timer(effects);
     }
@@ -256,13 +264,14 @@ impl Admission {
         self.scheduler.memory_owner(client)
     }
 
-    /// Charges the time and the memory of a reply of `bytes`.
+    /// Charges a reply of `bytes`, both as work and as memory.
     pub(crate) fn charge_reply(&mut self, client: ClientId, bytes: u64) {
         self.scheduler.charge_reply(client, bytes);
         self.budget.charge(client, bytes);
     }
 
-    /// The same for gets, whose values [`Admission::admit_value`] has charged to the budget.
+    /// Charges replies to gets like `charge_reply`, but not to the reply budget, because
+    /// [`Admission::admit_value`] has already charged their values there.
     pub(crate) fn charge_gets(&mut self, client: ClientId, bytes: u64) {
         self.scheduler.charge_reply(client, bytes);
     }
@@ -292,24 +301,25 @@ impl Admission {
 
     /// Maximum bytes of the read results of this client's next transaction.
     pub(crate) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
-        // A gateway reads missing results from the history. That is slow, and fails after a
-        // compaction, so modest results are always sent.
+        // A gateway reads omitted results from the history. That is slow, and fails after a
+        // compaction, so small results are sent even if the reply budget is used up.
         let max_bytes = self.scheduler.max_txn_result_bytes(client);
         if self.fits_budget(client) { max_bytes } else { max_bytes.min(self.budget.modest_bytes()) }
     }
 
-    /// A transaction has done `bytes` of work. `attached` finds the client of its session.
+    /// Records that a transaction has done `bytes` of work. `attached` returns the client that is
+    /// attached to the transaction's session.
     pub(crate) fn on_txn_work(&mut self, attached: impl FnOnce() -> Option<ClientId>, bytes: u64) {
         self.scheduler.on_txn_work(attached, bytes);
     }
 
-    /// A client has connected from this address.
+    /// Assigns a new client to the tenant of its network address.
     pub(crate) fn on_connect(&mut self, client: ClientId, address: CallerId) {
         self.scheduler.assign(client, address);
     }
 
-    /// A client declares for which user it acts. Fails if that user has exhausted its quota of
-    /// connections (A8).
+    /// Handles a client's declaration of the user for which it acts. Only the first declaration on
+    /// a connection counts. Fails if the user has exhausted its quota of connections (A8).
     pub(crate) fn on_acts_for<S: Storage>(
         &mut self,
         client: ClientId,
@@ -319,10 +329,12 @@ impl Admission {
         if self.identities.is_restricted(client) {
             return Ok(());
         }
+
         let caller = CallerId::of_actor(actor.borrowed());
         let is_exempt = caller == CallerId::Several || state.machine.authorizer().is_operator(&actor);
         self.identities.restrict(client, actor);
         self.scheduler.assign(client, caller);
+
         match is_exempt || self.scheduler.is_within_connection_quota(caller, state.config.tuning.connections)
         {
             true => Ok(()),
@@ -351,14 +363,16 @@ impl Admission {
 }
 
 impl Request<'_> {
-    /// Whether the client is about to learn something about the replicated state.
+    /// Whether the request needs the divergence check, because it reveals something about the
+    /// replicated state. A single get is covered by the check of its group.
     #[inline(always)]
     fn reveals_state(self) -> bool {
         !matches!(self, Request::ReplySpace | Request::Get(_))
     }
 
-    /// Whether the client is about to learn something about keys, leases or users. Events need a
-    /// change, and there is none while the cluster is loading.
+    /// Whether the request needs the loading check, because it reveals keys, leases or users. Watch
+    /// events need no check: they come from changes, and there are none while the cluster is
+    /// loading.
     #[inline(always)]
     fn reveals_keys(self) -> bool {
         match self {
@@ -380,8 +394,8 @@ impl Request<'_> {
         }
     }
 
-    /// Whether a reply of any size may be built next. Gets and watch events ask for
-    /// [`Request::ReplySpace`] separately, a few at a time.
+    /// Whether a reply of any size may be built next. For gets and watch events, the memory is
+    /// checked separately with [`Request::ReplySpace`], a few replies at a time.
     #[inline(always)]
     fn needs_reply_memory(self) -> bool {
         !matches!(self, Request::Attach | Request::Gets | Request::Get(_) | Request::WatchEvents(_))

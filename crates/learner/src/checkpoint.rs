@@ -1,14 +1,14 @@
-//! Checkpoints: when one is due, how quickly it is written, and what happens once it is durable or
-//! the disk is full.
+//! Schedules checkpoints: decides when a checkpoint is due and how quickly it is written, and
+//! handles its completion or a full disk.
 //!
-//! The daemon (or the simulator) asks for the next checkpoint after each batch, makes it durable
-//! while the learner goes on, and reports the result. This is the learner's half of log truncation
-//! (S8, S11): a slot is reported as synced, so that acceptors may drop it, only once a checkpoint
-//! that contains it is durable.
+//! After each batch, the daemon (or the simulator) requests the next checkpoint. It writes the
+//! checkpoint while the learner keeps running, and reports the result. This is the learner's half
+//! of log truncation (S8, S11): a slot is reported as synced, so that acceptors may discard it,
+//! only once a checkpoint that contains the slot is durable.
 //!
-//! A *timed* checkpoint saves the changes of a quiet cluster, in case the acceptors are lost. It
-//! isn't reported, so acceptors keep as much of the log as they would without it, in case the
-//! learners are lost.
+//! A *timed* checkpoint is a periodic one. It saves the changes of a quiet cluster, in case the
+//! acceptors' disks are lost. It isn't reported to the leader, so it doesn't make the acceptors
+//! truncate their log, which is needed if the learners' disks are lost instead.
 
 use synod_protocol::message::Chosen;
 use synod_protocol::role::{Delay, NamedTimer};
@@ -23,10 +23,11 @@ use crate::timer::{Out, Timer};
 
 /// The timer of timed checkpoints.
 pub(crate) const TIMED_CHECKPOINT: NamedTimer = NamedTimer::new("timed checkpoint");
-/// A checkpoint has all leases, leased keys and sessions, changed or not. Each this many of them
-/// delay a timed checkpoint by one more interval, which bounds the cost per second.
+/// Every checkpoint contains all leases, leased keys and sessions, even unchanged ones. To bound
+/// the cost per second, a timed checkpoint waits one more interval for each multiple of this many
+/// items. For example, with 50,000 items it is due after three intervals.
 const ITEMS_PER_INTERVAL: u64 = 20_000;
-/// How much faster a checkpoint may be written if it is hurried.
+/// The factor by which the rate limit rises for an urgent checkpoint.
 const HURRY_FACTOR: u64 = 64;
 
 /// A checkpoint that must be made durable.
@@ -34,22 +35,23 @@ const HURRY_FACTOR: u64 = 64;
 pub struct Checkpoint<T> {
     /// The snapshot of the state that is to be written.
     pub image: StateSnapshot<T>,
-    /// The cluster whose log it comes from.
+    /// The cluster whose log produced the state.
     pub cluster: ClusterId,
-    /// Whether a peer's snapshot was installed since the last checkpoint.
+    /// Whether the checkpoint can't build on the previous one, as when a peer's snapshot was
+    /// installed since then.
     pub is_other: bool,
 }
 
-/// What the checkpoint writer is doing.
+/// The state of the checkpoint writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Stage {
-    /// Nothing is written.
+    /// No checkpoint is being written.
     Idle,
     /// A checkpoint is being written.
     Writing,
-    /// The disk was full, and the timer for the next try isn't set yet.
+    /// The disk was full, and the retry timer isn't set yet.
     DiskFull,
-    /// The timer for the next try is set.
+    /// The disk was full, and the retry timer is set.
     BackingOff,
 }
 
@@ -57,32 +59,35 @@ enum Stage {
 pub(crate) struct Checkpoints {
     /// Every slot up to here is applied and synced.
     synced: Slot,
-    /// The slot of the last checkpoint that wasn't timed. Acceptors may drop the slots up to here.
+    /// The synced slot that is reported to the leader, so acceptors may discard the slots up to
+    /// here. A timed checkpoint doesn't raise it by itself.
     released: Slot,
-    /// Milliseconds between two timed checkpoints, if there are any.
+    /// Milliseconds between two timed checkpoints, or `None` if they are disabled.
     interval_ms: Option<u64>,
-    /// Intervals that have ended with slots that no checkpoint holds.
+    /// The number of intervals since the last checkpoint that ended with applied but unsaved slots.
     unsaved_intervals: u64,
     /// Whether a timed checkpoint is due.
     is_time_due: bool,
     /// Whether the checkpoint that began last is timed.
     is_timed: bool,
-    /// Bytes that the slots since the last checkpoint may take in acceptors' journals.
+    /// Bytes that the slots since the last checkpoint may take in acceptors' journals. Timed
+    /// checkpoints don't reset this count.
     since_bytes: u64,
     /// Bytes of new slots for which the acceptors have space, as the leader last reported.
     acceptor_free_bytes: u64,
-    /// Whether that report said that they have no space at all.
+    /// Whether the leader last reported that the acceptors have no free space at all.
     acceptors_are_full: bool,
-    /// Whether the leader has asked for a checkpoint that hasn't begun.
+    /// Whether the leader has requested a checkpoint that hasn't begun yet.
     is_requested: bool,
-    /// The released slot at the leader's last request, until a later one is reported.
+    /// The value of `released` when the leader requested a checkpoint. Cleared once `released` has
+    /// risen above it.
     requested_above: Option<Slot>,
-    /// The slot at which the cluster version rose. A checkpoint is due until one holds this slot.
+    /// The slot at which the cluster version rose. A checkpoint is due until this slot is synced.
     upgraded_at: Slot,
     stage: Stage,
-    /// Whether a peer's snapshot was installed since the last checkpoint.
+    /// Whether a peer's snapshot was installed since the last checkpoint began.
     has_installed: bool,
-    /// Whether the last such snapshot is in no durable checkpoint yet.
+    /// Whether the last installed snapshot isn't in a durable checkpoint yet.
     is_unsaved: bool,
     /// The retries of a checkpoint that found the disk full.
     backoff: DiskFullBackoff,
@@ -91,7 +96,7 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// For a state whose checkpoint is synced.
+    /// Creates the schedule for a state that is durable up to `applied`.
     pub(crate) fn new(applied: Slot) -> Checkpoints {
         Checkpoints {
             synced: applied,
@@ -119,7 +124,7 @@ impl Checkpoints {
         self.synced
     }
 
-    /// The synced slot that the leader is told (S11).
+    /// The synced slot that is reported to the leader for log truncation (S11).
     pub(crate) fn released(&self) -> Slot {
         self.released
     }
@@ -175,8 +180,8 @@ impl Checkpoints {
         self.since_bytes += journal_bytes(value_bytes);
     }
 
-    /// The leader has reported the acceptors' free space. If it has requested a checkpoint, its
-    /// next message doesn't withdraw that request.
+    /// Records the acceptors' free space, and any request for a checkpoint, from the leader's
+    /// message. A later message without the request doesn't withdraw it.
     pub(crate) fn on_acceptor_free_bytes(&mut self, chosen: &Chosen) {
         self.acceptor_free_bytes = chosen.room_bytes;
         self.acceptors_are_full = chosen.acceptors_are_full();
@@ -187,25 +192,27 @@ impl Checkpoints {
         }
     }
 
-    /// Whether a checkpoint that the leader has requested has just become durable.
+    /// Returns true, once, when a checkpoint that the leader requested has become durable.
     #[inline]
     pub(crate) fn take_answer(&mut self) -> bool {
         self.requested_above.take_if(|above| self.released > *above).is_some()
     }
 
-    /// A snapshot was installed, which is not on disk yet.
+    /// Records that a peer's snapshot was installed. The new state is not on disk yet.
     pub(crate) fn on_installed(&mut self) {
         self.has_installed = true;
         self.is_unsaved = true;
     }
 
-    /// Whether a restart would lose a peer's snapshot, so that this learner is no copy (S8).
+    /// Whether a restart would lose an installed snapshot. Until it is saved, this learner doesn't
+    /// count as a durable copy of the state (S8).
     pub(crate) fn is_unsaved(&self) -> bool {
         self.is_unsaved
     }
 
-    /// The cluster version rises at `slot`, in a state with this revision. A checkpoint in the new
-    /// format makes older releases refuse the directory; a new cluster has nothing to protect.
+    /// Records that the cluster version rises at `slot`, in a state with this revision. That makes
+    /// a checkpoint due, because its new format makes older releases refuse the directory. A new
+    /// cluster has no data to protect, so it skips this checkpoint.
     pub(crate) fn on_upgrade(&mut self, slot: Slot, revision: Revision) {
         if revision > Revision::ZERO || self.synced > Slot::ZERO || self.stage != Stage::Idle {
             self.upgraded_at = slot;
@@ -229,7 +236,8 @@ impl Checkpoints {
         state: &mut State<S>,
     ) -> Option<Checkpoint<S::Snapshot>> {
         if let Some(corruption) = state.corruption {
-            // More checkpoints beside a corrupt table would only bring its merge nearer.
+            // A corrupt table must not be merged, and each further checkpoint brings its merge
+            // closer. So only essential checkpoints are written.
             let is_due =
                 self.repairs(corruption) || self.is_disk_full() || state.machine.storage().wants_checkpoint();
             return if is_due { self.begin(state) } else { None };
@@ -238,7 +246,8 @@ impl Checkpoints {
         match self.is_needed(state) {
             true if self.is_unsaved => self.begin(state),
             true if self.released < self.synced && self.synced == state.machine.applied() => {
-                // A timed checkpoint holds everything already.
+                // A timed checkpoint already contains every applied slot, so reporting it is
+                // enough.
                 (self.released, self.since_bytes, self.is_requested) = (self.synced, 0, false);
                 None
             }
@@ -277,23 +286,23 @@ impl Checkpoints {
         is_urgent || self.since_bytes >= self.interval_bytes(&state.config.tuning)
     }
 
-    /// Bytes of applied slots after which a checkpoint is due. Never more than the acceptors' free
-    /// space: they may drop only slots that are in a checkpoint (S11).
+    /// Bytes of applied slots after which a checkpoint is due. This never exceeds the acceptors'
+    /// free space, because acceptors may discard only slots that are in a checkpoint (S11).
     fn interval_bytes(&self, tuning: &Tuning) -> u64 {
         tuning.checkpoint_bytes.min(self.acceptor_free_bytes)
     }
 
-    /// Whether no intact checkpoint holds the state, and a checkpoint can begin.
+    /// Whether a checkpoint can begin, and would save a state that no intact checkpoint contains.
     pub(crate) fn may_begin<S: Storage>(&self, state: &State<S>) -> bool {
         let is_repair = self.is_unsaved || state.corruption == Some(Corruption::Rewritable);
-        // A state that may be wrong must not replace a checkpoint that is right.
+        // A state that may have diverged must not overwrite a correct checkpoint.
         (state.machine.applied() > self.synced || is_repair)
             && self.stage == Stage::Idle
             && !state.suspects_divergence
             && state.machine.storage().is_collected()
     }
 
-    /// Begins a checkpoint, if it can.
+    /// Begins a checkpoint, unless `may_begin` forbids it or the cluster is unknown.
     pub(crate) fn begin<S: Storage>(&mut self, state: &mut State<S>) -> Option<Checkpoint<S::Snapshot>> {
         let cluster = state.cluster.filter(|_| self.may_begin(state))?;
         (self.stage, self.since_bytes) = (Stage::Writing, 0);
@@ -303,11 +312,16 @@ impl Checkpoints {
         Some(Checkpoint { image: state.machine.checkpoint(), cluster, is_other: has_installed })
     }
 
-    /// Bytes in a second at which the checkpoint under way should be written. Once the next
-    /// checkpoint is due, the rate rises with the log that has come since: by a quarter for each
-    /// quarter of an interval. So the log that acceptors must keep grows only with the square root
-    /// of the state's size. A peer's snapshot or a repair is hurried, since a copy is missing until
-    /// it is saved; and so is a checkpoint for which the leader waits.
+    /// The rate limit for the current checkpoint, in bytes per second.
+    ///
+    /// Once the next checkpoint is due too, the rate rises with the log applied since the current
+    /// one began: by a quarter of the base rate for each further quarter of `interval_bytes`. For
+    /// example, it has doubled after two intervals. So the log that acceptors must keep grows only
+    /// with the square root of the state's size.
+    ///
+    /// A checkpoint that saves a peer's snapshot or repairs corruption is urgent, because the
+    /// cluster lacks a durable copy until it completes. A checkpoint for which the leader waits is
+    /// urgent too.
     pub(crate) fn bytes_per_s<S: Storage>(&self, state: &State<S>) -> u64 {
         let tuning = &state.config.tuning;
         if self.is_unsaved || state.corruption.is_some() || self.requested_above.is_some() {
@@ -317,8 +331,9 @@ impl Checkpoints {
         tuning.checkpoint_bytes_per_s.saturating_mul(4 + quarters.saturating_sub(4)) / 4
     }
 
-    /// The checkpoint is durable up to `synced`. `None` means that the disk was full. Then it is
-    /// retried later, and acceptors keep the slots that it would contain.
+    /// Records that the checkpoint is durable up to `synced`. `None` means that the disk was full.
+    /// The checkpoint is then retried later, and acceptors keep the slots that it would have
+    /// contained.
     pub(crate) fn finish<S: Storage>(&mut self, synced: Option<Slot>, machine: &mut StateMachine<S>) {
         let Some(slot) = synced else {
             self.stage = Stage::DiskFull;
@@ -331,11 +346,13 @@ impl Checkpoints {
             }
             return;
         };
+
         let applied = machine.applied();
         assert!(slot <= applied, "S11: slot {slot} is synced, of {applied} applied");
         debug!(%slot, "checkpoint synced");
         self.stage = Stage::Idle;
-        // If a snapshot was installed meanwhile, the new storage doesn't know this checkpoint.
+
+        // If a snapshot was installed meanwhile, this checkpoint belongs to the replaced storage.
         if !self.has_installed {
             machine.checkpoint_done();
             self.is_unsaved = false;
@@ -343,6 +360,7 @@ impl Checkpoints {
         if self.backoff.on_success() {
             info!(%slot, "there is space for checkpoints again");
         }
+
         self.synced = self.synced.max(slot);
         if !self.is_timed {
             self.released = self.synced;

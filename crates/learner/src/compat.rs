@@ -1,5 +1,5 @@
-//! Released names that have been replaced. Each forwards to its successor, and no other code in
-//! this crate uses it.
+//! Released method names that are kept for compatibility. Each method forwards to its replacement,
+//! and no other code in this crate uses it.
 
 use std::sync::Arc;
 
@@ -9,13 +9,13 @@ use synod_store::{Past, Storage};
 use crate::Learner;
 
 impl<S: Storage> Learner<S> {
-    /// The released name of [`Learner::keep_history_on`].
+    /// An alias of [`Learner::keep_history_on`]. "Past" means the history.
     #[inline]
     pub fn keep_past_on(&mut self, store: Arc<dyn Shelf>, resume: Bookmark) {
         self.keep_history_on(store, resume)
     }
 
-    /// The released name of [`Learner::history`].
+    /// An alias of [`Learner::history`].
     #[inline]
     pub fn past(&self) -> &Past {
         self.history()

@@ -1,5 +1,6 @@
-//! What the daemon runs around the deterministic role: the threads and files through which a
-//! learner's checkpoints, history and suspected divergence reach the disk, and its engine.
+//! The I/O side of the learner daemon. It opens the data directory with a storage engine, and
+//! starts the threads that write checkpoints and the history. It also keeps small files, such as
+//! the record of a suspected divergence. The learner role itself is deterministic and does no I/O.
 
 mod checkpoint_thread;
 mod defragmenter;
@@ -39,20 +40,21 @@ use restart_files::RestartFiles;
 use scrub::StateFiles;
 use upkeep::Upkeep;
 
-/// Buffers that the largest messages need don't shrink. Below this, they may fill the memory.
+/// A memory limit below this causes a warning with the disk engine. The buffers for the largest
+/// messages don't shrink with the limit, so they may exhaust it.
 const AMPLE_MEMORY_BYTES: u64 = 256 << 20;
 
-/// A directory that an engine has opened.
+/// A data directory that one of the two storage engines has opened.
 enum Loaded {
-    /// With the seed of its hash table.
+    /// The memory engine's files and state, with the seed of its hash table.
     Memory(Box<(CheckpointFiles<Directory>, RecoveredState)>, u64),
     Disk(Box<lsm::OpenedDataDir>),
 }
 
-/// The learner whose state lies in `data_dir`.
+/// Opens the learner whose state is stored in `data_dir`, and returns it as a service.
 pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service, Failure> {
-    // S10: each start is a new incarnation, so that a reply to an earlier one's quorum read is
-    // never counted.
+    // Each start is a new incarnation, so that a reply to a quorum read of an earlier incarnation
+    // is never counted. Otherwise a read could miss an acknowledged write (S10).
     let config = Config::new(LearnerId(setup.id), synod_daemon::random_u64(), &setup.cluster);
     let gauge = synod_daemon::memory_gauge(&setup.settings);
     refuse_wrong_state(data_dir).map_err(Failure::data)?;
@@ -94,7 +96,8 @@ pub fn open(setup: Setup, data_dir: &Path, mut engine: Engine) -> Result<Service
     ))
 }
 
-/// Converts the checkpoints of a learner that has closed before it could do so.
+/// Returns a function that converts the checkpoints to the disk engine's store. It is for a learner
+/// that closed before it could finish the conversion.
 fn deferred_conversion(
     setup: Setup,
     data_dir: PathBuf,
@@ -108,8 +111,9 @@ fn deferred_conversion(
     }
 }
 
-/// Loads the state with the engine that is named, or else with the one that it needs. If that is
-/// the disk engine, `engine` says so from then on, also to an attempt that follows an error.
+/// Loads the state with the configured engine. `Engine::Auto` selects the disk engine if the
+/// directory already has its store, or if the keys don't fit in memory. `engine` is then set to
+/// `Engine::Disk`, so that a retry after an error keeps this choice.
 fn load(
     mut directory: Directory,
     config: &Config,
@@ -140,7 +144,7 @@ fn load(
     Ok(Loaded::Disk(Box::new(lsm::open_stores(directory, config.id, config.limits, options)?)))
 }
 
-/// The learner over an opened store.
+/// Creates the learner's service from an opened store of the disk engine.
 fn on_disk(
     setup: Setup,
     data_dir: &Path,
@@ -175,7 +179,8 @@ fn on_disk(
     Ok(setup.service(learner, Upkeep::new(checkpoints, files, gauge, None)))
 }
 
-/// Opens the files beside the state for a learner that hasn't started, and starts their threads.
+/// Opens the history, divergence and restart files for a learner that hasn't started, and starts
+/// the history and checkpoint threads.
 fn start_threads<S: Storage>(
     setup: &Setup,
     data_dir: &Path,

@@ -1,5 +1,5 @@
 //! Exponential backoff for a write that found the disk full. Checkpoints and the snapshot receiver
-//! retry by themselves, so freeing space is all that an operator has to do.
+//! retry automatically, so an operator only has to free some space.
 
 use std::time::Duration;
 
@@ -20,14 +20,14 @@ impl DiskFullBackoff {
         self.delay.is_some()
     }
 
-    /// An attempt found the disk full. Returns true for the first of such attempts in a row.
+    /// Records that an attempt found the disk full. Returns true if the previous attempt didn't.
     pub(crate) fn on_full(&mut self) -> bool {
         let before = self.delay;
         self.delay = Some(before.map_or(BACKOFF.delay(0), |delay| BACKOFF.double(delay)));
         before.is_none()
     }
 
-    /// An attempt succeeded. Returns true if the one before found the disk full.
+    /// Records that an attempt succeeded. Returns true if the previous attempt found the disk full.
     pub(crate) fn on_success(&mut self) -> bool {
         self.delay.take().is_some()
     }

@@ -1,16 +1,18 @@
-//! Divergence detection: what a learner does when its state differs from a peer's (S7).
+//! Divergence detection: checks that all learners have the same state at the same slot (S7), and
+//! reacts if this learner's state differs from a peer's.
 //!
 //! Learners exchange their hash chains periodically. A learner that differs from a member searches
-//! for the first slot that differs. One of the two is wrong, and it may be this one. While it
-//! suspects divergence, it serves no client, sends no snapshot, and writes no checkpoint: a wrong
-//! answer is worse than none. It ends in one of three states:
+//! for the first slot that differs. Either of the two learners may be the wrong one. So while a
+//! learner suspects divergence, it serves no client, sends no snapshot, and writes no checkpoint,
+//! because a wrong answer is worse than none. There are three outcomes:
 //!
-//! 1. A majority of the learners agrees with it: it serves again, and logs which peer differs.
-//! 2. A majority differs from it: it halts, and names the slot.
-//! 3. There is no majority, as between two learners: it stays as it is, also across restarts, until
-//!    another learner answers or the operator declares one state right.
+//! 1. A majority of the learners agrees with this learner. It serves again, and logs which peer
+//!    differs.
+//! 2. A majority differs from this learner. It halts, and reports the slot.
+//! 3. There is no majority, as with only two learners. The suspicion remains, even across restarts,
+//!    until another learner answers or the operator declares one state correct.
 //!
-//! Observers compare too, but vouch for nobody.
+//! Observers compare their states too, but don't count towards any majority.
 
 mod hash_chain;
 mod key_digests;
@@ -33,37 +35,39 @@ pub(crate) const MAX_CHAINS_PER_MESSAGE: usize = 64;
 /// ticks.
 const MAX_SEARCH_TICKS: u64 = 10;
 
-/// What this learner knows about its own state.
+/// The result of comparing this learner's state with the states of the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Verdict {
-    /// The state hash equals that of all configured peers, or of a majority.
+    /// No member is known to differ, except those that the operator has overruled, or a majority
+    /// agrees with this learner.
     Consistent,
-    /// The state hash differs from a peer's, and which of them is right is still unknown.
+    /// The state hash differs from a peer's, and it is still unknown which state is correct.
     Suspected,
-    /// The state hash differs from that of a majority, or from the one that the operator has
-    /// declared right.
+    /// The state hash differs from that of a majority, or from that of the learner that the
+    /// operator has declared correct.
     Outvoted,
 }
 
-/// This learner's hash chains, and what comparing them with its peers' has shown.
+/// This learner's hash chains, and the results of comparing them with the peers' chains.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct DivergenceDetector {
-    /// Hash chains of what is applied.
+    /// The hash chains of the applied slots.
     chains: HashChains,
     comparisons: Comparisons,
     /// Ticks since this state was found to differ.
     search_ticks: u64,
     /// The differences that were logged.
     logged: Vec<(LearnerId, PeerComparison)>,
-    /// The peers whose states the operator has declared wrong, for as long as they differ.
+    /// The peers whose states the operator has declared wrong. A peer is removed once it agrees.
     overruled: Vec<LearnerId>,
-    /// The peer whose state the operator has declared right, for as long as it differs.
+    /// The peer whose state the operator has declared correct, for as long as that state differs
+    /// from this learner's.
     trusted: Option<LearnerId>,
     repeats: Repeats<StateHashes>,
 }
 
 impl DivergenceDetector {
-    /// For a state of which only the last slot's chain is known.
+    /// Creates a detector for a state of which only the last slot's chain is known.
     pub(crate) fn new(applied: Slot, chain: u64) -> DivergenceDetector {
         let (chains, comparisons) = (HashChains::new(applied, chain), Comparisons::default());
         DivergenceDetector {
@@ -81,19 +85,19 @@ impl DivergenceDetector {
         self.repeats.allow(peer.into(), is_allowed);
     }
 
-    /// These peers differed before a restart.
+    /// Restores the differences that were recorded before a restart.
     pub(crate) fn resume(&mut self, peers: &[(LearnerId, Slot)]) {
         peers.iter().for_each(|(peer, slot)| self.comparisons.resume(*peer, *slot));
     }
 
-    /// The members that differ and weren't overruled, each with the lowest such slot known.
+    /// The members that differ and weren't overruled, each with the lowest slot known to differ.
     pub(crate) fn differing<S: Storage>(&self, state: &State<S>) -> Vec<(LearnerId, Slot)> {
         let peers = state.peers().filter(|peer| !self.overruled.contains(peer));
         peers.filter_map(|peer| Some((peer, self.comparisons.of(peer).differs?))).collect()
     }
 
-    /// The operator declares the state of `right` right. Returns whether this learner's may be
-    /// wrong.
+    /// Handles the operator's declaration that the learner `right` has the correct state. Returns
+    /// whether this learner's state may be wrong.
     pub(crate) fn on_trust<S: Storage>(
         &mut self,
         right: LearnerId,
@@ -102,7 +106,8 @@ impl DivergenceDetector {
     ) -> bool {
         let compared = self.comparisons.of(right);
         if compared.differs.is_some() && (state.suspects_divergence || self.overruled.contains(&right)) {
-            // This may take an earlier decision back.
+            // The trusted peer differs, so this learner is wrong. This may reverse an earlier
+            // declaration.
             (self.trusted, self.search_ticks) = (Some(right), 0);
             self.overruled.clear();
         } else if self.verdict(state) == Verdict::Suspected {
@@ -113,11 +118,12 @@ impl DivergenceDetector {
         } else {
             return state.suspects_divergence;
         }
+
         warn!("S7: the operator has declared the state of {right} right");
         self.evaluate(false, state, effects)
     }
 
-    /// Whether the operator has declared a state right that differs from this learner's.
+    /// Whether the operator has trusted a learner whose state differs from this learner's.
     pub(crate) fn is_declared_wrong(&self) -> bool {
         self.trusted.is_some()
     }
@@ -137,7 +143,8 @@ impl DivergenceDetector {
         self.chains.at(slot)
     }
 
-    /// A snapshot with this hash chain was installed. Earlier comparisons say nothing about it.
+    /// Restarts the chains at an installed snapshot. Earlier comparisons don't apply to the new
+    /// state.
     pub(crate) fn on_installed(&mut self, applied: Slot, chain: u64) {
         (self.chains, self.comparisons) = (HashChains::new(applied, chain), Comparisons::default());
     }
@@ -148,13 +155,14 @@ impl DivergenceDetector {
         effects.set_timer(Timer::Compare, Delay::exactly(state.config.tuning.times.subscribe_ms));
         for peer in state.connected_learners() {
             let mut sent = self.chains.to_gossip();
-            // A peer that differs must see that it does.
+            // Include the chain at the differing slot, so that the peer detects the difference too.
             let differs = self.comparisons.of(peer).differs;
             sent.extend(differs.and_then(|slot| Some((slot, self.chains.at(slot)?))));
             let requested = self.comparisons.probes(peer, &self.chains);
             let hashes = StateHashes { told: sent, asked: requested };
 
-            // A peer that is catching up can compare these chains only when it has reached them.
+            // Keep sending until the peer is known to agree, because a peer that is catching up can
+            // compare these chains only once it has reached their slots.
             let agrees = differs.is_none() && self.comparisons.of(peer).equal >= self.chains.last_slot();
             let is_due =
                 !agrees || self.repeats.on_tick(peer, &hashes, state.config.tuning.times.subscribe_ms);
@@ -177,8 +185,9 @@ impl DivergenceDetector {
         let has_narrowed = self.comparisons.compare(from, &received, &self.chains);
         let sent: Vec<_> =
             requested.iter().filter_map(|slot| Some((*slot, self.chains.at(*slot)?))).collect();
-        // Ask again at once only if this message narrowed the search. Otherwise two learners could
-        // ask each other for ever.
+
+        // Request more chains immediately only if this message narrowed the search. Otherwise two
+        // learners could exchange requests forever.
         let requested = if has_narrowed { self.comparisons.probes(from, &self.chains) } else { Vec::new() };
         if !sent.is_empty() || !requested.is_empty() {
             effects.send(from, ToLearner::Chains(StateHashes { told: sent, asked: requested }));
@@ -186,13 +195,14 @@ impl DivergenceDetector {
         self.evaluate(false, state, effects)
     }
 
-    /// Logs what has changed, and stops this process if its state must be wrong. Returns whether
-    /// the state may be wrong.
+    /// Updates the verdict, logs any change, and halts this process if its state must be wrong.
+    /// Returns whether the state may be wrong.
     fn evaluate<S: Storage>(&mut self, is_tick: bool, state: &State<S>, effects: &mut Out) -> bool {
         // The roster isn't known yet, so a suspicion from before a restart can't be evaluated.
         if !state.rosters.now.is_known() {
             return state.suspects_divergence;
         }
+
         let differs = |peer: &LearnerId| self.comparisons.of(*peer).differs.is_some();
         self.overruled.retain(differs);
         self.trusted = self.trusted.filter(differs);
@@ -201,6 +211,7 @@ impl DivergenceDetector {
             Verdict::Consistent => 0,
             Verdict::Suspected | Verdict::Outvoted => self.search_ticks + u64::from(is_tick),
         };
+
         self.log_differences(state);
         match (verdict, state.suspects_divergence) {
             (Verdict::Suspected, false) => {
@@ -213,8 +224,10 @@ impl DivergenceDetector {
             }
             (Verdict::Consistent, false) | (Verdict::Suspected, true) | (Verdict::Outvoted, _) => {}
         }
+
         let is_due = match self.trusted {
-            // The daemon first records the decision, between two comparisons.
+            // Wait for two ticks, so that the daemon can record the operator's decision on disk in
+            // between.
             Some(_) => self.search_ticks >= 2,
             None => self.is_search_over(state) || self.search_ticks >= MAX_SEARCH_TICKS,
         };
@@ -228,6 +241,7 @@ impl DivergenceDetector {
         let differs =
             |peer: LearnerId| self.comparisons.of(peer).differs.filter(|_| !self.overruled.contains(&peer));
         let Some(first) = state.peers().filter_map(differs).min() else { return Verdict::Consistent };
+
         let vouches = |peer: &LearnerId| {
             let compared = self.comparisons.of(*peer);
             compared.differs.is_none() && compared.equal >= first
@@ -237,6 +251,7 @@ impl DivergenceDetector {
         let agreeing = state.peers().filter(vouches).count() + own;
         let count = state.peers().count() + own;
         let majority = count / 2 + 1;
+
         if agreeing >= majority && self.trusted.is_none() {
             Verdict::Consistent
         } else if differing >= majority || self.trusted.is_some() {
@@ -246,7 +261,7 @@ impl DivergenceDetector {
         }
     }
 
-    /// Whether the first slot that differs is known for every configured peer that differs.
+    /// Whether the first differing slot is known for every member that differs.
     fn is_search_over<S: Storage>(&self, state: &State<S>) -> bool {
         state.peers().all(|peer| {
             let PeerComparison { equal, differs } = self.comparisons.of(peer);
@@ -289,7 +304,7 @@ impl DivergenceDetector {
     }
 }
 
-/// What is known about the first slot that differs.
+/// Describes what is known about the first differing slot.
 fn describe_difference(PeerComparison { equal, differs }: PeerComparison) -> String {
     match differs {
         Some(differs) if differs == equal.next() => format!("slot {differs} is the first that differs"),

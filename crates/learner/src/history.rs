@@ -1,8 +1,9 @@
 //! MVCC history: this learner's recent changes, in revision order.
 //!
-//! Watches, range queries at older revisions and [history fetches](fetch) all read from it. It is
-//! local, not replicated state: learners retain different amounts, and a snapshot carries none, so
-//! a [backfill] follows it. A revision that isn't retained is refused, never skipped (D9).
+//! Watches, range queries at older revisions and [history fetches](fetch) all read from the
+//! history. It is local, not replicated state, so learners retain different amounts. A snapshot
+//! contains no history, so a [backfill] follows each snapshot. A revision that isn't retained is
+//! refused, never skipped (D9).
 
 mod backfill;
 mod fetch;
@@ -26,13 +27,14 @@ pub(crate) use scan::{
     cursor_after, defer_miss, hide_compacted, max_scan_bytes, read_error_result, unchanged_until,
 };
 
-/// The store's history, as a part of a learner. It dereferences to the history for reading.
+/// A learner's `History`, with the state of its backfill and of its archivers. It dereferences to
+/// the `History` for reading.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalHistory {
     history: History,
-    /// For each connected archiver, where the last page that it was sent ends.
+    /// For each connected archiver, the end of the last page that was sent to it.
     page_cursors: BTreeMap<ClientId, EntryOffset>,
-    /// Absent unless the host has a store that takes older pages.
+    /// `None` unless the host has enabled backfill, which needs a store that accepts older pages.
     backfill: Option<Backfill>,
 }
 
@@ -52,14 +54,15 @@ impl LocalHistory {
         self.history.attach_store(store, resume);
     }
 
-    /// Lets the attached store be filled from the peers' histories.
+    /// Enables filling the attached store with older pages from the peers' histories.
     pub(crate) fn enable_backfill<S: Storage>(&mut self, state: &mut State<S>) {
         let machine = &state.machine;
         if machine.applied() == Slot::ZERO {
             return self.begin_backfill(Readiness::Fetching(0), state);
         }
 
-        // A store that has lost all pages needs one to which older ones can lead.
+        // Older pages must connect to an existing page, so create one if the store has lost all of
+        // its pages.
         if self.history.older_end().is_none() {
             self.history.close_page(machine.state_hash());
         }
@@ -67,13 +70,14 @@ impl LocalHistory {
     }
 
     fn begin_backfill<S: Storage>(&mut self, readiness: Readiness, state: &mut State<S>) {
-        // D9: this learner may not have applied the last compaction itself.
+        // This learner may not have applied the last compaction itself, but a backfill must not
+        // bring back compacted revisions (D9).
         self.history.compact(state.machine.compacted());
         let backfill = self.backfill.insert(Backfill::new(readiness));
         state.expects_history = backfill.is_under_way(&self.history, state);
     }
 
-    /// Passes an event to the backfill, and lets it act.
+    /// Passes an event to the backfill, and then advances the backfill.
     pub(crate) fn drive_backfill<S: Storage>(
         &mut self,
         state: &mut State<S>,
@@ -100,7 +104,7 @@ impl LocalHistory {
                 backfill.on_pages(from, end, &pages, &self.history, state, effects);
                 self.drive_backfill(state, effects, |_, _| {});
             }
-            // It is meant for clients.
+            // Only clients act on this note.
             BackfillNote::TryPeer => {}
         }
     }
@@ -109,7 +113,7 @@ impl LocalHistory {
         Some(self.backfill.as_ref()?.extent(&self.history, state))
     }
 
-    /// A slot with this value is about to be applied. Returns where its changes are to be recorded.
+    /// Begins a slot with this value. Returns the history in which to record the slot's changes.
     #[inline]
     pub(crate) fn begin_slot(&mut self, value: &Value) -> &mut History {
         self.history.begin_slot(value.bytes());
@@ -121,7 +125,8 @@ impl LocalHistory {
         self.history.end_slot();
     }
 
-    /// A snapshot was installed. The changes that it skipped are unknown, so the history restarts.
+    /// Restarts the history at an installed snapshot, because the changes that the snapshot skipped
+    /// are unknown.
     pub(crate) fn on_installed<S: Storage>(&mut self, state: &mut State<S>) {
         let applied = state.machine.applied();
         self.history.reset(HistoryPosition::after_slot(applied, state.machine.revision()));
@@ -130,17 +135,20 @@ impl LocalHistory {
         }
     }
 
-    /// A checkpoint with this state hash begins. After a restart from it, the history resumes here.
+    /// Closes the current page when a checkpoint with this state hash begins. After a restart from
+    /// that checkpoint, the history resumes at this point.
     pub(crate) fn on_checkpoint(&mut self, state_hash: u64) {
         self.history.close_page(state_hash);
     }
 
-    /// Sets the oldest revision at which a list is under way.
+    /// Sets the oldest revision that a list in progress reads, so that the history retains the
+    /// changes after it.
     pub(crate) fn keep_for_lists(&mut self, oldest: Option<Revision>) {
         self.history.keep_for_lists(oldest);
     }
 
-    /// The learner has waited `waited_ms` for a congested store. Returns whether it must wait on.
+    /// Polls a congested store, after the learner has waited `waited_ms` for it. Returns whether
+    /// the learner must keep waiting.
     pub(crate) fn wait_for_store(&mut self, waited_ms: u64) -> bool {
         self.history.poll_store(waited_ms);
         self.history.is_congested()
@@ -151,7 +159,7 @@ impl LocalHistory {
     }
 
     /// Collects about `max_bytes` of the keys under the oldest range tombstone, and records their
-    /// deletion. Returns their total number once it is known.
+    /// deletion. Returns the number of keys under that tombstone once it is known.
     pub(crate) fn record_collection<S: Storage>(
         &mut self,
         machine: &mut StateMachine<S>,

@@ -1,5 +1,6 @@
-//! The learner's subsystems, and what its host calls between two batches of events: to start it, to
-//! write its checkpoints, and to keep what must outlast a restart. `lib.rs` routes the events.
+//! The `Learner` type, which holds all subsystems, and the methods that its host (the daemon or the
+//! simulator) calls between batches of events. They start the learner, hand out its checkpoints,
+//! and expose what must survive a restart. `lib.rs` routes the events.
 
 use std::sync::Arc;
 
@@ -26,13 +27,13 @@ use crate::snapshot::{SnapshotReceiver, SnapshotSender, StoreRepair};
 use crate::state::State;
 use crate::watch::Watches;
 
-/// A learner over a storage engine. Each subsystem owns its state, and borrows what it needs of the
-/// others for the duration of one event.
+/// A learner on top of a storage engine. Each subsystem owns its state, and borrows the other
+/// subsystems that it needs for the duration of one event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Learner<S: Storage = MemoryStorage> {
     pub(crate) state: State<S>,
 
-    // Keeping the replicated state up to date, durable and right.
+    // Keeping the replicated state up to date, durable and correct.
     pub(crate) replication: Replication,
     pub(crate) relay: Relay,
     pub(crate) demand: Demand,
@@ -60,13 +61,13 @@ pub struct Learner<S: Storage = MemoryStorage> {
 }
 
 impl<S: Storage> Learner<S> {
-    /// A learner that has applied nothing, over an empty storage.
+    /// Creates a learner that has applied nothing. `storage` must be empty.
     pub fn new(config: Config, storage: S) -> Learner<S> {
         let machine = StateMachine::new(config.limits, storage);
         Learner::recovered(config, machine, None)
     }
 
-    /// A learner that continues from a durable checkpoint, which was made in `cluster`.
+    /// Creates a learner that continues from a durable checkpoint, which was written in `cluster`.
     pub fn recovered(config: Config, machine: StateMachine<S>, cluster: Option<ClusterId>) -> Learner<S> {
         let (tuning, applied) = (&config.tuning, machine.applied());
         Learner {
@@ -104,19 +105,21 @@ impl<S: Storage> Learner<S> {
         &self.history
     }
 
-    /// Keeps the history in this store, whose pages end at `resume`. Call it before the start.
+    /// Keeps the history in this store, whose pages end at `resume`. Call this before the learner
+    /// starts.
     pub fn keep_history_on(&mut self, store: Arc<dyn HistoryStore>, resume: ResumeState) {
         self.history.attach_store(store, resume);
     }
 
-    /// Lets this learner fetch the history that it lacks from its peers, and send them its own.
-    /// Call it after [`Learner::keep_history_on`].
+    /// Lets this learner fetch missing history from its peers, and serve its own history to them.
+    /// Call this after [`Learner::keep_history_on`].
     #[doc(hidden)]
     pub fn enable_backfill(&mut self) {
         self.history.enable_backfill(&mut self.state);
     }
 
-    /// The keys need link and disk before the history does.
+    /// Whether a backfill may begin. Fetching and saving the keys has priority on the network and
+    /// the disk.
     pub(crate) fn readiness_for_backfill(&self) -> Readiness {
         let applied = self.state.machine.applied();
         let transfer = self.snapshot_receiver.status();
@@ -124,7 +127,7 @@ impl<S: Storage> Learner<S> {
         if transfer.is_some() || applied == Slot::ZERO {
             Readiness::Fetching(transfer.map_or(0, |transfer| transfer.bytes))
         } else if is_unsaved && (self.checkpoints.is_disk_full() || self.state.suspects_divergence) {
-            // New slots bring its checkpoint no nearer.
+            // No checkpoint can be written, so newly applied slots must not count as progress.
             Readiness::Behind(self.checkpoints.synced())
         } else if is_unsaved && self.checkpoints.is_writing() {
             Readiness::Saving
@@ -135,8 +138,8 @@ impl<S: Storage> Learner<S> {
         }
     }
 
-    /// Sets how this learner survives crashes, and what it knows from before. Call it before the
-    /// start.
+    /// Enables periodic checkpoints, and passes in what the previous incarnation has recorded. Call
+    /// this before the learner starts.
     pub fn resume(&mut self, restart: Restart) {
         self.checkpoints.enable_timer(&self.state.config.tuning);
         self.state.remembered = restart.members;
@@ -156,7 +159,7 @@ impl<S: Storage> Learner<S> {
         self.state.cluster
     }
 
-    /// What `synod status` shows of this learner.
+    /// The status of this learner, as `synod status` shows it.
     pub fn status(&self) -> LearnerStatus {
         let machine = &self.state.machine;
         LearnerStatus {
@@ -191,8 +194,8 @@ impl<S: Storage> Learner<S> {
         Some(checkpoint)
     }
 
-    /// The last checkpoint before the process ends: due or not, if there are slots that aren't
-    /// synced.
+    /// Begins a checkpoint even if none is due, such as the last one before the process exits.
+    /// Returns `None` if there is nothing to save, or if no checkpoint can begin at the moment.
     pub fn last_checkpoint(&mut self) -> Option<Checkpoint<S::Snapshot>> {
         let checkpoint = self.checkpoints.begin(&mut self.state)?;
         self.history.on_checkpoint(checkpoint.image.state_hash());
@@ -204,7 +207,8 @@ impl<S: Storage> Learner<S> {
         self.checkpoints.is_writing()
     }
 
-    /// Lets a join go as fast as the clients' load allows.
+    /// Makes the rate limit of a new learner's snapshot transfer depend on the write load, so that
+    /// it joins a quiet cluster at full speed.
     #[doc(hidden)]
     pub fn join_by_load(&mut self) {
         self.snapshot_receiver.follow_load();
@@ -215,24 +219,26 @@ impl<S: Storage> Learner<S> {
         self.checkpoints.bytes_per_s(&self.state)
     }
 
-    /// The checkpoint is durable up to `synced`. `None` means that the disk was full.
+    /// Reports that the checkpoint is durable up to `synced`. `None` means that the disk was full.
     pub fn on_checkpoint(&mut self, synced: Option<Slot>) {
         self.checkpoints.finish(synced, &mut self.state.machine);
     }
 
-    /// Whether the state has reached this cluster version, and its last checkpoint too.
+    /// Whether both the state and its last checkpoint have reached this cluster version. Always
+    /// true below version 3.
     pub fn has_checkpointed(&self, version: ClusterVersion) -> bool {
         version < ClusterVersion::V3
             || (self.state.machine.cluster_version() >= Some(version) && self.checkpoints.has_version())
     }
 
-    /// The peers whose hash chains differ from this learner's, each with the lowest such slot
-    /// known, while it is unknown whose state is right (S7). Empty otherwise.
+    /// The peers whose hash chains differ from this learner's, each with the lowest slot known to
+    /// differ (S7). The list is empty unless this learner suspects that its own state has diverged.
     pub fn suspected_divergence(&self) -> Vec<(LearnerId, Slot)> {
         if self.state.suspects_divergence { self.divergence.differing(&self.state) } else { Vec::new() }
     }
 
-    /// Whether the operator has declared this learner's state wrong. It is about to halt then.
+    /// Whether the operator has declared this learner's state wrong. If so, the learner is about to
+    /// halt.
     pub fn is_declared_wrong(&self) -> bool {
         self.divergence.is_declared_wrong()
     }
@@ -243,7 +249,7 @@ impl<S: Storage> Learner<S> {
         self.state.suspects_divergence |= !peers.is_empty();
     }
 
-    /// Whether an empty storage is needed to build a peer's snapshot in.
+    /// Whether the learner needs an empty storage in which to build a peer's snapshot.
     pub fn needs_storage(&self) -> bool {
         self.snapshot_receiver.needs_storage()
     }

@@ -1,5 +1,5 @@
-//! The replies of one batch to clients, grouped: one message for each client and kind of reply, or
-//! more if they don't fit one frame.
+//! Collects the replies to clients during one batch, and groups them into one message for each
+//! client and kind of reply. Replies that don't fit one frame are split into several messages.
 //!
 //! The outbox is flushed at the end of each batch. The replies to one client's gets are limited in
 //! size, and further gets are answered with Busy (I14).
@@ -23,7 +23,7 @@ const MAX_REPLY_BYTES: u64 = 64;
 pub(crate) struct GetReplies {
     /// Complete frames.
     closed: Vec<ReadReplies>,
-    /// Their bytes.
+    /// The bytes of the frames in `closed`.
     closed_bytes: u64,
     open: ReadRepliesBuilder,
     /// Maximum bytes of all frames in one batch.
@@ -55,13 +55,13 @@ impl GetReplies {
         self.open.push(id, as_of, record);
     }
 
-    /// The get can't be answered at the moment. The client may retry after `retry_ms`.
+    /// Answers a get with Busy. The client may retry after `retry_ms`.
     pub(crate) fn push_busy(&mut self, id: u64, as_of: AsOf, retry_ms: u64) {
         self.ensure_space(0);
         self.open.push_busy(id, as_of, retry_ms);
     }
 
-    /// The client may not read the key.
+    /// Answers a get with a refusal, for example because the client may not read the key.
     pub(crate) fn push_refused(&mut self, id: u64, as_of: AsOf, refusal: Refusal) {
         self.ensure_space(0);
         self.open.push_refused(id, as_of, refusal);
@@ -98,7 +98,7 @@ impl Outbox {
         self.replies.entry(client).or_default().push(reply);
     }
 
-    /// Removes and returns the replies to commands that match.
+    /// Removes and returns the queued replies to commands for which `matches` is true.
     pub(crate) fn take_replies(
         &mut self,
         matches: impl Fn(ClientId, &Reply) -> bool,
@@ -125,11 +125,12 @@ impl Outbox {
         self.ended_sessions.push((client, session));
     }
 
-    /// Sends everything.
+    /// Sends all queued replies, and then the notices of ended sessions.
     pub(crate) fn flush(&mut self, effects: &mut Out) {
         if self.replies.is_empty() && self.gets.is_empty() && self.ended_sessions.is_empty() {
             return;
         }
+
         for (client, mut replies) in std::mem::take(&mut self.replies) {
             let max_replies = (MAX_FRAME_BYTES.get() / MAX_REPLY_BYTES) as usize;
             while replies.len() > max_replies {
@@ -138,10 +139,12 @@ impl Outbox {
             }
             effects.send(client, ToClient::Replies(replies));
         }
+
         for (client, gets) in std::mem::take(&mut self.gets) {
             let frames = gets.closed.into_iter().chain(Some(gets.open.finish()));
             frames.for_each(|frame| effects.send(client, ToClient::ReadReplies(frame)));
         }
+
         for (client, session) in self.ended_sessions.drain(..) {
             effects.send(client, ToClient::Attached { session: Some(session), state: AttachState::Ended });
         }

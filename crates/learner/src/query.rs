@@ -1,5 +1,5 @@
-//! What range queries and watches have in common: how their key ranges are bounded, and how their
-//! results are sent.
+//! Helpers that range queries and watches share, to limit the size of key ranges and to send
+//! results.
 
 use synod_protocol::message::{KeyRange, QueryReply, QueryResult, ToClient};
 use synod_protocol::{ClientId, Control, Revision, StallReport};
@@ -8,10 +8,11 @@ use synod_store::Storage;
 use crate::state::State;
 use crate::timer::Out;
 
-/// Bytes up to which the bound of a range is never truncated, whatever the limit of keys.
+/// A range bound of up to this many bytes is never truncated, even if the key size limit is lower.
 const MIN_BOUND_BYTES: u64 = 4 << 10;
 
-/// This learner can't answer at the moment. The client retries after the usual pause.
+/// The result for a request that this learner can't answer at the moment. The client retries after
+/// the usual pause.
 pub(crate) fn busy<S: Storage>(state: &State<S>) -> QueryResult {
     QueryResult::Busy { retry_ms: state.config.tuning.times.busy_retry_ms }
 }
@@ -31,7 +32,8 @@ pub(crate) fn send_result<S: Storage>(
     effects.send(client, ToClient::Seen(QueryReply { id, slot: state.machine.applied(), sight: result }));
 }
 
-/// Truncates bounds that are longer than any key (I14). The range still contains the same keys.
+/// Truncates range bounds that are longer than any key, to bound memory (I14). The range still
+/// contains the same keys.
 pub(crate) fn truncate_bounds<S: Storage>(keys: &mut KeyRange, state: &State<S>) {
     let max_bytes = state.config.limits.key_bytes.max(MIN_BOUND_BYTES) as usize + 1;
     for bound in keys.end.iter_mut().chain([&mut keys.first]).filter(|bound| bound.len() > max_bytes) {
@@ -39,13 +41,13 @@ pub(crate) fn truncate_bounds<S: Storage>(keys: &mut KeyRange, state: &State<S>)
     }
 }
 
-/// Tells a backup or an archiver that its request has to wait for tombstone collection.
+/// Reports to a backup client or an archiver that its request must wait for tombstone collection.
 pub(crate) fn report_range_delete(client: ClientId, effects: &mut Out) {
     let report = StallReport::new("range_delete", "it is still removing the keys of a large delete");
     effects.send_control(client, Control::Stall(report));
 }
 
-/// Tells a backup or an archiver that its request has to wait for the end of a restore.
+/// Reports to a backup client or an archiver that its request must wait for the end of a restore.
 pub(crate) fn report_loading(client: ClientId, effects: &mut Out) {
     let report = StallReport::new("loading", "a backup is being restored into the cluster");
     effects.send_control(client, Control::Stall(report));

@@ -1,11 +1,12 @@
-//! The learner's part of [quiescence](synod_protocol::transport#quiescence): it repeats a
-//! subscription or its hash chains seldom once they have stopped changing.
+//! Reduces an idle learner's traffic, as its part of
+//! [quiescence](synod_protocol::transport#quiescence). A subscription or a message with hash chains
+//! is repeated less often once its content has stopped changing.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::NodeId;
 
-/// A message is sent at each tick until it is this old, and from then on once in this time.
+/// An unchanged message is sent at every tick for this long, and afterwards once per this interval.
 const REPEAT_MS: u64 = 1_000;
 
 /// Decides at which ticks a periodic message is sent.
@@ -20,7 +21,8 @@ impl<M: Clone + PartialEq> Repeats<M> {
         Repeats { latest: BTreeMap::new() }
     }
 
-    /// A connection has opened or closed. The peer may have restarted, and then knows nothing.
+    /// Sets whether a connection that has just opened or closed allows quiescence. The last message
+    /// is forgotten, because the peer may have restarted and lost it.
     pub(crate) fn allow(&mut self, peer: NodeId, is_allowed: bool) {
         if is_allowed {
             self.latest.insert(peer, None);
@@ -34,7 +36,7 @@ impl<M: Clone + PartialEq> Repeats<M> {
         self.latest.values_mut().for_each(|latest| *latest = None);
     }
 
-    /// A tick of `tick_ms` has passed. Returns whether to send `message` to `peer`.
+    /// Counts a tick of `tick_ms`. Returns whether to send `message` to `peer` at this tick.
     pub(crate) fn on_tick(&mut self, peer: impl Into<NodeId>, message: &M, tick_ms: u64) -> bool {
         let Some(latest) = self.latest.get_mut(&peer.into()) else { return true };
         let Some((_, age)) = latest.as_mut().filter(|(sent, _)| sent == message) else {

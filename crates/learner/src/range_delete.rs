@@ -1,12 +1,14 @@
 //! Range deletes: paces the collection of [range tombstones](synod_store::RangeDeleteStorage), and
-//! keeps track of what waits for it.
+//! tracks the requests that wait for the collection.
 //!
-//! A large delete hides its keys at once under a range tombstone, like RocksDB's DeleteRange. The
-//! keys are then collected a part at a time, between other slots. The caller waits for their
-//! [number](results); checkpoints and new snapshots wait for the end. Later changes can't enter the
-//! history before the deleted keys, so they wait in memory, and writes are rate-limited to bound
-//! that memory (I14). The same timer ends a pause for a congested history store, and paces
-//! writers while the storage is short of memory.
+//! A large delete hides its keys immediately under a range tombstone, like RocksDB's DeleteRange.
+//! The keys are then *collected*, that is, counted and removed, a part at a time between other
+//! slots. The deleting client waits for the [number of keys](results). Checkpoints and new
+//! snapshots wait for the end of the collection. Later changes can't enter the history before the
+//! deleted keys, so they wait in memory, and writes are rate-limited to bound that memory (I14).
+//!
+//! The collection timer has two more uses. It ends the wait for a congested history store, and it
+//! paces writers while the storage is short of memory.
 
 mod results;
 
@@ -23,8 +25,9 @@ use crate::query::report_range_delete;
 use crate::timer::{Out, Timer};
 pub(crate) use results::DeleteResults;
 
-/// Bytes of later changes that may wait in memory for a collection. Beyond that, the apply loop
-/// stalls (I14). Writers are throttled after a sixth of this in commands, and all wait at half.
+/// Bytes of later changes that may wait in memory for a collection. Beyond this limit, the apply
+/// loop stalls (I14). Writes are throttled once the applied slots amount to a sixth of the limit,
+/// and stop at half of it.
 pub(crate) const MAX_DEFERRED_BYTES: Cap<u64> = Cap::size(48 << 20, 1..=12_000);
 /// Milliseconds between two collection ticks.
 const TICK_MS: u64 = 1;
@@ -36,14 +39,14 @@ const BURST_BYTES: u64 = 256 << 10;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct TombstoneCollector {
     results: DeleteResults,
-    /// Bytes of the slots that were applied since there last was no tombstone.
+    /// Bytes of the slots that were applied since the current collection began.
     applied_bytes: u64,
-    /// Whether a slot was applied since the last part was sized.
+    /// Whether a slot was applied since the last call of `part_bytes`.
     has_applied: bool,
     /// Bytes of slots that ticks have granted, on top of the initial allowance.
     granted_bytes: u64,
-    /// While the storage is short of memory: bytes of slots that were applied ahead of
-    /// the rate limit.
+    /// Bytes of slots that were applied ahead of the rate limit, while the storage is short of
+    /// memory.
     burst_bytes: u64,
     /// Requests for a new snapshot, which wait until all tombstones are collected.
     deferred_fetches: BTreeMap<NodeId, SnapshotFetch>,
@@ -69,13 +72,14 @@ impl TombstoneCollector {
         }
     }
 
-    /// Lets the next slots in at once. Pacing bridges the time until a checkpoint is durable; if
-    /// the disk refuses checkpoints, it would only hide that the storage fills up.
+    /// Lifts the pacing for a storage that is short of memory. That pacing bridges the time until a
+    /// checkpoint is durable. If the disk is too full for checkpoints, it would only hide that the
+    /// storage is filling up.
     pub(crate) fn on_disk_full(&mut self) {
         self.burst_bytes = 0;
     }
 
-    /// A snapshot was installed, which has no tombstones.
+    /// Resets the collector, because an installed snapshot has no tombstones.
     pub(crate) fn on_installed(&mut self) {
         *self = TombstoneCollector::default();
     }
@@ -117,7 +121,7 @@ impl TombstoneCollector {
         self.deferred_fetches.remove(&client.into());
     }
 
-    /// Sets the timer, unless it is set.
+    /// Sets the collection timer, unless it is already set.
     pub(crate) fn ensure_timer(&mut self, history: &LocalHistory, effects: &mut Out) {
         if !std::mem::replace(&mut self.is_timer_set, true) {
             effects.set_timer(Timer::Removed, Delay::exactly(tick_ms(history)));
@@ -136,6 +140,7 @@ impl TombstoneCollector {
         if history.is_congested() && history.wait_for_store(BACKLOGGED_TICK_MS) {
             return BTreeMap::new();
         }
+
         let max_bytes = match history.is_store_backlogged() {
             true => chunk_bytes / 2,
             false => self.part_bytes(chunk_bytes, history.deferred_bytes()),
@@ -144,6 +149,7 @@ impl TombstoneCollector {
             self.results.on_counted(count);
         }
         self.grant(machine.storage().scarce_bytes(), tick_ms(history));
+
         if !machine.storage().is_collected() {
             return BTreeMap::new();
         }
@@ -151,8 +157,9 @@ impl TombstoneCollector {
         std::mem::take(&mut self.deferred_fetches)
     }
 
-    /// Grants slots a small share of the memory that is left, so writers slow down but don't stop.
-    /// A slot defers about twice its bytes: the new values and the old ones.
+    /// Allows further slots to use a small share of the remaining memory, so that writers slow down
+    /// but don't stop. The deferred changes of a slot take about twice its size, because they
+    /// contain both the new and the old values.
     fn grant(&mut self, scarce_bytes: Option<u64>, elapsed_ms: u64) {
         let share_bytes = scarce_bytes.map_or(u64::MAX, |bytes| (bytes / 2_048).max(1 << 10) * elapsed_ms);
         self.burst_bytes = self.burst_bytes.saturating_sub(share_bytes);
@@ -161,8 +168,9 @@ impl TombstoneCollector {
         }
     }
 
-    /// Bytes to collect in the next part. It is small while clients write. But their changes and
-    /// the next checkpoint wait for the end of the collection, so it grows with the deferred bytes.
+    /// Bytes to collect in the next part. Parts are smaller while clients write. But those clients'
+    /// changes and the next checkpoint wait for the end of the collection, so the parts grow with
+    /// the deferred bytes.
     fn part_bytes(&mut self, chunk_bytes: u64, deferred_bytes: u64) -> u64 {
         let min_bytes = chunk_bytes / if std::mem::take(&mut self.has_applied) { 8 } else { 2 };
         min_bytes + self.applied_bytes.max(deferred_bytes / 2) / 16

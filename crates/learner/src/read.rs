@@ -1,8 +1,8 @@
 //! Reads: gets of single keys and range queries, each either linearizable (S10) or stale.
 //!
-//! A stale read is answered from the applied state at once. A linearizable read first waits for a
-//! [quorum read](quorum_read). Both kinds pass [admission](crate::admission) when they arrive, and
-//! again when they are answered.
+//! A stale read is answered immediately from the applied state. A linearizable read first waits for
+//! a [quorum read](quorum_read). Both kinds must pass [admission](crate::admission) when they are
+//! answered.
 
 mod gateway_registry;
 mod get;

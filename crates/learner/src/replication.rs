@@ -3,9 +3,9 @@
 //! The learner subscribes to every proposer, and the leader streams chosen values to it. Slots that
 //! the stream missed are fetched from acceptors and peers ([catch-up](catch_up)). If log truncation
 //! has removed them everywhere (S11), a [snapshot](crate::snapshot) is fetched instead. All values
-//! pass through the [log], from which the apply loop takes them in slot order (S7). A learner
-//! that hears no leader follows through a [relay], or by polling. A [bypass] gets round a
-//! choked link. The [lag] is reported to the proposers.
+//! pass through the [log], from which the apply loop takes them in slot order (S7). A learner that
+//! doesn't hear from a leader follows the log through a [relay], or by polling. A [bypass] avoids a
+//! congested link. The [lag] is reported to the proposers.
 
 mod bypass;
 mod catch_up;
@@ -39,15 +39,16 @@ pub(crate) struct Replication {
     log: Log,
     catch_up: CatchUp,
     lag: Lag,
-    /// The last slot that has come without the bypass.
+    /// The last slot that was delivered by a route other than the bypass.
     delivered: Delivered,
-    /// Present from a transfer on, while clients wait for chosen slots.
+    /// Created when a slow transfer begins while clients wait for chosen slots.
     bypass: Option<Box<Bypass>>,
-    /// Fetched slots wait for a stall of the apply loop to end. The next Fetch follows at once.
+    /// Whether fetched slots are waiting for a stall of the apply loop to end. When it ends, the
+    /// next Fetch is sent immediately.
     awaits_apply: bool,
 }
 
-/// It only decides from whom slots are fetched, so `Eq` and `Hash` skip it.
+/// A slot that only affects the choice of the source for fetches, so `Eq` and `Hash` ignore it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Delivered(Slot);
 
@@ -63,27 +64,28 @@ impl Hash for Delivered {
     fn hash<H: Hasher>(&self, _state: &mut H) {}
 }
 
-/// A reply to a Fetch whose values are being learned. [`Replication::begin_fetched`] makes it, and
-/// [`Replication::end_fetched`] decides what to fetch next.
+/// A summary of the reply to a Fetch, kept while its values are learned.
+/// [`Replication::begin_fetched`] creates it, and [`Replication::end_fetched`] uses it to decide
+/// what to fetch next.
 pub(crate) struct FetchOutcome {
     source: NodeId,
-    /// The first slot that was asked for.
+    /// The first slot that was requested.
     first: Slot,
     /// The first slot that the source still keeps.
     floor: Slot,
-    /// The last slot that it has.
+    /// The last slot that the source has.
     held: Slot,
     /// The number of values, and their bytes.
     slots: u64,
     bytes: u64,
-    /// Whether it answers the Fetch in flight.
+    /// Whether this is the reply to the Fetch in flight.
     is_awaited: bool,
     /// The log's next slot before the values were learned.
     next_before: Slot,
 }
 
 impl Replication {
-    /// Every slot up to `applied` is applied.
+    /// Creates the state for a learner that has applied every slot up to `applied`.
     pub(crate) fn new(applied: Slot, tuning: &Tuning) -> Replication {
         let log = Log::new(applied.next(), tuning.learner_buffer_bytes, tuning.learner_tail_bytes);
         Replication {
@@ -101,7 +103,7 @@ impl Replication {
         &self.log
     }
 
-    /// Every slot up to `prefix` is chosen.
+    /// Records the leader's report that every slot up to `prefix` is chosen.
     #[inline]
     pub(crate) fn on_chosen_prefix(&mut self, prefix: Slot) {
         self.log.advance_known(prefix);
@@ -123,18 +125,18 @@ impl Replication {
         self.log.take_next()
     }
 
-    /// The applied slot has advanced, so sources that lacked the previous next slot count again.
+    /// Forgets which sources lacked the next slot, because the applied slot has advanced.
     #[inline]
     pub(crate) fn on_progress(&mut self) {
         self.catch_up.on_progress();
     }
 
-    /// A snapshot of `slot` was installed.
+    /// Continues the log after an installed snapshot of `slot`.
     pub(crate) fn on_installed(&mut self, slot: Slot) {
         self.log.skip_to(slot.next());
     }
 
-    /// A reconfiguration has put another roster in force.
+    /// Updates the sources of catch-up after a new roster has taken effect.
     pub(crate) fn on_reconfiguration<S: Storage>(&mut self, state: &State<S>) {
         self.catch_up.set_sources(state.config.id, &state.rosters);
     }
@@ -147,14 +149,14 @@ impl Replication {
         state: &State<S>,
         effects: &mut Out,
     ) {
-        // Nobody gets slots from a learner whose state may be wrong (S7).
+        // A learner whose state may have diverged must not supply slots (S7).
         if !state.suspects_divergence {
             effects.send(from, ToLearner::Fetched(self.log.serve(fetch, state.config.tuning.chunk_bytes)));
         }
     }
 
-    /// Measures the lag, `elapsed_ms` after the last time. Returns the handicap of a leader that
-    /// has only this learner.
+    /// Measures the lag, `elapsed_ms` after the previous measurement. Returns the handicap that a
+    /// leader would have if this were its only learner.
     pub(crate) fn measure_lag<S: Storage>(
         &mut self,
         elapsed_ms: u64,
@@ -169,13 +171,14 @@ impl Replication {
         self.lag.handicap()
     }
 
-    /// Whether it is still far behind after its start.
+    /// Whether this learner lags, and hasn't yet caught up since its start.
     #[inline]
     pub(crate) fn is_recovering(&self) -> bool {
         self.lag.is_recovering()
     }
 
-    /// Runs the bypass, `elapsed_ms` after the last time, if it `is_wanted`.
+    /// Advances the bypass by `elapsed_ms`, and starts or ends it as needed. `is_wanted` says
+    /// whether clients are waiting for chosen slots.
     pub(crate) fn bypass<S: Storage>(
         &mut self,
         elapsed_ms: u64,
@@ -187,11 +190,13 @@ impl Replication {
         let is_trickling = state.transfers.iter().any(|node| {
             !matches!(node, NodeId::Client(_)) && bypass.is_none_or(|bypass| !bypass.is_winner(*node))
         });
-        // A stall isn't the fault of any link.
+        // If the next slot has arrived but isn't applied, the apply loop is stalled, and a faster
+        // link wouldn't help.
         if !is_wanted || self.log.peek().is_some() || (!is_trickling && bypass.is_none()) {
             self.bypass = None;
             return;
         }
+
         let now = Context {
             next: self.log.next(),
             delivered: self.log.next().previous().min(self.delivered.0),
@@ -205,13 +210,14 @@ impl Replication {
         }
     }
 
-    /// Asks acceptors and peers how far they have come.
+    /// Polls the acceptors and peers for the last slot that they have.
     pub(crate) fn poll<S: Storage>(&self, state: &State<S>, effects: &mut Out) {
         self.catch_up.poll(&state.connected, effects);
     }
 
-    /// A source has answered a Fetch. Call this before its values are learned. If the stream
-    /// `is_delayed` by a transfer, the source's newest slots aren't missing: they are under way.
+    /// Handles the reply to a Fetch. Call this before its values are learned. `is_delayed` means
+    /// that a slow transfer holds up the leader's stream. The source's newest slots then don't
+    /// count as missing, because they are already in transit.
     pub(crate) fn begin_fetched(
         &mut self,
         source: NodeId,
@@ -225,12 +231,14 @@ impl Replication {
             }
             _ => false,
         };
+
         if !is_bypassed && !fetched.values.is_empty() {
             self.delivered = Delivered(fetched.first.plus(fetched.values.len() as u64 - 1));
         }
         if !is_delayed {
             self.log.advance_known(fetched.held);
         }
+
         FetchOutcome {
             source,
             first: fetched.first,
@@ -243,8 +251,8 @@ impl Replication {
         }
     }
 
-    /// The fetched values were learned: fetches more, tries the next source, or falls back to a
-    /// snapshot.
+    /// Continues after the fetched values were learned: fetches more, tries the next source, or
+    /// falls back to a snapshot.
     pub(crate) fn end_fetched<S: Storage>(
         &mut self,
         FetchOutcome { source, first, floor, held, slots, bytes, is_awaited, next_before }: FetchOutcome,
@@ -257,16 +265,20 @@ impl Replication {
         if has_advanced {
             self.log.on_fetched(bytes, slots);
         }
+
         let has_transfer = state.has_transfer(source);
         let is_awaited =
             is_awaited || has_advanced && has_transfer && self.catch_up.accept_late_reply(source, next);
         if is_awaited {
             self.catch_up.update_pipeline(source, (slots, bytes), has_transfer);
         }
+
         let is_stalled = is_awaited && slots > 0 && self.log.peek().is_some();
         self.awaits_apply |= is_stalled;
-        // The leader's stream has brought these slots first. It trickles, and the source has more.
+        // The leader's stream has delivered these slots first. But the stream is slow and the
+        // source has more slots, so keep fetching.
         let is_overtaken = is_awaited && slots > 0 && first < next_before && held >= next;
+
         match (is_awaited, has_advanced || is_stalled || is_overtaken) {
             (true, _) if self.catch_up.is_pipelining() => self.fetch_ahead(receiver, state, effects),
             (true, true) => {
@@ -274,14 +286,14 @@ impl Replication {
                     self.fetch_next(receiver, state, effects);
                 }
             }
-            // The source has nothing new. The timer will ask the next one, unless the slot was
-            // dropped: then waiting can't bring it.
+            // The source has nothing new. The timer will try the next source. But if the slot was
+            // truncated, waiting can't help.
             (true, false) => {
                 self.catch_up.skip_source(&state.config, effects);
                 if slots > 0 || first != next {
                     return;
                 }
-                // The acceptors that have the slot may be out of reach for good.
+                // The acceptors that still have the slot may be permanently unreachable.
                 if floor > next && self.lag.handicap() == Handicap::NoLearner {
                     self.catch_up.suspect_truncation(source, floor);
                 }
@@ -298,7 +310,7 @@ impl Replication {
                     self.fetch_gap(receiver, state, effects);
                 }
             }
-            // The reply came late or twice: its slots are learned already.
+            // The reply is late or a duplicate, and its slots are already learned.
             (false, false) => debug!(from = %source, %first, %next, "ignores a Fetched without new slots"),
         }
     }
@@ -317,7 +329,7 @@ impl Replication {
         }
     }
 
-    /// Asks for the next chunk: of the snapshot if one is needed, otherwise of the log.
+    /// Requests the next chunk of the snapshot if one is needed, and otherwise of the log.
     pub(crate) fn fetch_next<S: Storage>(
         &mut self,
         receiver: &mut SnapshotReceiver<S>,
@@ -349,7 +361,7 @@ impl Replication {
         }
     }
 
-    /// Asks for the lowest missing slots, unless a snapshot is being fetched.
+    /// Requests the lowest missing slots, unless a snapshot is being fetched.
     fn fetch_gap<S: Storage>(&mut self, receiver: &SnapshotReceiver<S>, state: &State<S>, effects: &mut Out) {
         if let Some(gap) = self.log.gap().filter(|_| !receiver.is_fetching()) {
             self.catch_up.fetch(gap, state, effects);

@@ -1,8 +1,10 @@
-//! What a learner knows from before its restart, and how new its state is.
+//! The information that a learner carries over a restart, and its report of how recent its state
+//! is.
 //!
-//! A learner syncs nothing when it applies a slot, so a crash takes it back to its last checkpoint.
-//! An etcd member replays its own log first, and etcd's clients rely on that. So after a crash, the
-//! stale reads of gateways count as linearizable until one quorum read has completed.
+//! A learner doesn't sync when it applies a slot, so a crash rolls it back to its last checkpoint.
+//! An etcd member replays its own log before it serves, and etcd's clients rely on that. So after a
+//! crash, the learner treats gateways' stale reads as linearizable until one quorum read has
+//! completed.
 
 use synod_protocol::Freshness;
 use synod_protocol::transport::handshake::Members;
@@ -11,18 +13,19 @@ use synod_store::history::History;
 
 use crate::state::State;
 
-/// The argument of [`Learner::resume`](crate::Learner::resume). The default is the restart after a
-/// crash.
+/// The argument of [`Learner::resume`](crate::Learner::resume). The default value describes a
+/// restart after a crash.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Restart {
-    /// Whether the last incarnation stopped while it [was saved](crate::Learner::is_saved).
+    /// Whether the previous incarnation stopped while its state [was
+    /// saved](crate::Learner::is_saved).
     pub was_clean: bool,
-    /// The members that the last incarnation knew.
+    /// The cluster and the roster that the previous incarnation knew.
     pub members: Option<Members>,
 }
 
-/// How new the applied state is.
+/// Reports how recent the applied state is.
 pub(crate) fn freshness<S: Storage>(state: &State<S>, history: &History) -> Freshness {
     let mut freshness = Freshness::default();
     freshness.cluster = state.cluster;

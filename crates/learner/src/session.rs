@@ -40,7 +40,7 @@ impl Sessions {
         Sessions { attachments, receipts: Receipts::default() }
     }
 
-    /// This connection is a gateway's, and gets receipts.
+    /// Marks this connection as a gateway's, so that it gets receipts.
     pub(crate) fn on_gateway(&mut self, client: ClientId) {
         self.receipts.on_gateway(client);
     }
@@ -74,6 +74,7 @@ impl Sessions {
         if let Err(rejection) = admission.admit(from, Request::Attach, state) {
             return debug!(%from, ?rejection, "ignores an Attach: the client will try another learner");
         }
+
         let (session, mut pending) = match attach {
             Attach::Nonce(nonce) => return self.on_attach_nonce(from, nonce, state, effects),
             Attach::Session { session, pending } => (session, pending),
@@ -85,13 +86,16 @@ impl Sessions {
         } else {
             AttachState::Ended
         };
+
         match attach_state {
             AttachState::Behind if self.attachments.is_full(from) => return ignore_attach_over_limit(from),
             AttachState::Open | AttachState::Behind => self.attachments.attach(session, from),
             AttachState::Ended => pending.clear(),
         }
         effects.send(from, ToClient::Attached { session: Some(session), state: attach_state });
-        // A client can't wait for more calls than fit its window, so look up no more.
+
+        // A client can't have more pending commands than fit its session window, so ignore any
+        // excess.
         pending.truncate(usize::try_from(state.config.limits.session_window).unwrap_or(usize::MAX));
         self.receipts.resend(from, session, &pending, effects);
         for reply in state.machine.cached_replies(session, &pending) {
@@ -99,7 +103,8 @@ impl Sessions {
         }
     }
 
-    /// A client waits for the session that it has proposed to open under `nonce`.
+    /// Attaches a client to the session that it has proposed to open under `nonce`. The session may
+    /// not exist yet.
     fn on_attach_nonce<S: Storage>(
         &mut self,
         from: ClientId,
@@ -122,8 +127,8 @@ impl Sessions {
         }
     }
 
-    /// Sends attached clients the results of their transactions' steps. They precede the replies,
-    /// which wait in the outbox until the end of the batch.
+    /// Sends attached clients the results of their transactions' steps. The results arrive before
+    /// the replies, which wait in the outbox until the end of the batch.
     pub(crate) fn send_txn_results<S: Storage>(
         &self,
         results: Vec<TxnResults>,
@@ -137,7 +142,8 @@ impl Sessions {
         }
     }
 
-    /// Sends attached gateways the receipts of their writes. They precede the replies.
+    /// Sends attached gateways the receipts of their writes. The receipts arrive before the
+    /// replies.
     #[cold]
     pub(crate) fn send_receipts<S: Storage>(
         &mut self,
@@ -174,6 +180,7 @@ impl Sessions {
                 effects.send(client, ToClient::Attached { session: Some(session), state: attach_state });
             }
         }
+
         for opened in applied.opened {
             if let Some(client) = self.attachments.detach_nonce(opened.nonce) {
                 if let Some(session) = opened.session {
@@ -184,6 +191,7 @@ impl Sessions {
                 }
             }
         }
+
         for reply in applied.replies {
             let client = match reply.outcome {
                 Outcome::Closed => {
@@ -205,6 +213,7 @@ impl Sessions {
                 outbox.push_reply(client, reply);
             }
         }
+
         for session in applied.expired {
             info!(%session, %slot, "expired");
             self.receipts.trim(session, &state.machine);
@@ -214,8 +223,8 @@ impl Sessions {
         }
     }
 
-    /// A snapshot was installed. Sends attached clients the outcomes of the slots that it skipped:
-    /// the cached replies (S9), and which sessions were opened or have ended.
+    /// Sends attached clients the outcomes of the slots that an installed snapshot has skipped: the
+    /// cached replies (S9), and which sessions were opened or have ended.
     pub(crate) fn on_installed<S: Storage>(
         &mut self,
         admission: &Admission,
@@ -234,6 +243,7 @@ impl Sessions {
                 outbox.push_session_end(client, session);
             }
         }
+
         for (nonce, client) in self.attachments.pending_nonces() {
             if let Some(session) = machine.session_of(nonce) {
                 self.attachments.detach_nonce(nonce);
@@ -253,7 +263,8 @@ impl Sessions {
     }
 }
 
-/// Each attachment takes memory until its client disconnects (I14). This client will ask again.
+/// Logs an Attach that exceeds the limit. Attachments are limited because each takes memory until
+/// its client disconnects (I14). The client will retry.
 fn ignore_attach_over_limit(from: ClientId) {
     warn!(%from, "ignores an Attach: too many clients are attached already");
 }

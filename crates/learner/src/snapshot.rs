@@ -2,9 +2,9 @@
 //! removed the slots that it needs (S11), as with Raft's InstallSnapshot. Backups use the same
 //! sender.
 //!
-//! The [receiver] pulls one chunk at a time, within a [rate limit](rate_limit) if it is a
-//! new learner. The [sender] keeps a snapshot for each transfer, and [pins the log](log_pins)
-//! that receivers need after the snapshot. A snapshot is the whole state of its slot (I10).
+//! The [receiver] requests the snapshot in chunks, under a [rate limit](rate_limit) if it is a new
+//! learner. The [sender] keeps a snapshot for each transfer, and [pins the log](log_pins) that
+//! receivers need after the snapshot. A snapshot is the complete state at its slot (I10).
 
 mod keyless;
 mod log_pins;

@@ -1,17 +1,20 @@
-//! Fair scheduling (A8) and backpressure (I14): what each caller consumes of this learner. A caller
-//! is a user, or else a network address.
+//! Fair scheduling (A8) and backpressure (I14): limits the share of a learner's time and memory
+//! that each tenant can take. A tenant, or "caller" in the code, is a user or else a network
+//! address.
 //!
-//! Each event-loop step is one round of deficit round robin. A flow's requests are served as they
-//! become ready, until it has used its quantum. The others wait here for the next steps, which
-//! follow without a pause, and the learner reads its sockets in between. So the request of a modest
-//! caller waits for one quantum of each busy one. A flow's requests keep their order (D18).
+//! Each event-loop step is one round of deficit round robin. A *flow* is the requests of one
+//! tenant, or of one connection that several tenants share. A flow's requests are served as they
+//! become ready, until the flow has used its quantum. Its remaining requests wait here for the next
+//! steps, which follow without a pause. The learner reads its sockets between steps, so a request
+//! of a light tenant waits for only one quantum of each busy tenant. A flow's requests keep their
+//! order, as watches require (D18).
 //!
-//! A busy learner must not look dead, or its clients would carry their load to the next one. So a
-//! step ends after a bounded amount of query work, even within a round or with a single caller, and
-//! clients are told regularly which of their queries wait here.
+//! A busy learner must not look dead, or its clients would move their load to another learner. So a
+//! step ends after a bounded amount of query work, even in the middle of a round or with a single
+//! tenant. The learner also reports regularly to clients which of their queries wait here.
 //!
-//! Commands are scheduled by the leader. This learner reports to it whose transactions are
-//! expensive.
+//! Commands are scheduled by the leader. This learner reports to the leader which tenants have
+//! expensive transactions.
 //!
 //! Backpressure limits the reply bytes that one user or client gets in one batch.
 
@@ -33,13 +36,14 @@ use crate::timer::{Out, Timer};
 
 /// Bytes that a transaction or a get may always read.
 pub(super) const SMALL_READ_BYTES: u64 = 4 << 10;
-/// Bytes that a record or an event takes in a reply, beside its key and values.
+/// Bytes that a record or an event takes in a reply, in addition to its key and values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 /// Bytes of work on range queries and watches after which a step serves no more jobs.
 const MAX_STEP_BYTES: u64 = 4 << 20;
-/// A page with a higher count was counted from an index, without a scan.
+/// The most keys of a page's count that are added to the work of a step. A higher count came from
+/// an index, without a scan.
 const MAX_COUNTED_KEYS: u64 = 10_000;
-/// Milliseconds between two reports of the waiting queries. A client's shortest timeout is 300.
+/// Milliseconds between two reports of the waiting queries. A client's shortest timeout is 300 ms.
 const QUEUED_INTERVAL_MS: u64 = 50;
 pub(crate) const QUEUED_TIMER: NamedTimer = NamedTimer::new("queued queries");
 
@@ -53,18 +57,19 @@ pub(crate) enum MemoryOwner {
 /// A request that is ready to be served, and may have to wait for its flow's turn.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Job {
-    /// Stale gets, or linearizable ones whose quorum read is complete.
+    /// Stale gets, or linearizable gets whose quorum read is complete.
     Gets(Reads),
     /// A stale range query, or a linearizable one whose quorum read is complete.
     Query(RangeQuery),
     Watch(WatchRequest, OldValues),
-    /// The cancellation of this watch, which must not overtake the watch.
+    /// The cancellation of the watch with this id. It is queued so that it can't overtake the
+    /// watch.
     Unwatch(u64),
     HistoryFetch(HistoryRequest),
 }
 
 impl Job {
-    /// Bytes of memory that it counts as while it waits.
+    /// The bytes of memory that are counted for this job while it is queued.
     fn bytes(&self) -> u64 {
         let bounds = |keys: &KeyRange| keys.first.len() + keys.end.as_ref().map_or(0, |end| end.len());
         let bytes = match self {
@@ -83,34 +88,34 @@ pub(super) struct Scheduler {
     queue: RoundRobin<Flow, (ClientId, Job)>,
     /// Whether the job that is being served comes from `queue`, and so is the first of its flow.
     is_serving_backlog: bool,
-    /// The caller to which each connection belongs.
+    /// The tenant to which each connection belongs.
     callers: BTreeMap<ClientId, CallerId>,
-    /// The number of connections of each caller.
+    /// The number of connections of each tenant.
     connections: BTreeMap<CallerId, u64>,
-    /// Whether a user, or more than one caller, has been seen.
+    /// Whether a user has ever connected, or several tenants were ever connected at once.
     has_tenants: bool,
-    /// Whether work is charged and jobs take turns: with tenants, or during an overload.
+    /// Whether work is charged and jobs take turns. True if `has_tenants`, or during an overload.
     is_active: bool,
     /// Bytes of work on range queries and watches in this step.
     step_bytes: u64,
-    /// The same for all earlier steps since `queue` was last empty.
+    /// The sum of `step_bytes` over the earlier steps since `queue` was last empty.
     busy_bytes: u64,
     /// Whether this step has ended a round early, which the next step continues.
     is_round_interrupted: bool,
-    /// The range queries in `queue`.
+    /// The client and the id of each range query in `queue`.
     queued_queries: BTreeSet<(ClientId, u64)>,
     is_queued_timer_set: bool,
-    /// For each caller with expensive transactions, the bytes of work that its next one may cost.
+    /// For each tenant with expensive transactions, the estimated bytes of work of its next one.
     txn_costs: BTreeMap<CallerId, u64>,
-    /// The costs that have changed in this batch.
+    /// The estimates that have changed in this batch, and must be reported to the leader.
     unreported: BTreeMap<CallerId, u64>,
-    /// A transaction that costs more than this is expensive.
+    /// A transaction is expensive if its work exceeds this many bytes.
     cheap_txn_bytes: u64,
     /// Bytes of each owner's replies in this batch.
     reply_bytes: BTreeMap<MemoryOwner, u64>,
     /// The limit of `reply_bytes` for one owner, and of the memory of all waiting jobs.
     max_bytes: u64,
-    /// Whether the end of this batch has anything to do.
+    /// Whether `end_of_batch` has anything to do.
     is_dirty: bool,
 }
 
@@ -137,7 +142,7 @@ impl Scheduler {
         }
     }
 
-    /// Assigns a connection to a caller.
+    /// Assigns a connection to a tenant, in place of any earlier assignment.
     pub(super) fn assign(&mut self, client: ClientId, caller: CallerId) {
         self.unassign(client);
         self.callers.insert(client, caller);
@@ -164,7 +169,7 @@ impl Scheduler {
         self.callers.contains_key(&client)
     }
 
-    /// Whether the connection that was just assigned to `caller` is within that caller's quota.
+    /// Whether the connection that was just assigned to `caller` is within that tenant's quota.
     pub(super) fn is_within_connection_quota(&self, caller: CallerId, max_connections: u64) -> bool {
         within_quota(self.connections[&caller] - 1, self.callers.len() as u64 - 1, max_connections)
     }
@@ -189,7 +194,8 @@ impl Scheduler {
         }
     }
 
-    /// Whether a job of this client may be served in this round. If so, charges `bytes` for it.
+    /// Whether a job of this client may be served in this round. If so, charges `bytes` for the
+    /// job.
     pub(super) fn take_turn(&mut self, client: ClientId, bytes: u64) -> bool {
         let flow = self.flow_of(client);
         let has_turn = match self.is_serving_backlog {
@@ -203,7 +209,7 @@ impl Scheduler {
         has_turn
     }
 
-    /// Queues a job, or the rest of one, that was refused its turn.
+    /// Queues a job, or the rest of a job, after `take_turn` has returned false.
     pub(super) fn defer(&mut self, client: ClientId, job: Job) {
         let (flow, bytes) = (self.flow_of(client), job.bytes());
         if let Job::Query(query) = &job {
@@ -220,8 +226,9 @@ impl Scheduler {
         self.queue.queued_bytes() > 0
     }
 
-    /// The next waiting job of this round. While the jobs take too much memory, further rounds
-    /// follow in the same step, and TCP's flow control slows the senders (I14).
+    /// The next waiting job of this round. While the queued jobs take too much memory, further
+    /// rounds follow in the same step. The learner reads no sockets during a step, so TCP's flow
+    /// control slows the senders (I14).
     pub(super) fn next_job(&mut self) -> Option<(ClientId, Job)> {
         if self.step_bytes > MAX_STEP_BYTES && self.queue.queued_bytes() <= self.max_bytes {
             self.is_round_interrupted = self.has_backlog();
@@ -241,8 +248,8 @@ impl Scheduler {
         next.map(|(_, job)| job)
     }
 
-    /// Reports the waiting queries. Those that wait for a quorum read aren't among them, so clients
-    /// still leave a learner that is cut off.
+    /// Reports the queued range queries to their clients. Queries that wait for a quorum read
+    /// aren't reported, so clients still leave a learner that can't reach a quorum.
     pub(super) fn on_queued_timer(&mut self, effects: &mut Out) {
         self.is_queued_timer_set = false;
         let queued = Vec::from_iter(self.queued_queries.iter().copied());
@@ -256,7 +263,7 @@ impl Scheduler {
         self.reply_bytes.get(&self.memory_owner(client)).is_none_or(|bytes| *bytes < self.max_bytes)
     }
 
-    /// Charges the time and the memory of a reply of `bytes`.
+    /// Charges a reply of `bytes`, both as work and as memory.
     pub(super) fn charge_reply(&mut self, client: ClientId, bytes: u64) {
         self.reserve_reply_memory(client, bytes);
         self.charge_work(client, bytes);
@@ -286,12 +293,14 @@ impl Scheduler {
             | QueryResult::Busy { .. }
             | QueryResult::Refused(_) => return 0,
         };
+
         self.charge_reply(client, bytes as u64);
         self.add_step_bytes(bytes as u64);
         bytes as u64
     }
 
-    /// Charges a scan over this many revisions. One scan is bounded, and so is its charge.
+    /// Charges a history scan over this many revisions. A single scan is bounded, so the charge is
+    /// at most `max_bytes`.
     pub(super) fn charge_history_scan(&mut self, client: ClientId, revisions: u64, max_bytes: u64) {
         let scan_bytes = revisions.saturating_mul(KEY_BYTES).min(max_bytes);
         self.charge_work(client, scan_bytes);
@@ -311,15 +320,16 @@ impl Scheduler {
         }
     }
 
-    /// Replies occupy memory until the end of the batch.
+    /// Counts `bytes` against the client's reply memory until the end of the batch.
     pub(super) fn reserve_reply_memory(&mut self, client: ClientId, bytes: u64) {
         self.is_dirty = true;
         *self.reply_bytes.entry(self.memory_owner(client)).or_default() += bytes;
     }
 
     /// Maximum bytes of a transaction's read results. A chosen transaction can't be deferred, so it
-    /// gets twice the usual reply memory. A gateway's shared connection gets a quarter of the
-    /// usual: there is one for each thread, and a gateway reads missing results from the history.
+    /// may use twice the usual reply memory. A gateway's shared connection may use only a quarter
+    /// of the usual amount, because each gateway thread has such a connection, and a gateway can
+    /// read omitted results from the history.
     pub(super) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
         let reserved = self.reply_bytes.get(&self.memory_owner(client)).copied().unwrap_or(0);
         let is_shared = || self.callers.get(&client) == Some(&CallerId::Several);
@@ -327,15 +337,19 @@ impl Scheduler {
         if fits { u64::MAX } else { SMALL_READ_BYTES }
     }
 
-    /// A transaction of the client that `attached` finds has done `bytes` of work. The estimate for
-    /// its caller rises at once, and falls by a quarter with each cheaper transaction.
+    /// Records that a transaction has done `bytes` of work for the client that `attached` returns.
+    /// The estimate for that client's tenant rises immediately, but falls by at most a quarter with
+    /// each cheaper transaction.
     pub(super) fn on_txn_work(&mut self, attached: impl FnOnce() -> Option<ClientId>, bytes: u64) {
         if !self.has_tenants || (bytes <= self.cheap_txn_bytes && self.txn_costs.is_empty()) {
             return;
         }
+
         let caller = attached().map(|client| self.caller_of(client));
-        // Limiting a connection of several callers would delay the modest ones among them too.
+        // Limiting a connection that several tenants share would also delay the light tenants on
+        // it.
         let Some(caller @ (CallerId::User(_) | CallerId::Address(_))) = caller else { return };
+
         let before = self.txn_costs.remove(&caller);
         let cost = bytes.max(before.unwrap_or(0) / 4 * 3);
         let is_expensive = cost > self.cheap_txn_bytes;
@@ -353,8 +367,8 @@ impl Scheduler {
         }
     }
 
-    /// Releases the batch's reply memory, reports to the leader, and asks for another step if jobs
-    /// wait.
+    /// Releases the batch's reply memory, reports changed transaction costs to the leader, and
+    /// requests another step if jobs are waiting.
     fn end_round<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         self.is_dirty = false;
         self.reply_bytes.clear();

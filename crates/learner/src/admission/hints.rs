@@ -1,5 +1,5 @@
-//! What clients have said they don't need in the replies to their next requests. Forgetting a hint
-//! only makes a reply larger.
+//! Hints with which clients declare what the replies to their next watches and range queries may
+//! omit, such as old values. Losing a hint only makes a reply larger.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(crate) struct Hints(BTreeMap<ClientId, ClientHints>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct ClientHints {
     old_values: OldValues,
-    /// By the ids of their range queries.
+    /// The selections that wait for their range queries, by query id.
     selections: BTreeMap<u64, Selection>,
 }
 
@@ -24,7 +24,7 @@ impl Hints {
         self.0.entry(client).or_default().old_values = old_values;
     }
 
-    /// What a watch wants that arrives from this client now.
+    /// Whether a watch that arrives from this client now needs old values in its events.
     pub(crate) fn old_values(&self, client: ClientId) -> OldValues {
         self.0.get(&client).map_or(OldValues::Included, |hints| hints.old_values)
     }
@@ -37,7 +37,8 @@ impl Hints {
         }
     }
 
-    /// Removes the selection of a query. The client sends it again with each retry.
+    /// Removes and returns the selection of a query. The client resends the selection with each
+    /// retry.
     pub(crate) fn take_selection(&mut self, client: ClientId, query: u64) -> Option<Selection> {
         self.0.get_mut(&client)?.selections.remove(&query)
     }

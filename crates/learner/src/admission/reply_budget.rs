@@ -1,8 +1,11 @@
-//! One memory budget for the replies that are built or queued for clients in this process (I14).
-//! A gateway has a connection for each thread and user, so limits per connection don't bound them.
+//! One memory budget for all replies that the learner has built or queued for clients in the same
+//! process, such as a server's gateway (I14: memory is bounded). A gateway has a connection for
+//! each thread and user, so limits per connection don't bound the total.
 //!
-//! A caller must leave as much free as it holds, so that it can't starve the others (A8). These are
-//! the dynamic thresholds of Choudhury and Hahne (1998), as in the gateway's response budget.
+//! A tenant gets another reply only while it holds less of the budget than is free, so that it
+//! can't starve other tenants (A8). For example, a single tenant stops at about 50 of 100 MiB.
+//! These are the dynamic thresholds of Choudhury and Hahne (1998), as in the gateway's response
+//! budget.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +14,15 @@ use synod_protocol::fair_scheduling::CallerId;
 
 use super::RETRY_MS;
 
-/// These replies may take the process's response budget divided by this.
+/// The reply budget is the process's response budget divided by this number.
 const BUDGET_DIVISOR: u64 = 4;
-/// Results count as modest up to this budget divided by this.
+/// A transaction's results count as small up to the reply budget divided by this number.
 const MODEST_DIVISOR: u64 = 32;
-/// Longer queues gain no throughput, and the transport would drop their messages.
+/// The largest budget. Longer queues gain no throughput, and the transport would drop their
+/// messages.
 const MAX_BUDGET_BYTES: u64 = 128 << 20;
-/// Refused gets are asked to return at this rate, since each attempt may read its value from disk.
+/// The retries of refused gets are spread out to this rate, because each attempt may read its value
+/// from disk.
 const RETRY_BYTES_PER_MS: u64 = 512 << 10;
 /// The longest delay before a retry, in milliseconds.
 const MAX_RETRY_MS: u64 = 250;
@@ -25,7 +30,7 @@ const MAX_RETRY_MS: u64 = 250;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ReplyBudget {
     max_bytes: u64,
-    /// The clients in this process. No others are counted or limited.
+    /// The clients in this process. Other clients are neither counted nor limited.
     clients: BTreeSet<ClientId>,
     /// The bytes in each send queue that the last flush hasn't emptied.
     queued: BTreeMap<ClientId, u64>,
@@ -38,12 +43,13 @@ pub(crate) struct ReplyBudget {
 }
 
 impl ReplyBudget {
-    /// Sizes this budget by the response budget of the process.
+    /// Derives the size of this budget from the response budget of the process.
     pub(crate) fn resize(&mut self, response_budget_bytes: u64) {
         self.max_bytes = (response_budget_bytes / BUDGET_DIVISOR).min(MAX_BUDGET_BYTES);
     }
 
-    /// All replies have left the learner, and the send queues of these clients have new sizes.
+    /// Records that all built replies were handed to the transport. `queues` has the new sizes of
+    /// local clients' send queues, in bytes.
     pub(crate) fn on_flushed(&mut self, queues: &[(ClientId, u64)]) {
         for &(client, bytes) in queues {
             self.clients.insert(client);
@@ -64,13 +70,13 @@ impl ReplyBudget {
         self.used_bytes -= self.queued.remove(&client).unwrap_or(0);
     }
 
-    /// The size of a transaction's results that are sent even if the budget is used up.
+    /// The size up to which a transaction's results are sent even if the budget is used up.
     pub(super) fn modest_bytes(&self) -> u64 {
         self.max_bytes / MODEST_DIVISOR
     }
 
-    /// Whether another reply may be built. Its size doesn't matter, so that small replies can't
-    /// starve a large one.
+    /// Whether another reply may be built for this client. The reply's size isn't considered, so
+    /// that small replies can't starve a large one.
     pub(super) fn fits(&self, client: ClientId, caller_of: impl Fn(ClientId) -> CallerId) -> bool {
         let free_bytes = self.max_bytes.saturating_sub(self.used_bytes);
         if self.used_bytes < free_bytes || !self.clients.contains(&client) {

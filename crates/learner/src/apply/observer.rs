@@ -1,8 +1,8 @@
 //! The apply observer: the state machine's callbacks while it applies one slot.
 //!
-//! They record the changes in the history, track range tombstones, charge transactions to their
-//! callers, and collect the read results for which attached clients wait. None of this is
-//! replicated state (S7).
+//! The callbacks record the changes in the history, track range tombstones, charge transactions to
+//! their tenants, and collect the read results for which attached clients wait. None of this is
+//! replicated state, so it may differ between learners (S7).
 
 use synod_protocol::Receipt;
 use synod_protocol::Revision;

@@ -1,4 +1,4 @@
-//! The reasons for which the apply loop stalls although the next chosen slot may be at hand.
+//! The conditions that stop the apply loop even if the next chosen slot is available.
 
 use std::fmt;
 
@@ -11,30 +11,33 @@ use crate::range_delete::{MAX_DEFERRED_BYTES, TombstoneCollector};
 use crate::replication::Replication;
 use crate::state::State;
 
-/// Why a learner applies no slots at the moment. If several reasons hold, one is given.
+/// The reason why a learner currently applies no slots. If several reasons hold, only one is
+/// reported.
 ///
-/// A missing slot is no stall: the status shows it as a known slot above the applied one.
+/// A missing slot is not a stall. The status shows that case as a known slot above the applied
+/// slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Stall {
-    /// Writes are rate-limited while the keys under a range tombstone are collected (I14). The next
-    /// collection tick lets more slots in.
+    /// Writes are rate-limited while the keys under a range tombstone are collected, to bound
+    /// memory (I14). The next collection tick allows more slots to be applied.
     TombstoneCollection,
-    /// The cluster version is newer than this release supports (S7). It takes an upgrade.
+    /// The cluster version is newer than this release supports (S7). The learner must be upgraded.
     UnsupportedClusterVersion,
-    /// Too much of the state is in no checkpoint (I14). It ends when a checkpoint is durable.
+    /// Too much of the state hasn't been saved in a checkpoint (I14). The stall ends when a
+    /// checkpoint is durable.
     StorageFull,
-    /// Too many changes wait in memory to enter the history behind a range delete (I14). It ends
-    /// when the range tombstone is collected.
+    /// Too many changes wait in memory, because they must enter the history after the changes of a
+    /// range delete (I14). The stall ends when the range tombstone is collected.
     HistoryBacklog,
-    /// A release without lease owners wrote the state, and the next slot needs them (S7). It ends
-    /// when a peer's snapshot is installed.
+    /// A release that didn't record lease owners wrote the state, and applying the next slot needs
+    /// the owners (S7). The stall ends when a peer's snapshot is installed.
     MissingLeaseOwners,
-    /// Too much of the history waits to be written (I14, I23). It ends when the disk has caught up,
-    /// is full, or has made no progress for a while.
+    /// Too much of the history waits to be written (I14, I23). The stall ends when the disk has
+    /// caught up, is full, or has made no progress for a while.
     HistoryWriter,
     /// Writes are rate-limited, so that the storage doesn't fill up before a checkpoint is durable
-    /// (I14). The next tick lets more slots in.
+    /// (I14). The next tick allows more slots to be applied.
     StorageScarce,
 }
 
@@ -81,7 +84,7 @@ impl Stall {
     }
 }
 
-/// The reason as a phrase for people.
+/// Formats the reason as a human-readable phrase.
 impl fmt::Display for Stall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -97,7 +100,7 @@ impl fmt::Display for Stall {
 }
 
 /// Whether the next slot depends on the lease owners, which this state lacks. The only learner of a
-/// cluster applies it anyway: there is no peer from which it could diverge.
+/// cluster applies the slot anyway, because it has no peer from which it could diverge.
 #[cold]
 fn needs_lease_owners<S: Storage>(state: &State<S>, replication: &Replication) -> bool {
     let is_alone = !state.is_observer() && state.peers().next().is_none();

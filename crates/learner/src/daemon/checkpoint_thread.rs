@@ -1,8 +1,9 @@
-//! Writes a learner's checkpoints on a thread of their own, while the learner goes on.
+//! Writes a learner's checkpoints on a background thread, while the learner keeps running.
 //!
-//! A [`RateLimiter`] slows the thread down, so that clients are served first. If an engine fails,
-//! the thread notifies the event loop, which ends the process (S3). A virtual host has no
-//! threads, so there the event loop writes them itself, in no time.
+//! A [`RateLimiter`] slows the thread down, so that clients are served first. If the storage engine
+//! fails, the thread notifies the event loop, which exits the process (S3: a failed write or sync
+//! is never retried). A virtual host in tests has no threads, so there the event loop writes each
+//! checkpoint itself, and no virtual time passes.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::time::Duration;
@@ -19,8 +20,8 @@ use super::restart_files::RestartFiles;
 use crate::checkpoint::Checkpoint;
 use crate::learner::Learner;
 
-/// At shutdown: how long to wait for the checkpoint under way, and then for a last one. With it,
-/// the next start has less to learn.
+/// At shutdown, the time to wait for the current checkpoint, and then again for a final checkpoint.
+/// The final checkpoint reduces the slots that the next start must fetch.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The thread's nice value. It gets a third of a processor when another thread wants all of it.
@@ -28,17 +29,19 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 #[cfg(target_os = "linux")]
 const NICE: i32 = 5;
 
-/// Batches until the next attempt to create an empty storage, after the disk was full. That takes
-/// seconds if only timers fire.
+/// The number of batches to wait before creating an empty storage again, after the disk was full.
+/// On an idle learner, where only timers fire, this wait takes seconds.
 const STORAGE_RETRY_BATCHES: u32 = 256;
 
-/// The time between two reviews by the engine. It spans a timed checkpoint.
+/// The time between two requests that the engine review its postponed merges. It is long enough to
+/// include a timed checkpoint.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(12);
 
-/// Creates an empty storage beside the learner's own. Returns `None` if the disk is full.
+/// Creates an empty storage in addition to the learner's current one. Returns `None` if the disk is
+/// full.
 type StorageFactoryFn<S> = Box<dyn FnMut(&S) -> Result<Option<S>, String> + Send>;
 
-/// Has a job done. Returns false if the thread has ended.
+/// Submits a job to the checkpoint thread. Returns false if the thread has ended.
 type SubmitFn<S> = Box<dyn FnMut(Job<<S as Storage>::Snapshot>) -> bool + Send>;
 
 enum Job<T> {
@@ -54,7 +57,7 @@ pub(crate) struct CheckpointThread<S: Storage> {
     submit: SubmitFn<S>,
     /// For each checkpoint, its slot once it is durable, or `None` if the disk was full.
     done: Receiver<Result<Option<Slot>, String>>,
-    /// How quickly the thread writes.
+    /// The limit on the thread's write rate.
     rate: RateLimiter,
     new_storage: StorageFactoryFn<S>,
     /// Batches until `new_storage` is called again.
@@ -62,9 +65,9 @@ pub(crate) struct CheckpointThread<S: Storage> {
     divergence: DivergenceFile,
     restart: RestartFiles,
     history: HistoryThread,
-    /// Whether a checkpoint is under way.
+    /// Whether a checkpoint is being written.
     is_writing: bool,
-    /// The time of the last review, since 1970.
+    /// The Unix time of the last review.
     reviewed_at: Duration,
 }
 
@@ -82,6 +85,7 @@ impl<S: Storage> CheckpointThread<S> {
         let (outbox, done) = channel();
         let rate = RateLimiter::new(1);
         let (throttled, synced_history) = (rate.clone(), history.clone());
+
         let submit: SubmitFn<S> = if host::is_virtual() {
             Box::new(move |job| {
                 let result = run_job(&mut writer, job, &synced_history, |_| {}).and_then(|ended| {
@@ -112,6 +116,7 @@ impl<S: Storage> CheckpointThread<S> {
             })?;
             Box::new(move |job| jobs.send(job).is_ok())
         };
+
         Ok(CheckpointThread {
             submit,
             done,
@@ -134,7 +139,8 @@ impl<S: Storage> CheckpointThread<S> {
         &self.restart
     }
 
-    /// Reports a finished checkpoint to the learner, and updates the files beside its state.
+    /// Reports a finished checkpoint to the learner, updates the auxiliary files, and supplies an
+    /// empty storage if the learner needs one for a snapshot.
     pub(crate) fn after_batch(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         match self.done.try_recv() {
             Ok(done) => {
@@ -144,6 +150,7 @@ impl<S: Storage> CheckpointThread<S> {
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => return Err(THREAD_ENDED.into()),
         }
+
         self.divergence.update(learner);
         self.restart.update(learner);
         self.history.after_batch(learner);
@@ -153,17 +160,19 @@ impl<S: Storage> CheckpointThread<S> {
         Ok(())
     }
 
-    /// Sets the rate that the learner asks for, and begins the next checkpoint if one is due.
+    /// Sets the rate limit that the learner has computed, and begins the next checkpoint if one is
+    /// due.
     #[inline(always)]
     pub(crate) fn begin_if_due(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         self.rate.set(learner.checkpoint_bytes_per_s());
         learner.next_checkpoint().map_or(Ok(()), |next| self.begin(next))
     }
 
-    /// Begins a checkpoint that builds on no earlier one. Returns false if none can begin.
+    /// Begins a full checkpoint, which doesn't build on an earlier one. Returns false if no
+    /// checkpoint can begin.
     pub(crate) fn begin_full(&mut self, learner: &mut Learner<S>) -> Result<bool, String> {
         let Some(checkpoint) = learner.last_checkpoint() else { return Ok(false) };
-        // A peer's snapshot is written in just that way.
+        // The flag that marks a peer's snapshot also makes the writer save the whole state.
         self.begin(Checkpoint { is_other: true, ..checkpoint }).map(|()| true)
     }
 
@@ -172,13 +181,14 @@ impl<S: Storage> CheckpointThread<S> {
         learner.last_checkpoint().map_or(Ok(()), |checkpoint| self.begin(checkpoint))
     }
 
-    /// Lets the engine review its merges from time to time, even if nothing is written any more.
+    /// Periodically lets the engine review its postponed merges, even if there are no more writes.
     pub(crate) fn review_if_due(&mut self) {
-        // Behind a checkpoint that has to wait, the store would look quiet.
+        // Skip the review during a checkpoint. While a checkpoint is delayed, the store receives no
+        // writes, and would wrongly look idle.
         let now = host::unix_time();
         if !self.is_writing && now.abs_diff(self.reviewed_at) >= REVIEW_INTERVAL {
             self.reviewed_at = now;
-            // If the thread has ended, the next batch finds its error.
+            // If the thread has ended, the next `after_batch` reports its error.
             (self.submit)(Job::Review);
         }
     }
@@ -186,12 +196,12 @@ impl<S: Storage> CheckpointThread<S> {
     /// See [`CheckpointWriter::request_defragmentation`].
     pub(crate) fn defragment(&mut self) -> Receiver<bool> {
         let (reply, had_room) = channel();
-        // If the thread has ended, the next batch finds its error.
+        // If the thread has ended, the next `after_batch` reports its error.
         (self.submit)(Job::Defragment(reply));
         had_room
     }
 
-    /// Lifts the rate limit.
+    /// Removes the rate limit, until `begin_if_due` sets it again.
     pub(crate) fn hurry(&self) {
         self.rate.set(u64::MAX);
     }
@@ -222,7 +232,7 @@ impl<S: Storage> CheckpointThread<S> {
         Err(self.done.try_iter().find_map(Result::err).unwrap_or_else(|| THREAD_ENDED.into()))
     }
 
-    /// Makes a last checkpoint, if there is time for it.
+    /// Writes a final checkpoint at shutdown, if the timeout allows it.
     pub(crate) fn write_last(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         self.hurry();
         self.wait(learner, SHUTDOWN_TIMEOUT)?;
@@ -233,12 +243,12 @@ impl<S: Storage> CheckpointThread<S> {
         Ok(())
     }
 
-    /// The learner ends.
+    /// Records a clean shutdown in the data directory, if the learner's state is fully saved.
     pub(crate) fn close(&self, learner: &Learner<S>) {
         self.restart.close(learner);
     }
 
-    /// Waits for the checkpoint under way, however long it takes.
+    /// Waits for the current checkpoint, without a timeout.
     pub(crate) fn finish(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         self.wait(learner, Duration::MAX)
     }
@@ -267,7 +277,8 @@ fn next_job<K: CheckpointWriter, J>(writer: &mut K, inbox: &Receiver<J>) -> Resu
     Ok(inbox.recv().ok())
 }
 
-/// For a checkpoint, returns what [`write_checkpoint`] does.
+/// Runs one job. For a checkpoint, returns the result of [`write_checkpoint`] in `Some`. For other
+/// jobs, returns `None`.
 fn run_job<K: CheckpointWriter>(
     writer: &mut K,
     job: Job<K::Snapshot>,
@@ -301,8 +312,8 @@ fn write_checkpoint<K: CheckpointWriter>(
     }
 }
 
-/// Lowers this thread's priority, so that clients are served first. Only a little: checkpoints must
-/// go on even if the machine is never idle.
+/// Lowers this thread's priority, so that clients are served first. The change is small, because
+/// checkpoints must make progress even if the machine is never idle.
 fn lower_priority() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {

@@ -1,7 +1,9 @@
-//! Keeps a suspected divergence in the data directory, so that a restart doesn't end it (S7).
+//! Records a suspected divergence in the data directory, so that a restart doesn't clear the
+//! suspicion (S7: learners whose states differ don't serve until the difference is resolved).
 //!
-//! The file has a line `l2 700` for each peer whose hash chain differs, with the lowest such slot.
-//! A second file marks a state that the operator has declared wrong.
+//! The file has one line for each peer whose hash chain differs. For example, `l2 700` means that
+//! 700 is the lowest slot known to differ from learner l2. A second, empty file marks a state that
+//! the operator has declared wrong.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -19,9 +21,9 @@ const DECLARED_WRONG: &str = "declared-wrong";
 
 pub(crate) struct DivergenceFile {
     directory: PathBuf,
-    /// What the file says.
+    /// The current contents of the file.
     peers: Vec<(LearnerId, Slot)>,
-    /// Whether the second file was written.
+    /// Whether the file `DECLARED_WRONG` was written.
     is_declared_wrong: bool,
     /// Whether the last write has failed.
     is_failing: bool,
@@ -67,7 +69,7 @@ impl DivergenceFile {
         Ok(DivergenceFile { directory: directory.into(), peers, is_declared_wrong: false, is_failing: false })
     }
 
-    /// Brings the file up to date. After a failure, the next call tries again.
+    /// Brings both files up to date. A failed write is retried at the next call.
     #[inline]
     pub(crate) fn update<S: Storage>(&mut self, learner: &Learner<S>) {
         let peers = learner.suspected_divergence();

@@ -1,8 +1,9 @@
-//! When a learner moves from the memory engine to the disk engine. Nothing here does I/O.
+//! Decides when a learner moves from the memory engine to the disk engine. Nothing here does I/O.
 //!
-//! Two measures count. The size of the state is about the same at all learners, so thresholds that
-//! differ by rank spread their moves without a protocol. What the process really uses also shows
-//! buffers, stacks, the allocator's waste, and the old values that snapshots keep.
+//! The decision uses two measures. The first is the size of the state, which is about the same at
+//! all learners. Its threshold depends on the learner's rank, so the learners move at different
+//! times without any coordination. The second is the memory that the process really uses. It also
+//! includes buffers, stacks, the allocator's overhead, and the old values that snapshots keep.
 
 use synod_protocol::ClusterVersion;
 
@@ -15,60 +16,65 @@ pub enum Engine {
     Disk,
 }
 
-/// A percentage of the memory: `first` for the first learner, and up to `spread` less for others.
+/// A percentage of the memory limit: `first` for the learner with the lowest id, and up to `spread`
+/// less for the others. For example, 45 and 21 give three learners 45, 38 and 31 percent.
 #[derive(Clone, Copy)]
 struct Threshold {
     first: u64,
     spread: u64,
 }
 
-/// A state below this stays, whatever else fills the memory: the disk engine would take no less.
+/// A smaller state stays in memory, whatever else fills the memory, because the disk engine would
+/// need just as much.
 const WORTH_MOVING: Threshold = Threshold { first: 10, spread: 0 };
-/// A state of this size moves. A checkpoint under overwrites may double it.
+/// A state of this size moves. Its memory may double if keys are overwritten during a checkpoint.
 const LARGE_STATE: Threshold = Threshold { first: 45, spread: 21 };
-/// So does a smaller one, if the process needs this much.
+/// A smaller state moves too, if the whole process needs this much memory.
 const HIGH_USE: Threshold = Threshold { first: 70, spread: 15 };
-/// From here on, there is no room to convert beside the running learner.
+/// Above this usage, there isn't enough memory to convert while the learner keeps running.
 const TIGHT_USE: Threshold = Threshold { first: 82, spread: 6 };
-/// From here on, the learner can't go on in memory.
+/// Above this usage, the learner can't continue in memory, so it moves at any cluster version.
 const FINAL_USE: Threshold = Threshold { first: 90, spread: 9 };
-/// The part of the free memory that checkpoints may fill at a start, in percent.
+/// The percentage of the free memory that the loaded checkpoints may fill at startup.
 const LOADED_PERCENT: u64 = 85;
 
-/// Bytes that a key may need all of a sudden: a hash table doubles, and a checkpoint lists the
-/// changed keys.
+/// Additional bytes per key that may suddenly be needed, when a hash table doubles and a checkpoint
+/// lists the changed keys.
 const BURST_BYTES_PER_KEY: u64 = 64;
 
-/// What a learner with the memory engine knows of itself.
+/// The inputs of the decision, for a learner that runs the memory engine.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
-    /// What its operator has asked for.
+    /// The engine that the operator has configured.
     pub(super) engine: Engine,
     pub(super) version: Option<ClusterVersion>,
-    /// The number of members' learners with a lower id, and of all but this one.
+    /// `rank` is the number of the roster's learners with a lower id. `peers` is the number of the
+    /// roster's learners other than this one.
     pub(super) rank: u64,
     pub(super) peers: u64,
     pub(super) limit_bytes: u64,
-    /// What the whole process uses; 0 if that is unknown.
+    /// The memory that the whole process uses, or 0 if that is unknown.
     pub(super) used_bytes: u64,
-    /// The memory of its keys, leases and sessions, and of what has arrived of a peer's snapshot.
+    /// `state_bytes` is the memory of the keys, leases and sessions. `fetched_bytes` is the memory
+    /// of the received part of a peer's snapshot.
     pub(super) state_bytes: u64,
     pub(super) fetched_bytes: u64,
-    /// The number of keys in both.
+    /// The number of keys in the state and in the received snapshot together.
     pub(super) keys: u64,
-    /// False if the disk lacks room, or a conversion has just failed.
+    /// False if the disk lacks free space, a conversion has just failed, or a checkpoint is
+    /// corrupt.
     pub(super) can_convert: bool,
 }
 
-/// What it is to do.
+/// The action that the learner should take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
     Stay,
-    /// It should move, and doesn't.
+    /// The learner should move, but this obstacle prevents it.
     Warn(Obstacle),
-    /// It converts a checkpoint, and serves meanwhile.
+    /// The learner converts a checkpoint in the background, and keeps serving.
     Move,
-    /// It gives up its state in memory first, and serves again after the conversion.
+    /// The learner drops its state in memory first, and serves again only after the conversion.
     MoveAtOnce,
 }
 
@@ -76,7 +82,8 @@ pub(super) enum Choice {
 pub(super) enum Obstacle {
     NamedEngine,
     Disk,
-    /// The earlier release, to which the cluster may still go back, wouldn't start as before.
+    /// The cluster may still be downgraded, and the earlier release wouldn't start as before on a
+    /// converted directory.
     WayBack,
 }
 
@@ -86,7 +93,7 @@ pub(super) fn choose(facts: Facts) -> Choice {
         bytes >= facts.limit_bytes / 1_000 * per_mille
     };
 
-    // A snapshot replaces the state, so both take memory only for a while.
+    // A snapshot replaces the state, so the two are in memory together only temporarily.
     let lasting_bytes = facts.state_bytes.max(facts.fetched_bytes);
     let present_bytes = facts.state_bytes + facts.fetched_bytes;
     let needed_bytes = facts.used_bytes.max(present_bytes) + facts.keys * BURST_BYTES_PER_KEY;
@@ -106,7 +113,8 @@ pub(super) fn choose(facts: Facts) -> Choice {
         return Choice::Warn(Obstacle::WayBack);
     }
 
-    // A learner that fetches a snapshot is of no use to clients, and must fetch it anew.
+    // A learner that is fetching a snapshot can't serve clients anyway, and must restart the
+    // transfer after the move.
     if facts.fetched_bytes > 0 || reaches(needed_bytes, TIGHT_USE) {
         Choice::MoveAtOnce
     } else {
@@ -114,7 +122,8 @@ pub(super) fn choose(facts: Facts) -> Choice {
     }
 }
 
-/// The memory that checkpoints may take at a start. Larger ones are converted, at any version.
+/// The memory that the loaded checkpoints may take at startup. Larger checkpoints are converted to
+/// the disk engine, at any cluster version.
 pub(super) fn max_loaded_bytes(engine: Engine, limit_bytes: u64, used_bytes: u64) -> u64 {
     if engine == Engine::Memory {
         return u64::MAX;

@@ -1,10 +1,12 @@
 //! Moves a running learner from the memory engine to the disk engine, when
-//! [`engine_choice`](super::engine_choice) says so.
+//! [`engine_choice`](super::engine_choice) decides that it should.
 //!
-//! The learner writes a full checkpoint, and serves on while another thread converts that. It
-//! writes no further one, so acceptors keep the later slots (S11). Then it opens again with the
-//! store, and learns those slots as after a crash. Its clients wait only for that, and not for the
-//! whole conversion. If memory gets tight before, it closes at once, and the opening does the rest.
+//! The learner writes a full checkpoint, and keeps serving while another thread converts that
+//! checkpoint to the disk engine's store. It writes no further checkpoint, so acceptors keep the
+//! later slots (S11). Then the learner reopens with the store, and fetches those slots again, as
+//! after a crash. Clients wait only for this last step, not for the whole conversion. If memory
+//! runs short earlier, the learner closes immediately, and the conversion is finished during the
+//! reopening.
 
 use std::sync::mpsc::{Receiver, channel};
 
@@ -20,13 +22,15 @@ use super::checkpoint_thread::CheckpointThread;
 use super::engine_choice::{Choice, Engine, Facts, Obstacle, choose};
 use crate::learner::Learner;
 
-/// Memory is measured whenever this part of it has arrived as slots or chunks. Tiny keys take ten
-/// times their bytes, which is still only a percent.
+/// Memory is measured each time that the memory limit divided by this number has arrived as slots
+/// or snapshot chunks. Even tiny keys, which take ten times their size in memory, then add only one
+/// percent between measurements.
 const MEASURE_DIVISOR: u64 = 1_024;
-/// The conversion's cache is at most this part of the memory, since the keys are still there.
+/// The conversion's cache is at most the memory limit divided by this number, because the keys are
+/// still in memory.
 const CACHE_DIVISOR: u64 = 32;
-/// Ticks, of about a second, until the disk's room is checked again, and until a move that has
-/// failed is tried again.
+/// The number of ticks until the free disk space is checked again, and until a failed move is
+/// retried. A tick is about a second.
 const ROOM_TICKS: u32 = 3;
 const RETRY_TICKS: u32 = 30;
 
@@ -35,25 +39,27 @@ enum Stage {
     /// The full checkpoint has yet to begin.
     Due,
     Checkpointing,
-    /// The result comes from the converting thread.
+    /// The conversion thread is running, and will send its result through this channel.
     Converting(Receiver<Result<(), String>>),
-    /// The learner is to be opened again.
+    /// The learner must close, and reopen with the disk engine.
     Closing,
 }
 
-/// The move of one learner with the memory engine.
+/// The progress of one learner's move from the memory engine to the disk engine.
 pub(super) struct EngineMove {
-    /// What its operator has asked for.
+    /// The engine that the operator has configured.
     engine: Engine,
     directory: Directory,
     stage: Stage,
-    /// The bytes that had arrived at the last measurement, and how many more make the next one due.
+    /// The count of received bytes at the last measurement, and the number of further bytes after
+    /// which the next measurement is due.
     measured_at_bytes: u64,
     measure_after_bytes: u64,
-    /// Why the disk allows no conversion, and the ticks for which that answer stands.
+    /// The reason why the disk allows no conversion, and the number of ticks until it is checked
+    /// again.
     disk_trouble: Option<String>,
     disk_ticks: u32,
-    /// What keeps it from moving, once it should.
+    /// The obstacle that prevents a move that is due.
     obstacle: Option<Obstacle>,
 }
 
@@ -81,7 +87,8 @@ impl EngineMove {
         matches!(self.stage, Stage::Closing)
     }
 
-    /// Whether the directory may have a store, beside which no checkpoint may be written.
+    /// Whether the directory may already contain the disk engine's store. No checkpoint of the
+    /// memory engine may be written next to that store.
     pub(super) fn forbids_checkpoints(&self) -> bool {
         matches!(self.stage, Stage::Converting(_) | Stage::Closing)
     }
@@ -106,7 +113,8 @@ impl EngineMove {
         self.disk_ticks = self.disk_ticks.saturating_sub(1);
     }
 
-    /// Measures the memory if that is due, and takes the next step. Begins all checkpoints.
+    /// Measures the memory if that is due, and advances the move. If no move is under way, begins
+    /// the ordinary checkpoints instead.
     #[inline]
     pub(super) fn after_batch<S: Storage>(
         &mut self,
@@ -114,7 +122,7 @@ impl EngineMove {
         checkpoints: &mut CheckpointThread<S>,
         gauge: &MemoryGauge,
     ) -> Result<(), String> {
-        // Both counts start over now and then, which only brings a measurement forward.
+        // Both counters are reset from time to time, which only causes an early measurement.
         let arrived_bytes = learner.checkpoints.since_bytes() + learner.snapshot_receiver.fetched_bytes();
         if arrived_bytes.abs_diff(self.measured_at_bytes) >= self.measure_after_bytes {
             self.measured_at_bytes = arrived_bytes;
@@ -133,7 +141,7 @@ impl EngineMove {
         let Usage { limit_bytes, used_bytes } = usage;
         self.measure_after_bytes = limit_bytes / MEASURE_DIVISOR;
 
-        // The disk is asked only once its answer matters.
+        // Check the free disk space only when a move is due.
         let facts = facts_of(learner, self.engine, usage);
         if self.disk_ticks == 0 && !self.is_under_way() && choose(facts) != Choice::Stay {
             self.disk_trouble = self.lack_of_room(learner);
@@ -171,10 +179,10 @@ impl EngineMove {
     }
 
     fn lack_of_room<S: Storage>(&self, learner: &Learner<S>) -> Option<String> {
-        // If the files can't be read, the conversion says so.
+        // If the files can't be read, the conversion will report the error.
         let room = conversion::room(self.directory.path(), 0).ok()?;
 
-        // The checkpoints may lack most of the keys yet.
+        // Most keys may not be in a checkpoint yet, so the files may understate the size.
         let needed_bytes = room.needed_bytes.max(learner.machine().storage().bytes());
         (room.free_bytes < needed_bytes).then(|| {
             format!(
@@ -200,7 +208,8 @@ impl EngineMove {
 
         match &self.stage {
             Stage::Due => {
-                // A full checkpoint converts fastest, and relies on no file that may have decayed.
+                // A full checkpoint converts fastest, and relies on no older file, which may be
+                // corrupt.
                 if checkpoints.begin_full(learner)?
                     || learner.checkpoints.synced() == learner.machine().applied()
                 {
@@ -214,7 +223,8 @@ impl EngineMove {
             Stage::Checkpointing => self.convert(learner, gauge.usage().limit_bytes),
             Stage::Converting(result) => match result.try_recv() {
                 Ok(Err(why)) if self.has_checkpoints() => self.postpone(&why),
-                // The store has taken over, and the state of the disk is unknown (S3).
+                // The store has already replaced the checkpoints, and the state of the disk is
+                // unknown, so the process must exit (S3).
                 Ok(Err(why)) => return Err(why),
                 Ok(Ok(())) => self.stage = Stage::Closing,
                 Err(_) => {}
@@ -224,7 +234,7 @@ impl EngineMove {
         Ok(())
     }
 
-    /// Starts the thread that converts the checkpoints. A virtual host does that in no time.
+    /// Starts the thread that converts the checkpoints. A virtual host converts them synchronously.
     fn convert<S: Storage>(&mut self, learner: &Learner<S>, limit_bytes: u64) {
         let config = learner.state.config.clone();
         let options =
@@ -234,7 +244,8 @@ impl EngineMove {
 
         let (report, result) = channel();
         let work = move || {
-            // `directory` outlives the store, so that nobody opens that while it is still open.
+            // `directory` outlives the store. The reopening waits for this handle, so it can't open
+            // the store while this thread still has it open.
             let converted = span
                 .in_scope(|| conversion::prepare_store(directory.share(), config.id, config.limits, options));
             // The learner may have closed meanwhile.
@@ -253,7 +264,7 @@ impl EngineMove {
         matches!(conversion::contents(self.directory.path()), Ok(Contents::Checkpoints { .. }))
     }
 
-    /// Goes on with the memory engine for a while.
+    /// Abandons this attempt. The learner keeps the memory engine, and retries after `RETRY_TICKS`.
     fn postpone(&mut self, why: &str) {
         self.stage = Stage::Staying;
         self.disk_trouble = Some(format!(
@@ -263,7 +274,7 @@ impl EngineMove {
     }
 }
 
-/// The facts, if the disk allows a conversion.
+/// Collects the inputs of `choose`, assuming that a conversion is possible.
 fn facts_of<S: Storage>(learner: &Learner<S>, engine: Engine, usage: Usage) -> Facts {
     let state = &learner.state;
     let own: &S = state.machine.storage();

@@ -1,5 +1,5 @@
-//! Writes a learner's MVCC history to disk on a thread of its own, while the learner goes on. The
-//! history is synced before each checkpoint, so that it survives a restart (I22).
+//! Writes a learner's MVCC history to disk on a background thread, while the learner keeps running.
+//! The history is synced before each checkpoint, so that it survives a restart (I22).
 
 use std::io;
 use std::path::Path;
@@ -17,11 +17,11 @@ use tracing::{info, warn};
 
 use crate::learner::Learner;
 
-/// How long a start waits for a disk that fails to read.
+/// How long transient read errors are retried when the history is opened.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a write has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The longest time between two writes, each of which also removes what has expired.
+/// The longest time between two writes. Each write also removes the expired changes.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The history files, which are shared with the writing thread.
@@ -30,7 +30,8 @@ pub(crate) struct HistoryThread(Arc<HistoryFiles<Folder>>);
 
 impl HistoryThread {
     /// Opens the history in the data directory for a learner that hasn't started, and starts the
-    /// thread. It retains `max_bytes`, and the last `min_age_s` seconds.
+    /// thread. The history retains up to `max_bytes`, and also the changes of the last `min_age_s`
+    /// seconds.
     pub(crate) fn open<S: Storage>(
         data_dir: &Path,
         learner: &mut Learner<S>,
@@ -48,6 +49,7 @@ impl HistoryThread {
         let (files, resume) =
             opened.map_err(|error| io::Error::other(format!("{}: {error}; {advice}", folder.display())))?;
         let files = files.retaining_for(min_age_s).fitted_to(memory_bytes);
+
         if host::is_virtual() {
             let files = Arc::new(files);
             host::spawn(write_as_task(Arc::downgrade(&files), wakeups));
@@ -55,6 +57,7 @@ impl HistoryThread {
             learner.enable_backfill();
             return Ok(HistoryThread(files));
         }
+
         let files = Arc::new(files.pausing_with(std::thread::sleep));
         // In a server, the process may outlive this learner.
         let written = Arc::downgrade(&files);
@@ -70,7 +73,9 @@ impl HistoryThread {
                     }
                     info!("writes its history again");
                 }
-                // The sync before the next checkpoint tries again, and reports an error.
+
+                // An error can be ignored here: the sync before the next checkpoint tries again and
+                // logs it.
                 let _tried = written.write_back(now_s());
 
                 let older = written.write_older(now_s());
@@ -80,18 +85,19 @@ impl HistoryThread {
                 is_backfill_failing = older.is_err();
             }
         })?;
+
         learner.keep_history_on(files.clone(), resume);
         learner.enable_backfill();
         Ok(HistoryThread(files))
     }
 
-    /// Returns a check whether the learner and all threads have let go of the files.
+    /// Returns a function that checks whether the learner and all threads have released the files.
     pub(crate) fn closed_check(&self) -> impl Fn() -> bool + Send + use<> {
         let files = Arc::downgrade(&self.0);
         move || files.strong_count() == 0
     }
 
-    /// Passes on the cluster version, which decides the format of pages.
+    /// Passes the cluster version to the history files, because it determines the format of pages.
     #[inline]
     pub(crate) fn after_batch<S: Storage>(&self, learner: &Learner<S>) {
         self.0.set_cluster_version(learner.machine().cluster_version());
@@ -101,7 +107,8 @@ impl HistoryThread {
         self.0.scrub_targets()
     }
 
-    /// Returns false unless this is a file of the history, and still in use.
+    /// Drops the history up to the end of a corrupt file, and enables a backfill from peers.
+    /// Returns false, and does nothing, unless `file` is a history file that is still in use.
     pub(crate) fn on_corrupt_file<S: Storage>(&self, learner: &mut Learner<S>, file: &str) -> bool {
         let is_in_use = self.0.on_corrupt_file(file);
         if is_in_use {

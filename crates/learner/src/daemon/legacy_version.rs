@@ -1,7 +1,9 @@
-//! The cluster version of a directory that was last used by a release that records none.
+//! Infers the cluster version of a data directory that was last used by an old release, which
+//! didn't record the version.
 //!
-//! Those releases moved a cluster to their newest version by themselves. So the release that last
-//! locked a learner's directory determines the version, and its files identify that release.
+//! Those releases upgraded a cluster to their newest version automatically. So the release that
+//! last locked the directory determines the version, and the files in the directory identify that
+//! release.
 
 use std::fs;
 use std::path::Path;
@@ -10,8 +12,8 @@ use synod_engine::history::HISTORY_DIR;
 use synod_journal::directory::LOCK;
 use synod_protocol::ClusterVersion;
 
-/// The version that an older release has left the cluster at. Call it before the directory is
-/// locked.
+/// The cluster version that an older release last used in this directory, if any. Call this before
+/// locking the directory, which rewrites the lock file.
 pub(crate) fn cluster_version(directory: &Path, version_file: &str) -> Option<ClusterVersion> {
     let names = fs::read_dir(directory).ok()?.flatten();
     let names: Vec<String> = names.map(|entry| entry.file_name().to_string_lossy().into()).collect();
@@ -19,9 +21,9 @@ pub(crate) fn cluster_version(directory: &Path, version_file: &str) -> Option<Cl
     infer(&names, lock.lines().count(), version_file)
 }
 
-/// Each process rewrites the lock file. The release of version 1, and offline tools, write one
-/// line; the release of version 2 writes two; later ones three. The file isn't synced, and may be
-/// gone.
+/// Identifies the release by the number of lines in the lock file, which each process rewrites. The
+/// release of cluster version 1 and the offline tools write one line, the release of version 2
+/// writes two, and later releases write three. The lock file isn't synced, and may be missing.
 fn infer(names: &[String], lock_lines: usize, version_file: &str) -> Option<ClusterVersion> {
     let has = |prefix: &str| names.iter().any(|name| name.starts_with(prefix));
     match lock_lines {

@@ -1,34 +1,34 @@
-//! The rate limit of checkpoints, which share the disk and the processors with processes that serve
-//! clients.
+//! Limits the rate at which checkpoints are written, because they share the disk and the processors
+//! with the processes that serve clients.
 //!
-//! After each step the writing thread sleeps, as its rate demands. The event loop sets the rate:
-//! the longer the log since the checkpoint, the higher. So a checkpoint always ends, and soon
-//! enough that acceptors needn't keep a long log. No clock is read, so the time that a step itself
-//! takes doesn't shorten the sleep.
+//! After each step, the writing thread sleeps in proportion to the bytes that it wrote. The event
+//! loop raises the rate as the log since the start of the checkpoint grows. So a checkpoint always
+//! completes, and soon enough that acceptors needn't keep a long log. No clock is read, so the time
+//! that a step itself takes doesn't shorten the sleep.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The longest sleep. A new rate takes effect after it.
+/// The longest single sleep. A new rate takes effect when the current sleep ends.
 const MAX_SLEEP: Duration = Duration::from_millis(20);
 
-/// Bytes that may be written in a second. The event loop sets it, the writing thread reads it.
+/// The allowed rate in bytes per second. The event loop sets it, and the writing thread reads it.
 #[derive(Clone, Debug)]
 pub(crate) struct RateLimiter(Arc<AtomicU64>);
 
 impl RateLimiter {
-    /// A limiter with this initial rate.
+    /// Creates a limiter with this initial rate.
     pub(crate) fn new(bytes_per_s: u64) -> RateLimiter {
         RateLimiter(Arc::new(AtomicU64::new(bytes_per_s)))
     }
 
-    /// Sets another rate.
+    /// Changes the rate.
     pub(crate) fn set(&self, bytes_per_s: u64) {
         self.0.store(bytes_per_s, Ordering::Relaxed);
     }
 
-    /// `bytes` were written: sleeps until more may be written.
+    /// Sleeps for as long as writing `bytes` should take at the allowed rate.
     pub(crate) fn on_written(&self, bytes: u64) {
         let mut left = bytes as f64;
         while left > 0.0 {
@@ -39,8 +39,8 @@ impl RateLimiter {
     }
 }
 
-/// How long to sleep for `bytes`, at most [`MAX_SLEEP`], and the bytes for which to sleep
-/// afterwards.
+/// Returns the next sleep for `bytes`, at most [`MAX_SLEEP`], and the bytes that this sleep doesn't
+/// cover.
 fn next_sleep(bytes: f64, bytes_per_s: u64) -> (Duration, f64) {
     let rate = bytes_per_s.max(1) as f64;
     if bytes <= rate * MAX_SLEEP.as_secs_f64() {

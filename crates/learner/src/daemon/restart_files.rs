@@ -1,9 +1,11 @@
-//! The files that tell a learner's next start what its state doesn't.
+//! Two small files that give a learner's next start the information that a checkpoint lacks.
 //!
-//! `members` has the cluster and its roster in force, so that the learner keeps to that cluster
-//! before its first checkpoint (S13), and finds it even if no address of its cluster file is right
-//! any more. `stopped-cleanly` has the slot at which the learner stopped with everything saved. A
-//! learner works without either file, so a failure to write one is only logged.
+//! - `members` holds the cluster's ID and its current roster. With it, the learner stays in that
+//!   cluster even before its first checkpoint (S13: only the intended cluster answers), and finds
+//!   the cluster even if all addresses in its cluster file are outdated.
+//! - `stopped-cleanly` holds the slot at which the learner stopped with everything saved.
+//!
+//! A learner works without either file, so a failure to write one is only logged.
 
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -25,9 +27,9 @@ const STOPPED_CLEANLY: &str = "stopped-cleanly";
 
 pub(crate) struct RestartFiles {
     directory: PathBuf,
-    /// The number of the newest roster that needn't be written.
+    /// The number of the newest roster that `update` has handled, even if the write failed.
     roster_number: u64,
-    /// What the file has.
+    /// The contents of the file `members`, as last read or written.
     found: Option<Members>,
 }
 
@@ -35,7 +37,8 @@ impl RestartFiles {
     /// Reads the files into a learner that hasn't started.
     pub(crate) fn open<S: Storage>(directory: &Path, learner: &mut Learner<S>) -> RestartFiles {
         let (mut restart, mark) = (Restart::default(), directory.join(STOPPED_CLEANLY));
-        // The mark must be gone for good before the learner applies another slot.
+        // The marker must be durably deleted before the learner applies another slot. Otherwise a
+        // later crash could look like a clean stop.
         restart.was_clean = fs::read(&mark).is_ok_and(|text| {
             remove_file(directory, STOPPED_CLEANLY).is_ok() && text == mark_text(learner).as_bytes()
         });
@@ -85,7 +88,7 @@ impl RestartFiles {
         self.found.is_some().then(|| ScrubTarget { name: MEMBERS.into(), verify: Box::new(verify) })
     }
 
-    /// Rewrites the file from memory. Returns false if the name is that of another file.
+    /// Rewrites the file `members` from memory. Returns false if `name` is another file.
     pub(crate) fn on_corrupt_file(&self, name: &str) -> bool {
         if name == MEMBERS
             && let Some(members) = &self.found
@@ -95,7 +98,7 @@ impl RestartFiles {
         name == MEMBERS
     }
 
-    /// The process ends.
+    /// Writes the marker `stopped-cleanly` at shutdown, if the learner's state is fully saved.
     pub(crate) fn close<S: Storage>(&self, learner: &Learner<S>) {
         if learner.is_saved()
             && let Err(error) = replace_file(&self.directory, STOPPED_CLEANLY, mark_text(learner).as_bytes())

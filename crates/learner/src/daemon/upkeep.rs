@@ -1,5 +1,5 @@
-//! What a learner's event loop does between two batches: it keeps checkpoints going, watches the
-//! memory, and repairs corrupt files.
+//! The maintenance that a learner's event loop performs between two batches: it starts and finishes
+//! checkpoints, monitors the memory, and repairs corrupt files.
 
 use synod_console::memory::{MemoryGauge, Usage};
 use synod_daemon::Maintenance;
@@ -14,8 +14,8 @@ use super::engine_move::EngineMove;
 use super::scrub::StateFiles;
 use crate::learner::Learner;
 
-/// The memory's limits are read again after this many ticks. They lie in several files, and rarely
-/// change.
+/// The memory limit is read again after this many ticks. It comes from several files, and rarely
+/// changes.
 const LIMIT_TICKS: u64 = 5;
 
 pub(super) struct Upkeep<S: Storage> {
@@ -38,7 +38,8 @@ impl<S: Storage> Upkeep<S> {
         Upkeep { defragmenter: Defragmenter::default(), checkpoints, files, gauge, engine_move, ticks: 0 }
     }
 
-    /// Whether a conversion has taken over the checkpoint files. It verifies and removes them.
+    /// Whether a conversion to the disk engine has taken over the checkpoint files. The conversion
+    /// verifies and removes those files itself.
     fn is_converting(&self) -> bool {
         self.engine_move.as_ref().is_some_and(EngineMove::forbids_checkpoints)
     }
@@ -109,7 +110,7 @@ impl<S: Storage> Maintenance<Learner<S>> for Upkeep<S> {
     }
 
     fn defragment(&mut self, learner: &Learner<S>, slot: Slot) -> Defragmentation {
-        // The memory engine's size counts only live records.
+        // The memory engine needs no defragmentation, because its size counts only live records.
         if self.engine_move.is_some() {
             return Defragmentation::Done;
         }

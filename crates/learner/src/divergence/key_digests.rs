@@ -1,5 +1,5 @@
-//! Digests of a learner's keys, with which an operator compares two learners that have diverged
-//! (S7).
+//! Lists digests of a learner's keys, so that an operator can find the keys in which two diverged
+//! learners differ (S7).
 
 use std::ops::{Bound, ControlFlow};
 
@@ -9,10 +9,10 @@ use synod_store::Storage;
 
 /// Bytes of keys and values that are read for one page.
 const PAGE_BYTES: u64 = 1 << 20;
-/// Bytes of a digest beside its key.
+/// Bytes that a digest takes in addition to its key.
 const DIGEST_BYTES: usize = 48;
 
-/// One page of digests, of the keys after `after`.
+/// Returns one page of digests for the keys that sort after `after`.
 pub(crate) fn digest_page(storage: &impl Storage, after: Option<Bytes>) -> Control {
     let first = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     let (mut digests, mut bytes) = (Vec::new(), 0);

@@ -1,14 +1,16 @@
-//! Backfill: a learner fetches the older history that it lacks from its peers, as after a snapshot.
-//! So watches and older revisions outlive the replacement of all learners.
+//! Backfill: a learner fetches missing older history from its peers, for example after a snapshot.
+//! So watches and reads at older revisions keep working even if all learners are replaced.
 //!
-//! It goes backwards, so the history is always one stretch that ends in the present (D9), and the
-//! changes that watchers are likeliest to need come first. It ends at the last compaction, when the
-//! store has no more room, or when no peer has more. All learners have the same entries at the same
-//! offsets (I23), so the only cursor is where the stored history begins: any peer continues from
-//! there, also after a restart.
+//! The backfill proceeds from newer to older changes. So the history is always one gapless range
+//! that ends at the current revision (D9), and the changes that watchers most likely need arrive
+//! first. The backfill ends at the last compaction, when the store has no more space, or when no
+//! peer has older changes. All learners have the same entries at the same offsets (I23), so the
+//! only cursor is the start of the stored history. Any peer can continue from there, even after a
+//! restart.
 //!
-//! Clients come first. A backfill begins once the state is current and saved, asks for one small
-//! chunk at a time, and pauses after each. A peer of a release without backfill stays silent.
+//! Clients have priority. A backfill begins only once the learner has caught up and saved its
+//! state. It requests one small chunk at a time, and pauses after each. A peer that runs a release
+//! without backfill doesn't reply.
 
 use std::collections::BTreeSet;
 
@@ -25,26 +27,27 @@ use crate::timer::Out;
 
 /// Ends the pause after a chunk.
 pub(crate) const BACKFILL_TIMER: NamedTimer = NamedTimer::new("backfill");
-/// The most bytes of a chunk. The sender's clients wait while it reads them.
+/// The maximum size of a chunk. The sender's clients wait while it reads the chunk.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// The most bytes that are collected for one file of the store.
+/// The maximum size of a *run*: the fetched pages that are collected for one file of the store.
 const RUN_BYTES: u64 = 8 << 20;
-/// The least time after which the next peer is asked.
+/// The minimum timeout of a request, after which the next peer is asked.
 const MIN_TIMEOUT_MS: u64 = 1_000;
-/// After this many timeouts without progress, neither clients nor removals wait any longer.
+/// After this many timeouts without progress, the backfill counts as stalled. Clients and the
+/// removal of learners then stop waiting for it.
 const STALLED_TIMEOUTS: u64 = 8;
-/// Timeouts are this many times longer while a reply may be trickling in. They don't stop, because
-/// the transfer may be of other messages.
+/// Timeouts are this many times longer while a reply may be arriving over a slow link. They aren't
+/// suspended entirely, because the arriving bytes may belong to other messages.
 const TRANSFER_FACTOR: u64 = 32;
 
-/// Whether the replicated state is far enough for a backfill.
+/// Whether the learner has caught up and saved its state, so that a backfill may begin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Readiness {
-    /// The learner is empty, or needs a snapshot, of which it has so many bytes.
+    /// The learner is empty or needs a snapshot. The value is the snapshot's bytes received so far.
     Fetching(u64),
-    /// It is at this slot, and has yet to catch up or to begin a checkpoint.
+    /// The learner is at this slot, and has yet to catch up or to begin a checkpoint.
     Behind(Slot),
-    /// It is writing the checkpoint of a snapshot.
+    /// The learner is writing the checkpoint that saves an installed snapshot.
     Saving,
     #[default]
     Ready,
@@ -70,14 +73,15 @@ pub(crate) struct Backfill {
     step: Step,
     /// The peer whose pages are arriving.
     source: Option<LearnerId>,
-    /// Without a source, peers are asked in turn, after this one.
+    /// The peer that was asked last. While there is no source, the peers after it are asked in
+    /// turn.
     last_asked: Option<LearnerId>,
     /// The peers that have nothing before the cursor.
     lacking: BTreeSet<LearnerId>,
-    /// The pages that the store hasn't got yet, newest first, and their bytes.
+    /// The fetched pages that haven't been passed to the store yet, newest first, and their bytes.
     run: Vec<Page>,
     run_bytes: u64,
-    /// Bytes that the present backfill has fetched.
+    /// Bytes that the current backfill has fetched.
     fetched_bytes: u64,
     /// Milliseconds without progress.
     idle_ms: u64,
@@ -92,7 +96,8 @@ impl Backfill {
         Backfill { readiness, ..Backfill::default() }
     }
 
-    /// Where the next pages must end, if any are wanted.
+    /// The position at which the next fetched pages must end, or `None` if no more pages are
+    /// needed.
     fn cursor(&self, history: &History) -> Option<HistoryPosition> {
         let stored = history.older_end()?.position;
         let cursor = self.run.last().map_or(stored, |oldest| oldest.head.from);
@@ -100,12 +105,12 @@ impl Backfill {
         (cursor.revision >= history.compacted().max(Revision(1))).then_some(cursor)
     }
 
-    /// Whether pages are on their way from a peer to the disk.
+    /// Whether pages are being fetched from a peer, or are waiting to be written to disk.
     fn is_receiving(&self, history: &History) -> bool {
         self.source.is_some() || !self.run.is_empty() || history.older_end().is_some_and(|end| end.is_writing)
     }
 
-    /// Whether older history is worth waiting for.
+    /// Whether the backfill is expected to bring older history, so that it is worth waiting for.
     pub(super) fn is_under_way<S: Storage>(&self, history: &History, state: &State<S>) -> bool {
         if self.idle_ms >= STALLED_TIMEOUTS * timeout_ms(state) {
             return false;
@@ -114,13 +119,15 @@ impl Backfill {
             return true;
         }
 
-        // A restore counts as a compaction at whose revision nobody has a change.
+        // Don't wait for the changes at the compacted revision itself. A restore counts as a
+        // compaction, and no learner has changes at its revision.
         let is_short = self.cursor(history).is_some_and(|cursor| cursor.revision > history.compacted());
         is_short && (!state.rosters.now.is_known() || state.peers().any(|peer| !self.lacking.contains(&peer)))
     }
 
     pub(super) fn extent<S: Storage>(&self, history: &History, state: &State<S>) -> HistoryExtent {
-        // A history that a snapshot is about to replace, or that nobody may read, counts as none.
+        // Report no history if a snapshot is about to replace it, or if divergence forbids serving
+        // it.
         let after = if matches!(self.readiness, Readiness::Fetching(_)) || !may_serve(state) {
             HistoryExtent::NONE.after
         } else if history.watchable_after() < history.compacted() {
@@ -131,7 +138,7 @@ impl Backfill {
         HistoryExtent { after, is_growing: self.is_under_way(history, state), source: self.source }
     }
 
-    /// Counts the time of one subscription tick.
+    /// Advances the timeouts by one subscription tick.
     pub(crate) fn on_tick<S: Storage>(&mut self, readiness: Readiness, state: &State<S>) {
         let before = std::mem::replace(&mut self.readiness, readiness);
         let tick_ms = state.config.tuning.times.subscribe_ms;
@@ -163,14 +170,14 @@ impl Backfill {
         }
     }
 
-    /// The connection to `peer` has begun or ended.
+    /// Handles a connection to `peer` that has opened or closed.
     pub(crate) fn on_link(&mut self, peer: LearnerId) {
-        // Those that had nothing may have fetched it from this peer since.
+        // The peers that had no older pages may have fetched some from this peer in the meantime.
         self.lacking.clear();
         self.leave(peer);
     }
 
-    /// Expects no more pages from `peer`.
+    /// Stops expecting pages from `peer`.
     fn leave(&mut self, peer: LearnerId) {
         self.source.take_if(|source| *source == peer);
         if matches!(self.step, Step::Asked { peer: asked, .. } if asked == peer) {
@@ -178,7 +185,8 @@ impl Backfill {
         }
     }
 
-    /// Stores what has arrived, and asks for more if that is due. It follows every event.
+    /// Stores the pages that have arrived, and requests more if that is due. Called after every
+    /// event.
     pub(super) fn advance<S: Storage>(&mut self, history: &History, state: &State<S>, effects: &mut Out) {
         let cursor = self.cursor(history);
         if cursor.is_none() {
@@ -204,7 +212,8 @@ impl Backfill {
     }
 
     fn store_run(&mut self, history: &History) {
-        // Runs grow, so that the newest changes are served soon, and a long history has few files.
+        // Runs start small, so that the newest changes can be served soon. They grow, so that a
+        // long history has few files.
         let is_complete = self.source.is_none() || self.run_bytes >= RUN_BYTES.min(self.fetched_bytes / 8);
         if is_complete && !self.run.is_empty() && history.older_end().is_none_or(|end| !end.is_writing) {
             history.prepend(std::mem::take(&mut self.run));
@@ -232,8 +241,9 @@ impl Backfill {
             return debug!(%from, "S7: sends no history that may be wrong");
         }
 
-        // The changes at a compaction's revision have the records that they replaced. The peer
-        // hides those only if it knows of the compaction, which takes cluster version 4.
+        // The changes at a compaction's revision contain the old records, which are compacted. The
+        // peer hides those records only if it knows about the compaction, which is replicated only
+        // from cluster version 4 on.
         let compacted = history.compacted();
         let is_replicated = state.machine.compacted() >= compacted;
         let floor = if is_replicated { Revision(compacted.0.saturating_sub(1)) } else { compacted };
@@ -246,7 +256,7 @@ impl Backfill {
         effects.send_control(from, Control::Backfill(BackfillNote::Pages(end, pages)));
     }
 
-    /// A peer has replied. Its pages are welcome however late they come, if they are the next ones.
+    /// Handles a peer's reply. Even a late reply is accepted, if its pages end at the cursor.
     pub(super) fn on_pages<S: Storage>(
         &mut self,
         from: LearnerId,
@@ -283,7 +293,8 @@ impl Backfill {
         self.idle_ms = 0;
         self.lacking.clear();
 
-        // A narrow link is left to others for half of the time.
+        // Pause for at least as long as the transfer took, which leaves a slow link to other
+        // traffic for half of the time.
         let transfer_ms = if let Step::Asked { transfer_ms, .. } = self.step { transfer_ms } else { 0 };
         let pause_ms = (bytes * 1_000).div_ceil(state.config.tuning.join_bytes_per_s).max(transfer_ms);
         effects.set_named_timer(BACKFILL_TIMER, Delay::exactly(pause_ms));
@@ -291,7 +302,8 @@ impl Backfill {
     }
 }
 
-/// The pages of a reply, unless one is damaged, or they don't lead back from `end` without a gap.
+/// Decodes the pages of a reply. Returns `None` if a page is corrupt, or if the pages don't lead
+/// back from `end` without a gap.
 fn decode(encoded: &[Bytes], mut end: HistoryPosition) -> Option<Vec<Page>> {
     let mut pages = Vec::new();
     for bytes in encoded {

@@ -1,5 +1,5 @@
-//! History fetches: pages of the history for archives (I23), and the versions of one key for
-//! `synod log`.
+//! Serves history fetches: pages of the history for archivers (I23), and the versions of one key
+//! for `synod log`.
 
 use std::ops::ControlFlow;
 
@@ -23,11 +23,13 @@ pub(crate) fn on_history_fetch<S: Storage>(
     state: &State<S>,
     effects: &mut Out,
 ) {
-    // A request ahead continues only a page that was sent.
+    // `NEXT_PAGE` lets a client pipeline its requests. It is valid only if the previous request was
+    // answered with a page.
     let request = match page_cursors.remove(&from) {
         Some(cursor) if request == HistoryRequest::NEXT_PAGE => HistoryRequest::Page { from: cursor },
         Some(_) | None => request,
     };
+
     let refusal = match admission.admit(from, Request::HistoryFetch(&request), state) {
         Ok(()) => None,
         Err(Rejection::Denied(refusal)) => Some(refusal),
@@ -39,11 +41,13 @@ pub(crate) fn on_history_fetch<S: Storage>(
             return effects.send(from, ToClient::Recalled(HistoryReply::Later));
         }
     };
+
     // A denied fetch is charged like one that is served.
     admission.reserve_reply_memory(from, state.config.tuning.chunk_bytes);
     if let HistoryRequest::Key { after, .. } = &request {
         admission.charge_history_scan(from, *after, state);
     }
+
     let is_page = matches!(request, HistoryRequest::Page { .. });
     let reply = match refusal {
         Some(refusal) => HistoryReply::Refused(refusal),
@@ -52,6 +56,7 @@ pub(crate) fn on_history_fetch<S: Storage>(
             HistoryReadError::Failed => HistoryReply::Later,
         }),
     };
+
     if let HistoryReply::Page(bytes) = &reply {
         page_cursors.extend(PageHeader::read(bytes).map(|header| (from, header.to.spot)));
     } else if is_page && reply == HistoryReply::Later && !state.machine.storage().is_collected() {
@@ -83,7 +88,8 @@ fn serve<S: Storage>(
     }
 }
 
-/// About one chunk of the changes of a key after a revision, each with the time of its slot.
+/// Returns about one chunk of a key's changes after the revision `after`, each with the time of its
+/// slot.
 fn key_versions<S: Storage>(
     key: &KeyRange,
     after: Revision,

@@ -1,5 +1,5 @@
-//! What all scans of the history share: their limit, their shortcut for a single key, and how they
-//! treat revisions that are compacted or not retained (D9).
+//! Helpers for all scans of the history: the size limit, a shortcut for a single key, and the
+//! handling of revisions that are compacted or not retained (D9: they are refused, never skipped).
 
 use synod_protocol::message::{KeyRange, QueryResult, WatchCursor, WatchEvent};
 use synod_protocol::metamorphic::Cap;
@@ -13,7 +13,8 @@ use crate::timer::Out;
 
 /// Maximum bytes of changes that are scanned for one request. No reply is larger.
 const MAX_SCAN_BYTES: Cap<u64> = Cap::size(4 << 20, 300..=3_000);
-/// Chunks in one reply. A watcher that lags must get more per request than writers add meanwhile.
+/// The number of chunks in one reply. A lagging watcher must receive more per request than writers
+/// add in the meantime.
 const SCAN_CHUNKS: u64 = 4;
 
 /// Bytes of changes that are scanned for one request. Tests make it small.
@@ -26,8 +27,8 @@ pub(crate) fn cursor_after(revision: Revision) -> WatchCursor {
     WatchCursor { revision, more: 0 }
 }
 
-/// A revision up to which these keys haven't changed since `after`. For a single key, it saves
-/// scanning the changes of all other keys.
+/// A revision up to which these keys haven't changed since `after`. For a single key, starting a
+/// scan there skips the changes of all other keys.
 pub(crate) fn unchanged_until<S: Storage>(
     history: &History,
     keys: &KeyRange,
@@ -40,7 +41,8 @@ pub(crate) fn unchanged_until<S: Storage>(
     key.map_or(after, |key| history.unchanged_until(key, modified(key), after))
 }
 
-/// The changes at the revision of a compaction can be watched, but not the records they replaced.
+/// Removes the old record from an event at or below the compacted revision. The changes at that
+/// revision can be watched, but the records that they replaced are compacted.
 pub(crate) fn hide_compacted(event: &mut WatchEvent, history: &History) {
     event.before.take_if(|_| event.revision <= history.compacted());
 }
@@ -57,8 +59,9 @@ pub(crate) fn read_error_result<S: Storage>(
     }
 }
 
-/// Turns a miss of the history into a wait, if a backfill may yet bring the revision `needed`. A
-/// client gives up after as many misses as there are learners, even if the first has it by then.
+/// Replaces the result "not in this history" by "busy", if a backfill may still fetch the revision
+/// `needed`. Otherwise the client would give up after one miss per learner, even if the first
+/// learner has the revision by then.
 pub(crate) fn defer_miss<S: Storage>(
     result: QueryResult,
     needed: Revision,

@@ -1,8 +1,9 @@
-//! The results of transactions with a range tombstone, whose count of deleted keys is known only
-//! after the collection.
+//! Holds the results of transactions that wrote a range tombstone, until the collection has counted
+//! the deleted keys.
 //!
-//! Every learner completes these results and caches the latest, so the caller may ask any learner.
-//! They are not on disk: a learner that is killed meanwhile applies the transaction again.
+//! Every learner completes these results and caches the most recent ones, so the client may request
+//! them from any learner. They aren't stored on disk, because a learner that crashes during the
+//! collection applies the transaction again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,7 +29,7 @@ pub(crate) struct DeleteResults {
     /// For each tombstone that isn't counted yet, oldest first: its revision, and the index of the
     /// transaction's step that lacks the count.
     uncounted: VecDeque<(Revision, Option<usize>)>,
-    /// Results by their revision, each with its bytes.
+    /// The cached results by revision, each with its size in bytes.
     cached: BTreeMap<Revision, (TxnResults, u64)>,
     cached_bytes: u64,
     /// Results that were completed in this batch, and haven't been sent.
@@ -38,18 +39,20 @@ pub(crate) struct DeleteResults {
 }
 
 impl DeleteResults {
-    /// The transaction being applied has written a range tombstone in this step.
+    /// Records that this step of the transaction being applied has written a range tombstone.
     pub(crate) fn on_tombstone(&mut self, revision: Revision, step: Option<usize>) {
         self.uncounted.push_back((revision, step));
         self.applying = step.map(|_| 0);
     }
 
-    /// The transaction being applied has read `bytes`. If `has_results`, its results follow.
+    /// Records that the transaction being applied has read `bytes`. If `has_results`, a call of
+    /// `on_txn_results` follows.
     pub(crate) fn on_txn_read(&mut self, bytes: u64, has_results: bool) {
         self.applying = self.applying.and(has_results.then_some(bytes));
     }
 
-    /// A transaction is applied. Returns its results if they are complete, and caches them if not.
+    /// Returns the results of an applied transaction if they are complete. If they lack a count,
+    /// caches them instead.
     pub(crate) fn on_txn_results(&mut self, results: TxnResults) -> Option<TxnResults> {
         let Some(bytes) = self.applying.take() else { return Some(results) };
         while self.cached_bytes > MAX_CACHED_BYTES.get()
@@ -62,7 +65,7 @@ impl DeleteResults {
         None
     }
 
-    /// The keys under the oldest tombstone were counted.
+    /// Adds the count of the keys under the oldest tombstone to the results of its transaction.
     pub(crate) fn on_counted(&mut self, count: u64) {
         let Some((revision, Some(step))) = self.uncounted.pop_front() else { return };
         let is_complete = !self.is_incomplete(revision);
@@ -84,8 +87,9 @@ impl DeleteResults {
         revision.filter(|revision| self.cached.contains_key(revision))
     }
 
-    /// Sends `Counting` instead of the queued replies whose results lack a count. A client that has
-    /// just `attached` has missed complete results too, and will ask for them.
+    /// Replaces the queued replies whose results lack a count by `Counting` messages. A client that
+    /// has just `attached` also gets `Counting` for complete results, because it has missed those
+    /// results and must request them.
     pub(crate) fn announce_counting(
         &self,
         attached: Option<ClientId>,
@@ -120,7 +124,8 @@ impl DeleteResults {
         sessions.send_txn_results(completed, state, effects);
     }
 
-    /// Answers a client that asks for the results of its transaction, which is applied here.
+    /// Answers a client that requests the results of its transaction. This learner has already
+    /// applied that transaction.
     pub(crate) fn answer<S: Storage>(
         &self,
         client: ClientId,

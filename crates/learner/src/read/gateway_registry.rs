@@ -1,9 +1,9 @@
-//! The registry in which gateways discover each other. Each registers a descriptor, and gets those
-//! of all others.
+//! The registry through which gateways discover each other. Each gateway registers a descriptor of
+//! itself, and receives all registered descriptors.
 //!
-//! A descriptor lasts as long as its connection, and isn't replicated state. Of the descriptors
-//! with signing keys, the one that left last is still listed, so that its gateway gets the keys
-//! back after a restart.
+//! A descriptor lasts as long as its connection, and isn't replicated state. As an exception, the
+//! last descriptor with signing keys to be deregistered remains listed, so that its gateway gets
+//! the keys back after a restart.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,19 +17,20 @@ use synod_protocol::{ClientId, Revision};
 const MAX_DESCRIPTORS: usize = 1_024;
 /// Maximum bytes of one descriptor (I14).
 const MAX_DESCRIPTOR_BYTES: usize = 2_048;
-/// A descriptor with signing keys ends with one: protobuf field 1001, its length, and that many
-/// bytes.
+/// The start of the last field in a descriptor that has signing keys: the tag of protobuf field
+/// 1001, and the length of the key. `KEY_BYTES` bytes of key follow.
 const KEY_HEADER: [u8; 3] = [0xca, 0x3e, KEY_BYTES as u8];
 const KEY_BYTES: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct GatewayRegistry {
     descriptors: BTreeMap<ClientId, Descriptor>,
-    /// The descriptor with signing keys that left last, after a zero byte that makes it invalid.
+    /// The last deregistered descriptor that had signing keys. It is prefixed with a zero byte,
+    /// which makes it invalid as the descriptor of a running gateway.
     last_departed: Option<Descriptor>,
 }
 
-/// An encoded descriptor. It may contain signing keys, which no log may show.
+/// An encoded descriptor. It may contain signing keys, which must never be logged.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Descriptor(Bytes);
 
@@ -62,7 +63,7 @@ impl GatewayRegistry {
     }
 
     pub(super) fn deregister(&mut self, client: ClientId) {
-        // Commands, and gateways of release 0.1.0, register descriptors without keys.
+        // Command-line tools, and gateways of release 0.1.0, register descriptors without keys.
         if let Some(Descriptor(descriptor)) = self.descriptors.remove(&client).filter(Descriptor::has_keys) {
             self.last_departed = Some(Descriptor([&[0], &descriptor[..]].concat().into()));
         }

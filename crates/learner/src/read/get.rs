@@ -1,7 +1,8 @@
-//! Gets of single keys: which of them wait for a quorum read (S10), and their replies.
+//! Handles gets of single keys: queues the linearizable ones for a quorum read (S10), looks up the
+//! keys, and builds the replies.
 //!
-//! This is the hot path of reads. A message of linearizable gets is queued whole. While fair
-//! scheduling is inactive, its keys are looked up together.
+//! This is the hot path of reads. A message that has only linearizable gets is queued as a whole.
+//! While fair scheduling is inactive, all keys of a message are looked up together.
 
 use synod_protocol::ClientId;
 use synod_protocol::fair_scheduling::CALL_BYTES;
@@ -15,9 +16,11 @@ use crate::outbox::Outbox;
 use crate::replication::Demand;
 use crate::state::State;
 
-/// Gets of a metered client that are looked up together, as long as their values are small.
+/// The number of gets that are looked up together under fair scheduling, as long as their values
+/// are small.
 const METERED_GROUP: Cap<usize> = Cap::size(32, 1..=3);
-/// The cost of a get beside its reply, in bytes of work. Gets share their messages.
+/// The cost of a get in bytes of work, not counting its reply. It is less than the cost of other
+/// requests, because many gets share one message.
 const GET_BYTES: u64 = CALL_BYTES / 4;
 
 /// Borrows what is needed to answer gets.
@@ -32,7 +35,8 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         GetHandler { admission, outbox, state }
     }
 
-    /// Answers the stale gets of a message, and queues the linearizable ones as far as they fit.
+    /// Answers the stale gets of a message, and queues the linearizable ones. Gets that don't fit
+    /// the queue are answered with Busy.
     pub(crate) fn on_gets(
         &mut self,
         from: ClientId,
@@ -47,19 +51,22 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         if gets.len() as u64 <= queue.free_capacity() && gets.iter().all(is_plain) {
             return queue.enqueue_gets(from, gets, demand);
         }
+
         let capacity = usize::try_from(queue.free_capacity()).unwrap_or(usize::MAX);
-        // A gateway reads the empty key only to check a login.
+        // A stale get of the empty key is never delayed, because a gateway uses it only to check
+        // authentication.
         let is_delayed = queue.delays_stale_reads(from) || state.is_blank();
         let must_wait = |get: &Read<'_>| is_linearizable(get) || (is_delayed && !get.key.is_empty());
         let (linearizable, stale): (Vec<Read<'_>>, Vec<Read<'_>>) = gets.iter().partition(must_wait);
         if !stale.is_empty() {
             self.answer(from, &stale);
         }
+
         let mut queued = ReadsBuilder::default();
         for get in linearizable {
             if queued.len() < capacity {
-                // Truncate a key that is too long to one byte over the limit: that still shows that
-                // there is no such key.
+                // Truncate an oversized key to one byte over the limit. That is enough to show
+                // later that no such key can exist.
                 let key = &get.key[..get.key.len().min(max_key_bytes.saturating_add(1))];
                 queued.push(Read { key, ..get });
             } else {
@@ -80,8 +87,9 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         }
     }
 
-    /// Answers one get at a time, or a group after small values, until the caller's turn is over. A
-    /// gateway has scheduled the gets of its anonymous callers, so those are one group.
+    /// Answers gets under fair scheduling, until the tenant's turn is over. It looks up one get at
+    /// a time, or a group if the previous values were small. The gets on a shared connection start
+    /// as a single group, because the gateway has already scheduled its anonymous clients.
     #[cold]
     fn answer_metered(&mut self, client: ClientId, mut gets: &[Read<'_>]) {
         let (state, mut group_len) =
@@ -98,6 +106,7 @@ impl<'a, S: Storage> GetHandler<'a, S> {
                     (self.outbox.get_replies(client, gets.len()), rejection.retry_ms(state));
                 return gets.iter().for_each(|get| replies.push_busy(get.id, state.as_of(), retry_ms));
             }
+
             let before = self.outbox.get_replies(client, gets.len()).bytes();
             self.look_up(client, group);
             let bytes = self.outbox.get_replies(client, 0).bytes() - before;
@@ -114,8 +123,9 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         }
     }
 
-    /// A loading cluster still answers gets of the empty key, by which a restore of any release
-    /// learns the revision, and a gateway that there is a quorum.
+    /// Answers gets that weren't admitted. A loading cluster still answers gets of the empty key. A
+    /// restore of any release uses them to learn the revision, and a gateway uses them to check
+    /// that there is a quorum.
     #[cold]
     fn reject(&mut self, client: ClientId, gets: &[Read<'_>], rejection: Rejection) {
         let (as_of, retry_ms) = (self.state.as_of(), rejection.retry_ms(self.state));
@@ -146,13 +156,16 @@ impl<'a, S: Storage> GetHandler<'a, S> {
                 };
                 return replies.push_refused(id, as_of, refusal);
             }
-            // A key over the limit was truncated, so a record found for it isn't the one asked for.
+
+            // A key over the limit may have been truncated, so a record found for it isn't the
+            // requested one.
             let record = record.filter(|_| key.len() as u64 <= state.config.limits.key_bytes);
             if let Some(record) = record
                 && let Err(rejection) = admission.admit_value(client, record.value.len() as u64)
             {
                 return replies.push_busy(id, as_of, rejection.retry_ms(state));
             }
+
             let leases = state.machine.leases();
             let record = record.map(|record| (record.stamp, record.value, leases.lease_of(key)));
             replies.push_record(id, as_of, record);

@@ -1,43 +1,47 @@
-//! The places at which lists continue.
+//! Remembers the positions at which paginated lists will continue, so that they survive a
+//! compaction.
 //!
-//! A list that has begun may finish after a compaction, but no other list may begin (D9). So each
-//! page that has a successor leaves a cursor, and only a query from exactly there sees a compacted
-//! revision. A cursor is small and independent of any snapshot, so no list ever displaces
-//! another's. It names no connection, since a client may reconnect between two pages.
+//! A list that has begun may finish after its revision was compacted, but no new list may begin at
+//! that revision (D9). So each page except the last leaves a cursor, and only a query that starts
+//! exactly at a cursor may read a compacted revision. A cursor is small and independent of any
+//! snapshot, so a list never evicts the cursor that another list waits at. A cursor isn't tied to a
+//! connection, because a client may reconnect between two pages.
 //!
-//! A new list may happen to begin at a cursor, and only its client can tell. So a report of the
-//! compaction precedes each page of a compacted revision, and the client refuses a first one.
+//! A new list may happen to begin at a cursor, and only its client can detect that. So the learner
+//! reports the compaction before each page of a compacted revision, and the client rejects the page
+//! if it is the first of its list.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::message::{KeyRange, RangePage, RangeQuery};
 use synod_protocol::{Revision, wire};
 
-/// The number of cursors at which further pages wait (I14). It takes tens of thousands of pages a
-/// second to reach it.
+/// The maximum number of cursors (I14). Reaching it takes tens of thousands of pages per second.
 const MAX_CURSORS: usize = 1 << 18;
 
 #[derive(Clone, Copy, Debug)]
 struct Cursor {
-    /// Whether the page from here was served. A client may still ask for it again.
+    /// Whether the page that starts here was served. A client may still request that page again.
     is_served: bool,
-    /// Whether it was made or used since the last tick.
+    /// Whether the cursor was created or used since the last tick.
     was_used: bool,
 }
 
-/// The cursors, by their revision and the hash of the keys that remain.
+/// The cursors, by their revision and the hash of the remaining key range.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ListCursors(BTreeMap<(Revision, u128), Cursor>);
 
 impl ListCursors {
-    /// Whether a query continues a list. One that asks for no keys only keeps its cursor alive.
+    /// Returns whether a query continues a list, and marks its cursor as used. A query with a limit
+    /// of 0 only keeps the cursor alive.
     pub(super) fn take(&mut self, query: &RangeQuery) -> bool {
         let Some(revision) = query.revision.filter(|_| !self.0.is_empty()) else { return false };
         let cursor = self.0.get_mut(&(revision, wire::hash_of(&query.keys)));
         cursor.map(|cursor| *cursor = Cursor { is_served: query.limit > 0, was_used: true }).is_some()
     }
 
-    /// Leaves a cursor behind a page that has a successor. Returns false if there is no space.
+    /// Adds a cursor after a page, if the list continues. Returns false if there are too many
+    /// cursors.
     pub(super) fn add(&mut self, query: &RangeQuery, page: &RangePage) -> bool {
         let Some(first) = page.next.clone().filter(|_| page.count < query.limit) else { return true };
         if self.0.len() >= MAX_CURSORS {
@@ -51,7 +55,7 @@ impl ListCursors {
         true
     }
 
-    /// Whether a list at this revision hasn't had its last page.
+    /// Whether a list at this revision still has pages to fetch.
     pub(super) fn is_listing(&self, revision: Revision) -> bool {
         self.0.range((revision, 0)..=(revision, u128::MAX)).any(|(_, cursor)| !cursor.is_served)
     }

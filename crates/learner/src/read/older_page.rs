@@ -1,4 +1,5 @@
-//! Builds a page at an older revision, and reads only the old values that it holds (D14).
+//! Builds one page of a range query at an older revision (D14: a list shows one moment), by undoing
+//! the later changes. Only the old values that end up in the page are read from disk.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::state::State;
 /// Chunks of the history and its index that one request may read.
 const UNDO_CHUNKS: Cap<u64> = Cap::size(4, 2..=8);
 
-/// The first page of a range at an older revision. `None` if the index needs another request.
+/// The first page of a range at an older revision. Returns `None` if the history's index needs more
+/// work first, so that the client must repeat the request.
 pub(super) fn read_older_page<S: Storage>(
     query: &RangeQuery,
     revision: Revision,
@@ -43,7 +45,8 @@ pub(super) fn read_older_page<S: Storage>(
     Ok(Some(RangePage { next: page.next.or(next), ..page }))
 }
 
-/// Where a page ends depends only on the lengths of values, so zeros stand in for those on disk.
+/// Converts the old records, using zeros as placeholders for the values that are on disk. Where a
+/// page ends depends only on the lengths of its values.
 fn with_placeholders(records: &BTreeMap<Bytes, Option<OldRecord>>, query: &RangeQuery) -> OldRecords {
     let needs_lengths = query.want == QueryKind::Records || query.wants_sizes();
     let mut zeros = Bytes::new();

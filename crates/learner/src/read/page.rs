@@ -1,7 +1,8 @@
 //! Builds one page of a range query, in bounded time and memory (D14, I14).
 //!
-//! A page at an older revision is the current keys, overlaid with the records that have changed
-//! since. A count needs only one page if the engine's index can count.
+//! A page at an older revision consists of the current keys, overlaid with the old records of the
+//! keys that have changed since. A count needs only one page if the engine can count from its
+//! index.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -13,21 +14,24 @@ use synod_protocol::metamorphic::Cap;
 use synod_protocol::{LeaseId, Revision};
 use synod_store::{FilteredSnapshot, Leases, RecordRef, Snapshot, StateMachine, Storage};
 
-/// Maximum keys in one page, if only keys or their count are wanted. Also the maximum of leases.
+/// Maximum keys in one page, if only keys or their count are requested. Also the maximum number of
+/// leases in one page.
 pub(super) const MAX_PAGE_KEYS: Cap<u64> = Cap::size(10_000, 1..=6);
 /// Maximum records in one page.
 const MAX_PAGE_RECORDS: Cap<u64> = Cap::size(1_000, 1..=5);
-/// If more keys have changed since its revision, a count on disk scans, and looks none of them up.
+/// The most changed keys that a count at an older revision looks up on disk. If more keys have
+/// changed, the count scans the range instead.
 const MAX_LOOKUPS: usize = 128;
-/// The largest buffer that records share.
+/// The maximum size of a buffer that several records share.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Bytes that a record takes beside its key and value.
+/// Bytes that a record takes in addition to its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// The keys that have changed since a revision, with the records that they had at it.
+/// The keys that have changed since a revision, each with its record at that revision, or `None` if
+/// it didn't exist then.
 pub(crate) type OldRecords = BTreeMap<Bytes, Option<Record>>;
 
-/// What a page is read from.
+/// The source of a page's keys: the current state, or a snapshot that was kept for a list.
 pub(crate) enum Keys<'a, S: Storage> {
     Current(&'a StateMachine<S>),
     Snapshot(&'a FilteredSnapshot<S::Snapshot>, &'a Leases),
@@ -82,7 +86,8 @@ impl<S: Storage> Keys<'_, S> {
         Some(count)
     }
 
-    /// The same for an engine on disk, which may stop early. Also returns where to continue.
+    /// Like `count_before`, but for the disk engine, which may stop before the end of the range.
+    /// Also returns the key at which to continue.
     fn count_slice_before(
         &self,
         range: &KeyRange,
@@ -100,7 +105,8 @@ impl<S: Storage> Keys<'_, S> {
     }
 }
 
-/// The first page of a query: `keys`, overlaid with `old_records`, which all lie in its range.
+/// Builds the first page of a query from `keys`, overlaid with `old_records`. All old records must
+/// be in the query's range.
 pub(crate) fn build_page<S: Storage>(
     query: &RangeQuery,
     revision: Revision,
@@ -120,7 +126,8 @@ pub(crate) fn build_page<S: Storage>(
         }
     }
 
-    // The present record of a single key that has changed doesn't matter, and may lie on disk.
+    // If the query's single key has changed, its current record isn't needed. Skip the lookup,
+    // which may read the disk.
     if let Some((key, before)) = query.keys.single().and_then(|key| old_records.get_key_value(key)) {
         if let Some(before) = before {
             let _only = builder.push(key, RecordRef::of(before), before.lease);
@@ -148,10 +155,12 @@ pub(crate) fn build_page<S: Storage>(
         is_full = flow.is_break();
         flow
     });
+
     builder.page.next = builder.page.next.or(scanned_upto.clone().and_then(|key| KeyRange::one(key).end));
     let old_records = old_records
         .take_while(|(key, _)| scanned_upto.as_ref().is_none_or(|scanned_upto| key <= scanned_upto));
-    // Keys that were deleted since may sort after the snapshot's last key.
+    // Keys that have been deleted since the revision may sort after the last key that the scan
+    // visited.
     for (key, before) in old_records.filter(|_| !is_full) {
         if before.is_some_and(|before| builder.push(&key, RecordRef::of(&before), before.lease).is_break()) {
             break;
@@ -167,7 +176,7 @@ pub(super) struct PageBuilder<'a> {
     bytes: u64,
     /// The limit of `bytes`. A single larger record is sent alone.
     max_bytes: u64,
-    /// Free space for the next keys and values, which share few allocations.
+    /// Free space for the next keys and values. They share buffers, to save allocations.
     buffer: BytesMut,
 }
 
@@ -195,6 +204,7 @@ impl<'a> PageBuilder<'a> {
         if !keys.contains(key) || page.count == *limit {
             return ControlFlow::Break(());
         }
+
         let max_count =
             if *want == QueryKind::Records { MAX_PAGE_RECORDS.get() } else { MAX_PAGE_KEYS.get() };
         let value: &[u8] = if *want == QueryKind::Records { record.value } else { stand_in };
@@ -203,11 +213,12 @@ impl<'a> PageBuilder<'a> {
             page.next = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());
         }
+
         page.count += 1;
         if *want != QueryKind::Count {
             *bytes += more_bytes;
             if buffer.capacity() < key.len() + value.len() {
-                // Buffers grow with the page, so that a short page takes little.
+                // Buffers grow with the page, so that a short page takes little memory.
                 *buffer =
                     BytesMut::with_capacity((*bytes as usize).min(BUFFER_BYTES).max(more_bytes as usize));
             }

@@ -1,12 +1,13 @@
 //! Range queries with pagination: each page is small, and all pages show one revision (D14).
 //!
-//! A page costs little, so other clients hardly wait for it. Among deleted keys, a page may be
-//! empty. If more pages follow, a snapshot of the keys is kept until the client comes back for
-//! them: it costs next to nothing, and lets the state machine go on. Only a few snapshots are kept,
-//! and none for long. An older revision without a snapshot is read by undoing the changes in the
-//! MVCC history. Either way, a list with a [cursor](super::list_cursors) outlasts a compaction.
+//! A page is cheap to build, so it barely delays other clients. A page may be empty if it covers
+//! only deleted keys. If more pages follow, a snapshot of the keys is kept until the client
+//! requests them. Such a snapshot costs almost nothing, and the state machine keeps applying slots.
+//! Only a few snapshots are kept, and only briefly. An older revision without a snapshot is read by
+//! undoing the changes in the MVCC history. Either way, a list with a [cursor](super::list_cursors)
+//! survives a compaction.
 //!
-//! Queries for leases, rights and gateways arrive in the same message, and are answered here too.
+//! Queries for leases, permissions and gateways use the same message, and are answered here too.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -39,7 +40,8 @@ use crate::timer::{Out, Timer};
 
 /// Maximum number of snapshots that are kept at once.
 const MAX_SNAPSHOTS: Cap<usize> = Cap::size(16, 1..=3);
-/// So many of them may be spare: no list has come back for them, or all their lists have ended.
+/// Maximum number of spare snapshots. A snapshot is spare if no list has requested a further page
+/// from it, or if all its lists have ended.
 const MAX_SPARE_SNAPSHOTS: usize = 4;
 
 /// The keys as they were at a revision.
@@ -47,15 +49,15 @@ const MAX_SPARE_SNAPSHOTS: usize = 4;
 struct RangeSnapshot<S: Storage> {
     revision: Revision,
     keys: FilteredSnapshot<S::Snapshot>,
-    /// Which lease each of them has.
+    /// The leases of those keys at the same revision.
     leases: Leases,
-    /// Whether a page was read from it since the timer was set.
+    /// Whether a page was read from this snapshot since the last tick.
     was_used: bool,
-    /// Whether a list has come back for it.
+    /// Whether a list has requested a further page from this snapshot.
     is_continued: bool,
 }
 
-/// What range queries borrow from other subsystems.
+/// The other subsystems that a range query borrows.
 pub(crate) struct QueryContext<'a, S: Storage> {
     pub(crate) admission: &'a mut Admission,
     pub(crate) history: &'a History,
@@ -66,7 +68,7 @@ pub(crate) struct QueryContext<'a, S: Storage> {
 /// The state that range queries keep between their pages.
 #[derive(Clone)]
 pub(crate) struct RangeQueries<S: Storage> {
-    /// The least recently used one comes first.
+    /// The kept snapshots, least recently used first.
     snapshots: VecDeque<RangeSnapshot<S>>,
     cursors: ListCursors,
     is_timer_set: bool,
@@ -74,12 +76,14 @@ pub(crate) struct RangeQueries<S: Storage> {
 }
 
 impl<S: Storage> RangeQueries<S> {
-    /// What is compared and hashed of the snapshots. The revision stands for the keys.
+    /// The parts of the snapshots that `Eq` and `Hash` use. A snapshot's revision determines its
+    /// keys.
     fn identity(&self) -> impl Iterator<Item = (Revision, bool)> {
         self.snapshots.iter().map(|snapshot| (snapshot.revision, snapshot.was_used))
     }
 
-    /// Returns a stale query, which is ready to be answered, or queues a linearizable one.
+    /// Returns the query if it is stale and can be answered immediately. Otherwise queues it for a
+    /// quorum read, or replies Busy if the queue is full.
     pub(crate) fn on_query(
         from: ClientId,
         mut query: RangeQuery,
@@ -114,6 +118,7 @@ impl<S: Storage> RangeQueries<S> {
         if let Err(rejection) = admission.admit(client, Request::RangeQuery(query), state) {
             return send_result(client, query.id, rejection.into_result(state), state, effects);
         }
+
         let mut result = match query.want {
             QueryKind::Count if query.wants_value_limit() => QueryResult::Part(RangePage {
                 revision: state.machine.revision(),
@@ -165,6 +170,7 @@ impl<S: Storage> RangeQueries<S> {
                 defer_miss(result, query.revision.unwrap_or_default(), client, history, state, effects)
             }
         };
+
         admission.charge_result(client, &result);
         if let (Some(selection), QueryResult::Part(page)) = (selection, &mut result) {
             selection.retain(&mut page.found);
@@ -172,7 +178,7 @@ impl<S: Storage> RangeQueries<S> {
         send_result(client, query.id, result, state, effects);
     }
 
-    /// The first page of a range: from a kept snapshot, from the history, or from the present keys.
+    /// Reads the first page of a range from a kept snapshot, the current keys, or the history.
     fn read_page(
         &mut self,
         query: &RangeQuery,
@@ -186,10 +192,12 @@ impl<S: Storage> RangeQueries<S> {
         if revision > newest {
             return QueryResult::Future;
         }
+
         let continues_list = self.cursors.take(query);
         if revision < history.compacted() && !continues_list {
             return read_error_result(HistoryReadError::Forgotten, history, state);
         }
+
         let kept = self.snapshots.iter().position(|snapshot| snapshot.revision == revision);
         let page = if let Some(mut snapshot) = kept.and_then(|index| self.snapshots.remove(index)) {
             snapshot.was_used = true;
@@ -212,14 +220,16 @@ impl<S: Storage> RangeQueries<S> {
                 Err(error) => return read_error_result(error, history, state),
             }
         };
+
         if page.next.is_some() {
             self.ensure_timer(tuning.snapshot_keep_ms, effects);
         }
         if self.cursors.add(query, &page) { QueryResult::Part(page) } else { busy(state) }
     }
 
-    /// Keeps the present keys for a list that begins. It never takes the place of a list that has
-    /// come back for its snapshot: if all have, the new one is read from the history.
+    /// Keeps a snapshot of the current keys for a new list. Only a spare snapshot is evicted to
+    /// make space. If the limit is reached and none is spare, the new list's later pages are read
+    /// from the history.
     fn keep_snapshot(&mut self, state: &State<S>) {
         let is_spare = |it: &RangeSnapshot<S>| !it.is_continued || !self.cursors.is_listing(it.revision);
         let spare =
@@ -228,6 +238,7 @@ impl<S: Storage> RangeQueries<S> {
             let Some(least_used) = spare.first() else { return };
             self.snapshots.remove(*least_used);
         }
+
         let machine = &state.machine;
         self.snapshots.push_back(RangeSnapshot {
             revision: machine.revision(),
@@ -238,7 +249,7 @@ impl<S: Storage> RangeQueries<S> {
         });
     }
 
-    /// The oldest revision at which a list may be under way.
+    /// The oldest revision that a list in progress may still read.
     pub(crate) fn oldest_listed(&self) -> Option<Revision> {
         self.cursors.oldest()
     }
@@ -259,7 +270,8 @@ impl<S: Storage> RangeQueries<S> {
         }
     }
 
-    /// A peer's snapshot was installed, which replaces the storage that these snapshots read.
+    /// Drops the kept snapshots, because an installed peer snapshot replaces the storage that they
+    /// read.
     pub(crate) fn on_installed(&mut self) {
         self.snapshots.clear();
     }
@@ -269,7 +281,8 @@ impl<S: Storage> RangeQueries<S> {
     }
 }
 
-/// The first leases whose ids are in a range. Users don't get the number of a lease's keys (A7).
+/// The first leases whose ids are in a range. A client that acts for a user doesn't get the number
+/// of a lease's keys, which would reveal something about keys that it may not read (A7).
 fn list_leases(numbers: &KeyRange, leases: &Leases, expiry: &LeaseExpiry, is_for_user: bool) -> QueryResult {
     let number = numbers.first.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
     let after = NonZeroU64::new(number.saturating_sub(1)).map(LeaseId);
@@ -289,7 +302,8 @@ fn list_lease_keys<S: Storage>(
     state: &State<S>,
 ) -> QueryResult {
     let mut builder = PageBuilder::new(query, state.machine.revision(), state.config.tuning.chunk_bytes);
-    // A lease still lists the keys under a range tombstone, which only a lookup reveals.
+    // A lease still lists keys that a range tombstone hides, and only a lookup shows that they are
+    // deleted.
     let needs_lookup = detail != Detail::Key || !state.machine.storage().is_collected();
     let blank = KeyMetadata { created: Revision::ZERO, modified: Revision::ZERO, version: 0 };
     for key in state.machine.leases().keys_of(lease, query.keys.first.clone()) {

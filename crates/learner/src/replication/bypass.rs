@@ -1,12 +1,15 @@
-//! The bypass: fetches chosen slots from an acceptor while they only trickle in from elsewhere.
+//! The bypass: fetches chosen slots from an acceptor while their usual source delivers them too
+//! slowly.
 //!
-//! A [transfer](synod_protocol::transport#transfers) counts as a sign of life, so a learner behind
-//! a choked link to the leader, or to the source of its catch-up, would wait for ever longer. Once
-//! polls show that slots are late, it races an acceptor against that link, like a hedged request
-//! (Dean and Barroso, "The Tail at Scale", 2013). An acceptor that wins is asked again. One that is
-//! slow too loses its connection, and with it the rest of its copy. So a narrow link to all peers
-//! carries little twice, and nothing while no client waits.
-//! Safety doesn't depend on this: chosen values are the same from any source (S7).
+//! A [transfer](synod_protocol::transport#transfers), which is a message whose bytes keep arriving,
+//! suspends timeouts. So a learner with a congested link to the leader, or to the source of its
+//! catch-up, would fall further and further behind. Once polls show that slots are late, the
+//! learner *races* an acceptor against that link, like a hedged request (Dean and Barroso, "The
+//! Tail at Scale", 2013). If the acceptor wins, it is asked again. If it is slow too, the learner
+//! closes the connection, which cancels the rest of the reply. So if the links to all peers are
+//! slow, little data is sent twice, and none while no client is waiting.
+//!
+//! Safety doesn't depend on the bypass, because chosen values are the same from any source (S7).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,28 +21,34 @@ use tracing::info;
 use super::catch_up::POLL;
 use crate::timer::Out;
 
-/// The timeouts of `patience_ms` between two polls. Slots that the last one has found are late.
+/// The time between two polls, in multiples of `patience_ms`. Slots count as late if one poll has
+/// reported them, and they haven't been delivered by the next poll.
 const PERIOD_TIMEOUTS: u64 = 4;
-/// An acceptor must reply in this fraction of the time for which slots have been late.
+/// To win a race, an acceptor must reply within the time for which slots have been late, divided by
+/// this number.
 const ADVANTAGE: u64 = 4;
-/// The most of those timeouts that it gets, and that a transfer may pause.
+/// The longest time for a race, and the longest pause of a transfer before the bypass ends, in
+/// multiples of `patience_ms`.
 const MAX_TIMEOUTS: u64 = 16;
-/// After a lost race, the next one waits this many times as long as that one took.
+/// After a lost race, the pause before the next race is this many times the lost race's duration.
 const PAUSE_FACTOR: u64 = 8;
 
-/// The state while slots arrive as a transfer.
+/// The state of the bypass, which exists only while slots arrive as a slow transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Bypass {
-    /// Milliseconds since the last poll, and for which slots have been late.
+    /// `poll_ms` is the time since the last poll. `late_ms` is the time for which slots have been
+    /// late.
     poll_ms: u64,
     late_ms: u64,
-    /// Milliseconds without a transfer.
+    /// Milliseconds since a slow transfer was last seen.
     calm_ms: u64,
-    /// The longest prefix that an acceptor has reported.
+    /// The highest held prefix that an acceptor has reported.
     held: Slot,
-    /// The acceptors in the order in which they are raced: at first, that of their replies.
+    /// The acceptors in the order in which they are raced. Initially, this is the order of their
+    /// replies to a poll.
     sources: VecDeque<AcceptorId>,
-    /// The first slot that the first of them was asked for, and the milliseconds since.
+    /// The current race, which is with the first of `sources`: the first slot requested, and the
+    /// milliseconds since the request.
     race: Option<(Slot, u64)>,
     /// Milliseconds until the next race.
     pause_ms: u64,
@@ -47,13 +56,13 @@ pub(super) struct Bypass {
     winner: Option<AcceptorId>,
 }
 
-/// What the bypass reads of the learner.
+/// The learner's state that the bypass reads.
 pub(super) struct Context<'a> {
-    /// The first slot that the learner lacks, and the last that has come without the bypass, as far
-    /// as that is known.
+    /// `next` is the first slot that the learner lacks. `delivered` is the last slot known to have
+    /// arrived by a route other than the bypass.
     pub(super) next: Slot,
     pub(super) delivered: Slot,
-    /// Whether a transfer is under way with a server other than the winner.
+    /// Whether a slow transfer is in progress with any node other than the winner or a client.
     pub(super) is_trickling: bool,
     pub(super) connected: &'a BTreeSet<NodeId>,
     pub(super) transfers: &'a BTreeSet<NodeId>,
@@ -66,10 +75,10 @@ impl Bypass {
         self.winner.map(NodeId::from) == Some(node)
     }
 
-    /// `elapsed_ms` have passed. Returns whether the bypass is still needed.
+    /// Advances the timers by `elapsed_ms`. Returns whether the bypass is still needed.
     pub(super) fn on_tick(&mut self, elapsed_ms: u64, now: &Context<'_>, effects: &mut Out) -> bool {
         self.calm_ms = if now.is_trickling { 0 } else { self.calm_ms + elapsed_ms };
-        // TCP pauses for seconds on a link that drops much.
+        // TCP pauses for seconds on a link with heavy packet loss.
         let is_paused = self.calm_ms < MAX_TIMEOUTS * now.times.patience_ms() && now.delivered < self.held;
         let is_needed = now.is_trickling || is_paused;
         if is_needed {
@@ -90,9 +99,11 @@ impl Bypass {
                 }
             }
         }
+
         self.pause_ms = self.pause_ms.saturating_sub(elapsed_ms);
         let Some(((_, race_ms), source)) = self.race.as_mut().zip(self.sources.front().copied()) else {
-            // An acceptor that is sending already is the trickle, and mustn't lose its connection.
+            // An acceptor that is already sending is the slow source itself. Skip it, because a
+            // lost race would close its connection.
             match self.sources.front() {
                 Some(first) if self.winner != Some(*first) && now.transfers.contains(&(*first).into()) => {
                     self.sources.rotate_left(1);
@@ -101,6 +112,7 @@ impl Bypass {
             }
             return;
         };
+
         *race_ms += elapsed_ms;
         if *race_ms > (self.late_ms / ADVANTAGE).clamp(timeout_ms, MAX_TIMEOUTS * timeout_ms) {
             self.pause_ms = PAUSE_FACTOR * *race_ms;
@@ -120,8 +132,8 @@ impl Bypass {
         }
     }
 
-    /// An acceptor has answered a Fetch. Call this before its values are learned. Returns whether
-    /// that Fetch was a race.
+    /// Handles an acceptor's reply to a Fetch. Call this before its values are learned. Returns
+    /// whether that Fetch was the current race.
     pub(super) fn on_fetched(
         &mut self,
         from: AcceptorId,
@@ -138,6 +150,7 @@ impl Bypass {
         {
             return false;
         }
+
         let after = fetched.first.plus(fetched.values.len() as u64);
         if after > next {
             if self.winner.replace(from) != Some(from) {
@@ -147,7 +160,7 @@ impl Bypass {
                 self.begin_race(after, effects);
             }
         } else if self.held >= next {
-            // Another one has more.
+            // Another acceptor has more slots.
             self.sources.rotate_left(1);
         }
         true

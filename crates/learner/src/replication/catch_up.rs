@@ -1,9 +1,10 @@
 //! Catch-up: fetches missing slots from acceptors and peers, round robin.
 //!
 //! Each learner starts with a different source. If a source has nothing or doesn't reply in time,
-//! the next one is asked, with exponential backoff. One Fetch is in flight at a time, unless its
-//! reply arrives as a [transfer](synod_protocol::transport#transfers). Then there is no timeout,
-//! and Fetches are pipelined, so that the narrow link doesn't idle for a round trip after each.
+//! the next source is asked, with exponential backoff. Normally, one Fetch is in flight at a time.
+//! If a reply arrives slowly, as a [transfer](synod_protocol::transport#transfers), the timeout is
+//! suspended. Fetches are then pipelined, so that the slow link doesn't idle for a round trip after
+//! each reply.
 //!
 //! This module also detects that log truncation has removed the next slot everywhere (S11). The log
 //! checks the fetched values.
@@ -22,14 +23,15 @@ use crate::config::Config;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// The first and last slot of a poll: a Fetch that asks only how far its receiver has come.
+/// The first and last slot of a poll. A poll is a Fetch that requests no values, only the last slot
+/// that its receiver has.
 pub(super) const POLL: Slot = Slot::ZERO;
-/// Fetches in flight on a narrow link.
+/// The number of Fetches in flight on a low-bandwidth link.
 const WINDOW: usize = 3;
 /// The timeout of a Fetch doubles at most this often.
 const MAX_DOUBLINGS: u32 = 3;
-/// For a longer gap, the timeout begins four times as long: the source must read a large reply from
-/// its disk, and a second copy would be costly.
+/// For a gap of more than this many slots, the timeout starts four times as long. The source must
+/// read a large reply from its disk, and a duplicate request would be costly.
 const LONG_GAP_SLOTS: u64 = 8;
 
 /// The pipelined Fetches to one source.
@@ -42,10 +44,12 @@ struct Pipeline {
     slot_bytes: u64,
 }
 
-/// The latest timeouts. They affect only how soon slots arrive, so `Eq` and `Hash` skip them.
+/// The state of the timeout backoff. It affects only how soon slots arrive, so `Eq` and `Hash`
+/// ignore it.
 #[derive(Clone, Debug, Default)]
 struct Timeouts {
-    /// Rises with each timeout, and falls with each timely reply.
+    /// How often the timeout is doubled. It rises with each timeout, and falls with each timely
+    /// reply.
     doublings: u32,
     /// The source that timed out last. Its reply may have begun to arrive since.
     overdue: Option<NodeId>,
@@ -71,21 +75,21 @@ pub(super) struct CatchUp {
     sources: Vec<NodeId>,
     /// The index of the source to ask next.
     position: usize,
-    /// The source whose reply is due next, and the first slot asked for. Absent once it replies or
-    /// times out.
+    /// The source whose reply is due next, and the first slot requested from it. Cleared when the
+    /// source replies or times out.
     in_flight: Option<(NodeId, Slot)>,
     /// Present while the source's replies arrive as a transfer.
     pipeline: Option<Pipeline>,
     timeouts: Timeouts,
     /// The first missing slot when the timer was set. Absent while the timer isn't set.
     timer_slot: Option<Slot>,
-    /// The sources that lack the next slot, each with the first slot that it keeps; zero if it
-    /// didn't reply.
+    /// The sources that lack the next slot, each with the first slot that it keeps, or with zero if
+    /// it didn't reply.
     floors: BTreeMap<NodeId, Slot>,
 }
 
 impl CatchUp {
-    /// Takes the sources from the roster in force.
+    /// Sets the sources to the acceptors and the other learners of the current roster.
     pub(super) fn set_sources(&mut self, own: LearnerId, rosters: &Rosters) {
         let now = &rosters.now;
         let peers = now.learners().filter(|peer| *peer != own).map(NodeId::from);
@@ -94,8 +98,9 @@ impl CatchUp {
         self.floors.clear();
     }
 
-    /// `next` is missing: sets the timer, if it isn't set. It is set anew if the round trips have
-    /// shrunk much: a pause of either side looks like a round trip of seconds.
+    /// Sets the timer for the missing slot `next`, unless it is already set. The timer is also
+    /// reset if the timeout has shrunk a lot, because a pause of either process looks like a round
+    /// trip of seconds.
     pub(super) fn ensure_timer(&mut self, next: Slot, config: &Config, effects: &mut Out) {
         if self.timer_slot.is_none() || self.timeouts.base_ms > 4 * config.tuning.times.catch_up_ms {
             self.set_timer(next, 0, config, effects);
@@ -108,7 +113,7 @@ impl CatchUp {
         effects.set_timer(Timer::CatchUp, Delay::exactly(config.tuning.times.catch_up_ms << doublings));
     }
 
-    /// Asks a connected source for the slots of `gap`.
+    /// Requests the slots of `gap` from a connected source.
     pub(super) fn fetch<S: Storage>(&mut self, gap: SlotRange, state: &State<S>, effects: &mut Out) {
         self.pipeline = None;
         let Some(source) = self.pick_source(gap.first, &state.connected) else { return };
@@ -124,7 +129,7 @@ impl CatchUp {
         self.set_timer(gap.first, doublings, config, effects);
     }
 
-    /// Asks all connected sources how far they have come.
+    /// Polls all connected sources for the last slot that they have.
     pub(super) fn poll(&self, connected: &BTreeSet<NodeId>, effects: &mut Out) {
         for source in self.sources.iter().filter(|source| connected.contains(*source)) {
             send_fetch(*source, Fetch { first: POLL, last: POLL }, effects);
@@ -139,8 +144,9 @@ impl CatchUp {
         self.pipeline.is_some()
     }
 
-    /// The awaited reply of `source` had `slots` values of `bytes` in all. Begins to pipeline if it
-    /// came as a transfer, and stops once none is under way and nothing is in flight.
+    /// Updates the pipeline after the awaited reply of `source`, which had `slots` values with a
+    /// total of `bytes`. Pipelining begins if the reply arrived as a transfer. It ends when there
+    /// is no transfer and no Fetch is in flight.
     pub(super) fn update_pipeline(&mut self, source: NodeId, (slots, bytes): (u64, u64), has_transfer: bool) {
         let ranges = self.pipeline.take().map(|pipeline| pipeline.ranges).unwrap_or_default();
         if slots == 0 {
@@ -151,8 +157,8 @@ impl CatchUp {
         }
     }
 
-    /// Asks for the first slots of `gap` that aren't in flight, if the window has space. Returns
-    /// about how many bytes they have.
+    /// Requests the first slots of `gap` that aren't in flight yet, if the window has space.
+    /// Returns their estimated size in bytes.
     pub(super) fn fetch_ahead(&mut self, gap: SlotRange, config: &Config, effects: &mut Out) -> Option<u64> {
         let Pipeline { source, ranges, slot_bytes } =
             self.pipeline.as_mut().filter(|it| it.ranges.len() < WINDOW)?;
@@ -160,10 +166,13 @@ impl CatchUp {
         while let Some(range) = ranges.iter().find(|range| (range.first..=range.last).contains(&first)) {
             first = range.last.next();
         }
-        // A source cuts a reply off at a whole chunk, which would leave a hole.
+
+        // Request only three quarters of a chunk. A source truncates its reply at one chunk, which
+        // would leave a hole before the next range.
         let slots = (config.tuning.chunk_bytes / 4 * 3 / *slot_bytes).max(1);
         let later = ranges.iter().filter(|range| range.first > first).map(|range| range.first.previous());
         let range = SlotRange::new(first, later.fold(first.plus(slots - 1).min(gap.last), Slot::min))?;
+
         send_fetch(*source, Fetch { first, last: range.last }, effects);
         ranges.push_back(range);
         let bytes = (range.last.0 - first.0 + 1) * *slot_bytes;
@@ -172,7 +181,8 @@ impl CatchUp {
         Some(bytes)
     }
 
-    /// The timer has fired. Returns whether to wait on, because the reply is arriving.
+    /// Called when the timer fires. Returns whether to keep waiting, because the reply is still
+    /// arriving.
     pub(super) fn waits_for_transfer(&mut self, transfers: &BTreeSet<NodeId>) -> bool {
         let mut asked =
             self.in_flight.into_iter().flat_map(|(source, _)| [Some(source), self.timeouts.overdue]);
@@ -183,8 +193,8 @@ impl CatchUp {
         waits
     }
 
-    /// A transfer has brought a late reply, with the slots below `next`. Returns whether it takes
-    /// the place of the awaited one. The catch-up then goes on with its `source`.
+    /// Handles a late reply that arrived as a transfer and delivered the slots below `next`.
+    /// Returns whether it replaces the awaited reply. If so, catch-up continues with `source`.
     pub(super) fn accept_late_reply(&mut self, source: NodeId, next: Slot) -> bool {
         let is_superseded = self.in_flight.is_some_and(|(asked, first)| asked != source && first < next);
         if !is_superseded || self.timeouts.overdue != Some(source) {
@@ -195,13 +205,13 @@ impl CatchUp {
         true
     }
 
-    /// Asks `source` next.
+    /// Makes `source` the next source to ask.
     pub(super) fn prefer(&mut self, source: NodeId) {
         self.position = self.sources.iter().position(|known| *known == source).unwrap_or(self.position);
     }
 
-    /// `source` doesn't have `next`, and keeps the slots from `floor` on. If no connected source
-    /// has `next` any more, returns the lowest floor above it.
+    /// Records that `source` doesn't have `next`, and keeps the slots from `floor` on. If no
+    /// connected source has `next` any more, returns the lowest floor above `next`.
     pub(super) fn on_missing(
         &mut self,
         source: NodeId,
@@ -222,13 +232,15 @@ impl CatchUp {
         self.floors.values().copied().filter(|floor| all && *floor > next).min()
     }
 
-    /// Takes the floor of `source` as a sign of truncation, even if that is only a peer's tail.
+    /// Treats the floor of `source` as evidence of log truncation, even if it is only the start of
+    /// a peer's tail.
     pub(super) fn suspect_truncation(&mut self, source: NodeId, floor: Slot) {
         self.floors.insert(source, floor);
     }
 
-    /// Whether an acceptor has dropped the next slot, and the next source hasn't been asked for it.
-    /// Without a peer there is no hurry, since nobody could send a snapshot.
+    /// Whether a source has reported the next slot as truncated, and the next source hasn't been
+    /// asked for that slot yet. False while no peer is connected, because then no snapshot could be
+    /// fetched anyway.
     pub(super) fn is_confirming_truncation(&self, connected: &BTreeSet<NodeId>) -> bool {
         !self.floors.is_empty()
             && connected.iter().any(|node| matches!(node, NodeId::Learner(_)))
@@ -237,18 +249,19 @@ impl CatchUp {
                 .is_some_and(|next| !self.floors.contains_key(&self.sources[next]))
     }
 
-    /// The next slot has changed, so it is unknown again which sources lack it.
+    /// Forgets which sources lack the next slot, because the next slot has changed.
     pub(super) fn on_progress(&mut self) {
         self.floors.clear();
     }
 
-    /// The timer has fired. Returns whether to ask again: a Fetch wasn't answered, or nothing was
-    /// applied since the timer was set.
+    /// Called when the timer fires. Returns whether to fetch again, because a Fetch wasn't answered
+    /// or nothing was applied since the timer was set.
     pub(super) fn on_timer(&mut self, next: Slot) -> bool {
         let timer_slot = self.timer_slot.take();
         if let Some((silent, _)) = self.in_flight.take() {
-            // While others say that they have dropped the slot, don't wait for this one for ever:
-            // an acceptor with a new disk is connected, but answers nothing.
+            // If other sources have truncated the slot, count the silent source as lacking it too.
+            // An acceptor with a new disk is connected but never answers, so the wait would be
+            // endless.
             if !self.floors.is_empty() {
                 self.floors.insert(silent, Slot::ZERO);
             }
@@ -275,7 +288,7 @@ impl CatchUp {
         self.in_flight.map(|(source, _)| source)
     }
 
-    /// A source has replied. Returns whether this is the reply to the Fetch in flight.
+    /// Records a source's reply. Returns whether it is the reply to the Fetch in flight.
     pub(super) fn on_reply(&mut self, from: NodeId, first: Slot) -> bool {
         let awaited = self.in_flight == Some((from, first));
         if awaited {
@@ -289,8 +302,8 @@ impl CatchUp {
         awaited
     }
 
-    /// The source has replied without new slots. No reply is awaited any more, so the next source
-    /// is asked after the shortest timeout.
+    /// Moves on after a source has replied without new slots. No reply is outstanding, so the next
+    /// source is asked after the shortest timeout.
     pub(super) fn skip_source(&mut self, config: &Config, effects: &mut Out) {
         self.rotate();
         if let Some(next) = self.timer_slot {

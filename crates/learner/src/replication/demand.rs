@@ -1,8 +1,10 @@
-//! Demand: whether clients wait for this learner. If so, it asks the leader to stream chosen values
-//! at once. If not, it asks for many in one message, a little late.
+//! Demand: tracks whether clients are waiting for this learner. If they are, the learner asks the
+//! leader to stream chosen values immediately. Otherwise it asks for many values in one message,
+//! after a short delay.
 //!
 //! Each message takes processor time, however small it is. Fewer messages leave that time to the
-//! processes for which clients do wait. Safety doesn't depend on this: messages may always be late.
+//! processes that do have waiting clients. Safety doesn't depend on this, because any message may
+//! be delayed.
 
 use synod_protocol::message::StreamMode;
 use synod_protocol::tuning::Tuning;
@@ -32,21 +34,22 @@ impl Demand {
         if self.is_announced { StreamMode::AtOnce } else { StreamMode::Late }
     }
 
-    /// A linearizable read has arrived.
+    /// Records that a linearizable read has arrived.
     pub(crate) fn on_read(&mut self) {
         if self.is_thrifty {
             self.reader_ticks = READER_TICKS;
         }
     }
 
-    /// Returns true if clients have begun to wait. The caller must then subscribe again at once.
+    /// Returns true, once, when clients have begun to wait. The learner must then renew its
+    /// subscription immediately.
     pub(crate) fn take_new_demand(&mut self, has_sessions: bool) -> bool {
         let is_new = !self.is_announced && self.exists(has_sessions);
         self.is_announced |= is_new;
         is_new
     }
 
-    /// The periodic subscription is due.
+    /// Re-evaluates the demand before the periodic subscription is sent.
     pub(crate) fn on_subscribe_tick(&mut self, has_sessions: bool) {
         self.is_announced = self.exists(has_sessions);
         self.reader_ticks = self.reader_ticks.saturating_sub(1);

@@ -1,55 +1,58 @@
-//! Lag: whether this learner keeps up with the log, catches up, or is stuck.
+//! Measures whether this learner is keeping up with the log, catching up, or stuck.
 //!
-//! A leader whose learners can't apply a write answers nobody, so proposers rank themselves by what
-//! their learners report. Progress alone decides, so it doesn't matter why a learner lags: it may
-//! reach nobody who has its next slot, or its apply loop may be stalled. Safety doesn't depend on
-//! this.
+//! If none of a leader's learners can apply a write, no client gets a reply. So proposers rank
+//! their fitness to lead by the lag that their learners report. Only progress is measured, whatever
+//! the cause of a lag: the learner may be unable to reach a source of its next slot, or its apply
+//! loop may be stalled. Safety doesn't depend on this.
 
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{Handicap, Slot};
 
-/// A learner is behind if it takes this many times `patience_ms` to apply what is chosen.
+/// A learner is behind if applying a chosen slot takes longer than this many times `patience_ms`.
 const BEHIND_TIMEOUTS: u64 = 2;
-/// It is stuck if it gets no further for this many.
+/// A learner is stuck if it makes no progress for this many times `patience_ms`.
 const STUCK_TIMEOUTS: u64 = 4;
 
-/// How far a learner is.
+/// A learner's progress. A change in either field counts as progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Position {
     pub(super) applied: Slot,
-    /// The bytes that have come of a snapshot, if one is needed.
+    /// The bytes of a snapshot that were received so far, if a snapshot is needed.
     pub(super) snapshot_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lag {
     position: Position,
-    /// A slot that was known to be chosen, and the milliseconds since.
+    /// The chosen slot whose application is being timed, and the milliseconds since it became the
+    /// target.
     target: Slot,
     target_ms: u64,
-    /// The milliseconds that the target before it took.
+    /// The milliseconds that it took to reach the previous target.
     last_target_ms: u64,
     /// Milliseconds without progress, while there was something to apply.
     idle_ms: u64,
     handicap: Handicap,
-    /// Whether it has reached a target in time since its start.
+    /// Whether the learner has reached a target in time since its start.
     has_caught_up: bool,
 }
 
 impl Lag {
-    /// The handicap of a leader that has only this learner.
+    /// The handicap that a leader would have if this were its only learner.
     pub(super) fn handicap(&self) -> Handicap {
         self.handicap
     }
 
-    /// Whether it is still far behind after its start. Later, a lag may be that of all learners.
+    /// Whether the learner lags, and hasn't yet caught up since its start. A later lag doesn't
+    /// count, because all learners may share it.
     #[inline]
     pub(super) fn is_recovering(&self) -> bool {
         self.handicap != Handicap::None && !self.has_caught_up
     }
 
-    /// `elapsed_ms` have passed. Slots up to `known` are chosen. `is_fetching`: bytes of a reply
-    /// keep arriving, or the rate limit delays the next request.
+    /// Updates the handicap after `elapsed_ms`. The slots up to `known` are chosen. `is_fetching`
+    /// means that the bytes of a reply keep arriving, or that the rate limit delays the next
+    /// request.
     pub(super) fn on_tick(
         &mut self,
         elapsed_ms: u64,
@@ -61,12 +64,14 @@ impl Lag {
         let has_moved = std::mem::replace(&mut self.position, position) != position;
         let is_idle = !has_moved && !is_fetching && position.applied < known;
         self.idle_ms = if is_idle { self.idle_ms + elapsed_ms } else { 0 };
+
         self.target_ms += elapsed_ms;
         if position.applied >= self.target {
             self.has_caught_up |= self.target > Slot::ZERO && self.handicap == Handicap::None;
             self.target = known;
             self.last_target_ms = std::mem::take(&mut self.target_ms);
         }
+
         let is_late = self.target_ms.max(self.last_target_ms) > BEHIND_TIMEOUTS * times.patience_ms();
         self.handicap = if self.idle_ms > STUCK_TIMEOUTS * times.patience_ms() {
             Handicap::NoLearner

@@ -1,10 +1,12 @@
-//! Relaying: a learner that hears no leader follows the log through whoever it can reach.
+//! Relaying: a learner that doesn't hear from a leader follows the log through the nodes that it
+//! can reach.
 //!
-//! A link between two sites may be cut while a third site reaches both. The learner then polls
-//! acceptors and peers for their progress, and [catch-up](super::catch_up) fetches what they have.
-//! It also asks its peers whether they hear the leader. The first that does becomes its *relay*,
-//! which passes on the leader's stream one way, and clients' commands the other way. Nothing is
-//! relayed twice. Safety doesn't depend on this: chosen values are the same from any source (S7).
+//! Two sites may be partitioned from each other while a third site reaches both. The cut-off
+//! learner then polls acceptors and peers for their progress, and [catch-up](super::catch_up)
+//! fetches their slots. The learner also asks its peers whether they hear the leader. The first
+//! peer that does becomes its *relay*, which forwards the leader's stream in one direction, and
+//! clients' commands in the other. A message passes through at most one relay. Safety doesn't
+//! depend on this, because chosen values are the same from any source (S7).
 
 use std::collections::BTreeMap;
 
@@ -17,9 +19,10 @@ use tracing::info;
 use crate::state::State;
 use crate::timer::Out;
 
-/// Checks that the leader is heard, and polls if it isn't.
+/// The timer that checks whether the leader is still heard, and triggers polls if it isn't.
 pub(crate) const RELAY_TIMER: NamedTimer = NamedTimer::new("relay");
-/// Ticks in a row without the leader after which a learner is cut off. Each spans two heartbeats.
+/// A learner counts as cut off after more than this many consecutive ticks without a message from
+/// the leader. A tick spans two heartbeats.
 const SILENT_TICKS: u8 = 2;
 /// Ticks after which a relay or a follower is forgotten, unless it is heard again.
 const EXPIRY_TICKS: u8 = 5;
@@ -30,7 +33,8 @@ pub(crate) struct Relay {
     silent_ticks: u8,
     /// The peer that relays for this learner, and the ticks until it is forgotten.
     via: Option<(LearnerId, u8)>,
-    /// The peers to which this learner relays the stream, with the same ticks.
+    /// The peers to which this learner relays the stream, each with the ticks until it is
+    /// forgotten.
     followers: BTreeMap<LearnerId, u8>,
 }
 
@@ -42,7 +46,8 @@ impl Relay {
     /// The time between two ticks.
     pub(crate) fn tick_ms<S: Storage>(&self, state: &State<S>) -> u64 {
         let times = state.config.tuning.times;
-        // Without a relay, the polls take the place of the leader's stream.
+        // Without a relay, the polls replace the leader's stream, so they run at the rate of
+        // heartbeats.
         if self.is_cut_off() && self.via.is_none() { times.heartbeat_ms } else { times.subscribe_ms }
     }
 
@@ -56,13 +61,14 @@ impl Relay {
         self.via.filter(|_| self.is_cut_off()).map(|(peer, _)| peer)
     }
 
-    /// Where clients' commands go: to the relay if there is one, and otherwise to the leader.
+    /// The destination of clients' commands: the relay if there is one, and otherwise the leader.
     pub(crate) fn route<S: Storage>(&self, state: &State<S>) -> Option<NodeId> {
         let relay = self.via().filter(|peer| state.is_connected(*peer));
         relay.map(NodeId::from).or_else(|| state.leader().map(NodeId::from))
     }
 
-    /// The leader was heard. Passes its values on. This learner's tail begins at `floor()`.
+    /// Records a message from the leader, and forwards its values to the followers. `floor` returns
+    /// the first slot that this learner keeps for its peers.
     #[inline]
     pub(crate) fn on_chosen(&mut self, chosen: &Chosen, floor: impl Fn() -> Slot, effects: &mut Out) {
         self.silent_ticks = 0;
@@ -78,8 +84,9 @@ impl Relay {
         }
     }
 
-    /// One tick, which sends a learner's `request` to its peers if it is cut off. Returns whether
-    /// it must poll.
+    /// Counts one tick. If this learner is cut off, sends `request(true)` to its relay, or
+    /// `request(false)` to all connected peers if it has no relay. Returns whether the learner must
+    /// poll.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         request: impl Fn(bool) -> Control,
@@ -92,11 +99,13 @@ impl Relay {
             *ticks -= 1;
             *ticks > 0
         });
-        // The relay's replies wait behind its stream.
+
+        // Don't expire a relay during a transfer, because its replies are queued behind its stream.
         let is_streaming = self.via().is_some_and(|peer| state.has_transfer(peer));
         let via = self.via.filter(|_| self.is_cut_off());
         self.via = via.and_then(|(peer, ticks)| Some((peer, ticks.checked_sub(u8::from(!is_streaming))?)));
         self.set_timer(state, effects);
+
         if !self.is_cut_off() {
             return false;
         }
@@ -110,8 +119,8 @@ impl Relay {
         !is_streaming
     }
 
-    /// A peer that is cut off asks for help. `unsettled` is a slot that its reads wait for, and
-    /// that isn't known to be chosen.
+    /// Handles the request of a cut-off peer, if this learner hears the leader. `unsettled` is a
+    /// slot that the peer's reads wait for, and that isn't known to be chosen.
     pub(crate) fn on_follow<S: Storage>(
         &mut self,
         from: LearnerId,
@@ -132,7 +141,7 @@ impl Relay {
         }
     }
 
-    /// A peer has replied that it hears the leader.
+    /// Handles a peer's reply that it hears the leader. The first such peer becomes the relay.
     pub(crate) fn on_hears_leader<S: Storage>(&mut self, from: LearnerId, state: &State<S>) {
         if !self.is_cut_off() || !state.is_trusted_source(from) || self.via().is_some_and(|peer| peer != from)
         {

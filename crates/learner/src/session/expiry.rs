@@ -1,10 +1,11 @@
 //! Session expiry: proposes to end the sessions that were idle for their whole time to live.
 //!
-//! Expiry needs no common clock: each learner counts the ticks of its own timer. If enough ticks in
-//! a row have seen the same last renewal, the learner proposes to expire the session. The command
-//! takes effect only if that renewal is still the last. A process that was paused counts one tick,
-//! however long the pause was, and a restarted process counts from zero. Ticks without a leader
-//! don't count: nobody can renew then, and the writes that wait would end as unknown.
+//! Expiry needs no common clock, because each learner counts the ticks of its own timer. If a
+//! session's last renewal stays the same for enough consecutive ticks, the learner proposes to
+//! expire the session. The command takes effect only if that renewal is still the last. A paused
+//! process counts one tick, however long the pause was, and a restarted process counts from zero.
+//! Ticks without a leader don't count, because clients can't renew then, and an expiry would leave
+//! the outcome of their pending writes unknown.
 
 use synod_protocol::Slot;
 use synod_protocol::command::{Command, SessionId};
@@ -21,8 +22,8 @@ const TTL_TICKS: u64 = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct SessionExpiry {
-    /// What the last tick saw, ordered by session: the slot of the last renewal, and how many ticks
-    /// ago that renewal was first seen.
+    /// The open sessions at the last tick, in order. Each has the slot of its last renewal, and the
+    /// number of ticks since that renewal was first seen.
     seen: Vec<(SessionId, Slot, u64)>,
 }
 
@@ -31,7 +32,7 @@ impl SessionExpiry {
         effects.set_timer(Timer::Sweep, Delay::exactly(config.tuning.session_ttl_ms.div_ceil(TTL_TICKS)));
     }
 
-    /// Proposes to expire the idle sessions. Each tick proposes them again until they are gone.
+    /// Proposes to expire the idle sessions. Each tick repeats the proposal until they have ended.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         is_leader_silent: bool,
@@ -48,8 +49,8 @@ impl SessionExpiry {
         forwarder.propose(&commands.collect::<Vec<_>>(), state, effects);
     }
 
-    /// Counts one tick for the open sessions, which come in order, each with its last renewal.
-    /// Returns those that were idle for [`TTL_TICKS`].
+    /// Counts one tick for the open sessions. `renewals` must yield them in order, each with its
+    /// last renewal. Returns the sessions that were idle for [`TTL_TICKS`].
     fn count_tick(&mut self, renewals: impl Iterator<Item = (SessionId, Slot)>) -> Vec<(SessionId, Slot)> {
         let mut before = std::mem::take(&mut self.seen).into_iter().peekable();
         let mut idle = Vec::new();

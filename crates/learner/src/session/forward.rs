@@ -1,10 +1,10 @@
-//! Proposals that go from this learner to the leader: the commands of clients that can't reach the
-//! leader, and the learner's own expiry commands. If this learner can't reach the leader either,
-//! clients' commands go through a peer, its relay.
+//! Sends proposals from this learner to the leader. These are the commands of clients that can't
+//! reach the leader, and the learner's own expiry commands. If this learner can't reach the leader
+//! either, it forwards clients' commands through a peer, its relay.
 //!
-//! Each proposal gets a new tag, by which a proposer's refusal finds its way back to the client.
-//! Proposers reply only to refuse, so a tag can't be removed when its commands are chosen. Instead,
-//! the oldest tags are evicted. A client that misses a refusal sends its commands again.
+//! Each proposal gets a new tag, which routes a proposer's refusal back to the client. Proposers
+//! reply only to refuse, so a tag can't be removed when its commands are chosen. Instead, the
+//! oldest tags are evicted. A client that misses a refusal sends its commands again.
 
 use std::collections::BTreeMap;
 
@@ -24,15 +24,16 @@ const MAX_TAGS: Cap<usize> = Cap::size(1 << 16, 2..=32);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Forwarder {
     last_tag: u64,
-    /// For each of our tags: the client or peer, and the tag under which it sent the commands.
+    /// For each tag that this learner has assigned: the client or peer that sent the commands, and
+    /// the sender's own tag.
     origins: BTreeMap<u64, (NodeId, u64)>,
 }
 
 impl Forwarder {
     /// Tags start at a number that depends on the incarnation.
     pub(crate) fn new(incarnation: u64) -> Forwarder {
-        // Start in the lower half of all numbers: so tags never wrap around, and the lowest is the
-        // oldest.
+        // Start in the lower half of the range, so that tags never wrap around and the lowest tag
+        // is the oldest.
         Forwarder { last_tag: incarnation / 2, origins: BTreeMap::new() }
     }
 
@@ -80,7 +81,8 @@ impl Forwarder {
     pub(crate) fn on_refused(&mut self, from: NodeId, tag: u64, reason: ProposeRefusal, effects: &mut Out) {
         match self.take_origin(tag) {
             Some((origin, tag)) => send_refusal(origin, tag, reason, effects),
-            // It refuses this learner's own command, is for an earlier incarnation, or came twice.
+            // The refusal is for this learner's own command or for an earlier incarnation, or it is
+            // a duplicate.
             None => debug!(%from, tag, "ignores a refusal that no client waits for"),
         }
     }

@@ -1,9 +1,10 @@
-//! Receipts: what a gateway's write has found when it was applied, for the header of etcd's
-//! response.
+//! Receipts give a gateway extra facts about an applied write, such as the revision for the header
+//! of the etcd response.
 //!
-//! Replies are frozen, and cached in the replicated state. A receipt is neither: it precedes the
-//! reply as a control message. Every learner keeps a receipt while its reply is cached, so a
-//! gateway that fails over gets both, and a session has no more receipts than fit its window (I14).
+//! They can't be added to replies, whose format is frozen and which are cached in the replicated
+//! state. So a receipt is sent before the reply, as a control message. Every learner keeps a
+//! receipt for as long as the reply is cached. A gateway that fails over therefore gets both, and a
+//! session has no more receipts than fit its window (I14).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ use crate::timer::Out;
 pub(super) struct Receipts {
     /// The connections that get receipts.
     gateways: BTreeSet<ClientId>,
-    /// By session and sequence. Those of renewals may be large, and aren't among them.
+    /// The receipts by session and sequence number. Receipts of lease renewals may be large, so
+    /// they aren't kept.
     kept: BTreeMap<(SessionId, u64), Receipt>,
 }
 
@@ -45,7 +47,7 @@ impl Receipts {
         }
     }
 
-    /// Drops a session's receipts up to the first whose reply is still cached.
+    /// Drops a session's oldest receipts, until it reaches one whose reply is still cached.
     #[cold]
     pub(super) fn trim<S: Storage>(&mut self, session: SessionId, machine: &StateMachine<S>) {
         while let Some((&call, _)) = self.kept.range((session, 0)..=(session, u64::MAX)).next()
@@ -55,12 +57,12 @@ impl Receipts {
         }
     }
 
-    /// Drops the receipts of calls that have ended in slots which a snapshot has skipped.
+    /// Drops the receipts whose replies aren't cached in the installed snapshot.
     pub(super) fn on_installed<S: Storage>(&mut self, machine: &StateMachine<S>) {
         self.kept.retain(|call, _| is_cached(*call, machine));
     }
 
-    /// Sends a gateway that has just attached the receipts of the calls that it waits for.
+    /// Sends a newly attached gateway the receipts of its pending commands.
     pub(super) fn resend(&self, client: ClientId, session: SessionId, pending: &[u64], effects: &mut Out) {
         if self.is_gateway(client) {
             for receipt in pending.iter().filter_map(|sequence| self.kept.get(&(session, *sequence))) {

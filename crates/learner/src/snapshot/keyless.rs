@@ -1,7 +1,9 @@
-//! The replicated state without its keys, for archivers. With the changes up to its slot, it is the
-//! whole state, so that a recovery can execute the votes after it as the learners did (I25).
+//! Sends archivers the replicated state without its keys. Together with the archived changes up to
+//! its slot, this makes up the whole state. A recovery can then apply the acceptors' later votes
+//! exactly as the learners did (I25).
 //!
-//! It is small, so it is encoded and sent at once, and nothing is kept for the archiver.
+//! The keyless state is small, so it is encoded and sent in one step, and the learner keeps no
+//! state for the archiver.
 
 use bytes::Bytes;
 use synod_protocol::{ClientId, Control};
@@ -11,7 +13,8 @@ use crate::admission::{Admission, may_serve};
 use crate::state::State;
 use crate::timer::Out;
 
-/// A larger state isn't sent: encoding it would hold up the learner's clients. In bytes.
+/// The maximum size in bytes. A larger state isn't sent, because encoding it would delay the
+/// learner's clients.
 const MAX_BYTES: u64 = 8 << 20;
 
 pub(crate) fn send_keyless_state<S: Storage>(
@@ -20,7 +23,7 @@ pub(crate) fn send_keyless_state<S: Storage>(
     state: &State<S>,
     effects: &mut Out,
 ) {
-    // It has the password hashes, which no user may read (A7).
+    // The state contains the password hashes, which no user may read (A7).
     let may_send = may_serve(state) && !state.is_loading() && !admission.is_restricted(to);
     let chunks = if may_send { encode(state) } else { None }.unwrap_or(vec![Bytes::new()]);
     let count = chunks.len();

@@ -1,11 +1,11 @@
-//! Log pins: acceptors keep the log after a snapshot for the peers that have fetched that snapshot
-//! here, and are catching up.
+//! Log pins make the acceptors keep the log after a snapshot, for peers that have fetched that
+//! snapshot from this learner and are still catching up.
 //!
-//! Log truncation stops at the pin, as it does during the transfer (S11): otherwise a slow peer
+//! Log truncation stops at the pin, as it does during the transfer (S11). Otherwise a slow peer
 //! would have to start over after each checkpoint. The hash chains that a peer sends show its
-//! progress. Its pin is released when this learner's own tail has all slots that the peer lacks,
-//! when the peer disconnects, or when the pinned log has outgrown its limit. The peer may fetch
-//! that log from anybody.
+//! progress. A peer's pin is released when the slots that this learner keeps in memory (its tail)
+//! cover all that the peer lacks, when the peer disconnects, or when the pinned log has outgrown
+//! its limit. The peer may fetch the pinned log from any source.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,8 @@ pub(super) struct LogPins {
 }
 
 impl LogPins {
-    /// `peer` has fetched all of the snapshot of `slot`. `since_bytes` were applied since.
+    /// Pins the log for `peer`, which has fetched the whole snapshot of `slot`. `since_bytes` of
+    /// values were applied after that slot.
     pub(super) fn pin(&mut self, peer: LearnerId, slot: Slot, since_bytes: u64, max_bytes: u64) {
         if self.peers.is_empty() {
             (self.since_bytes, self.max_bytes) = (since_bytes, max_bytes);
@@ -36,7 +37,8 @@ impl LogPins {
         self.peers.values().copied().min()
     }
 
-    /// `peer` has applied `slot`. This learner's tail begins at `tail`.
+    /// Records that `peer` has applied `slot`, and releases its pin if this learner's tail, which
+    /// begins at `tail`, has all later slots.
     pub(super) fn on_progress(&mut self, peer: LearnerId, slot: Slot, tail: Slot) {
         let Some(applied) = self.peers.get_mut(&peer) else { return };
         *applied = slot.max(*applied);
@@ -46,7 +48,7 @@ impl LogPins {
         }
     }
 
-    /// A slot was applied here.
+    /// Counts an applied slot, and releases all pins if the pinned log exceeds its limit.
     pub(super) fn on_applied(&mut self, value_bytes: u64) {
         self.since_bytes += value_bytes;
         if self.since_bytes > self.max_bytes && !self.peers.is_empty() {

@@ -1,19 +1,21 @@
-//! The rate limit of a join: a new learner fetches a snapshot, and the log after it, slowly enough
-//! that clients don't suffer.
+//! Limits the rate of a *join*, in which a new learner fetches a snapshot and then the log after
+//! it. The limit protects the latency of the cluster's clients.
 //!
-//! After each chunk it pauses, so that at most `join_bytes_per_s` of a snapshot arrive in a second,
-//! or half as much of the log, which must also be applied. But it never pauses while it is slower
-//! than the log's growth times [`SNAPSHOT_RATIO`] or [`LOG_RATIO`]. So a join always ends. Take a
-//! snapshot of C bytes. While it arrives, the log grows by at most 2 C / 3: these bytes are then
-//! missing. From then on, whenever the log grows by 3 bytes, at least 4 are fetched. So the missing
-//! bytes are gone when the log has grown by 2 C more. Together the log grows by 8 C / 3, which is
-//! less than the [sender](super::sender) pins.
+//! The learner pauses after each chunk, so that a snapshot arrives at no more than
+//! `join_bytes_per_s`. The log arrives at half that rate, because it must also be applied. But the
+//! learner never pauses while it has fetched less than the log's growth times [`SNAPSHOT_RATIO`] or
+//! [`LOG_RATIO`], so a join always ends.
 //!
-//! Unless the operator has set that rate, the pauses are also no longer than the clients' writes
-//! have earned. So a quiet cluster has its copy back as soon as possible.
+//! For example, while a snapshot of 300 MB arrives, the log grows by at most 200 MB, which the
+//! learner then lacks. From then on, the learner fetches at least 4 bytes for every 3 bytes of
+//! growth. So it has caught up when the log has grown by another 600 MB. The total growth is 800
+//! MB, or 8/3 of the snapshot, which is less than the [sender](super::sender) pins.
 //!
-//! No clock is needed: a pause is a timer's delay. The log's growth is known from the leader, which
-//! streams new values, or reports how many bytes it withholds.
+//! Unless the operator has set `join_bytes_per_s`, pauses must also be *earned*: each newly chosen
+//! slot allows a little more pause. So a quiet cluster regains its redundancy at full speed.
+//!
+//! No clock is needed, because a pause is a timer's delay. The log's growth is known from the
+//! leader, which either streams new values or reports how many bytes it withholds.
 
 use synod_protocol::message::Chosen;
 use synod_protocol::role::Delay;
@@ -26,8 +28,8 @@ use crate::timer::{Out, Timer};
 const SNAPSHOT_RATIO: (u64, u64) = (3, 2);
 /// Fetch at least 4 bytes of the log while it grows by 3.
 const LOG_RATIO: (u64, u64) = (4, 3);
-/// The pause that each new slot earns, and the most that is saved up. At 500 slots a second, the
-/// whole rate limit applies.
+/// The pause that each new slot earns, and the most that can be saved up, in milliseconds. At 500
+/// slots per second, the full rate limit applies.
 const PAUSE_MS_PER_SLOT: u64 = 2;
 const MAX_EARNED_MS: u64 = 500;
 
@@ -35,31 +37,33 @@ const MAX_EARNED_MS: u64 = 500;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct JoinRateLimit {
     withheld: Withheld,
-    /// Absent unless the learner is joining. Without it, there are no pauses.
+    /// The phase of the join, or `None` if the learner isn't joining and so never pauses.
     phase: Option<Phase>,
-    /// If pauses must be earned: the milliseconds that are, and the last slot that was counted.
+    /// The earned milliseconds of pause, and the last slot that was counted. `None` if pauses
+    /// needn't be earned.
     earned: Option<(u64, Slot)>,
 }
 
 impl JoinRateLimit {
-    /// Lets joins pause only as far as clients write.
+    /// Makes the pauses depend on the clients' writes: from this call on, pauses must be earned.
     pub(super) fn follow_load(&mut self) {
         self.earned = Some((0, Slot::ZERO));
     }
 
-    /// The learner begins to fetch a snapshot, while the log reaches up to `known`. The rate limit
-    /// applies only if it `is_joining`.
+    /// Called when the learner begins to fetch a snapshot, with `known` as the last chosen slot.
+    /// The rate limit applies only if the learner `is_joining`.
     pub(super) fn begin(&mut self, is_joining: bool, known: Slot) {
         self.earned = self.earned.map(|_| (0, known));
         self.phase = is_joining.then(|| Phase::snapshot(known));
     }
 
-    /// The snapshot is complete. If it was rate-limited, so is the log above it.
+    /// Called when the snapshot is complete. If the snapshot was rate-limited, so is the log after
+    /// it.
     pub(super) fn on_snapshot_complete(&mut self, known: Slot) {
         self.phase = self.phase.take().map(|_| Phase::log(known));
     }
 
-    /// The learner has caught up with the log.
+    /// Ends the rate limit, because the learner has caught up with the log.
     pub(super) fn end(&mut self) {
         self.phase = None;
     }
@@ -68,12 +72,13 @@ impl JoinRateLimit {
         self.phase.is_some()
     }
 
-    /// Whether to wait for the timer before the next chunk is asked for.
+    /// Whether the next request must wait for the timer.
     pub(super) fn is_paused(&self) -> bool {
         self.phase.as_ref().is_some_and(|phase| phase.is_paused)
     }
 
-    /// A message from a leader: new values, or the number of bytes that it has withheld.
+    /// Measures the log's growth from a leader's message, which has new values or the number of
+    /// bytes that the leader has withheld.
     pub(super) fn on_chosen(&mut self, from: ProposerId, chosen: &Chosen) {
         let withheld_bytes = self.withheld.update(from, chosen.withheld_bytes);
         if let Some(phase) = &mut self.phase {
@@ -88,8 +93,8 @@ impl JoinRateLimit {
         }
     }
 
-    /// A chunk of `bytes` has come. Returns whether to wait for the timer before the next chunk is
-    /// asked for.
+    /// Counts a chunk of `bytes`, and starts a pause if one is due. Returns whether the next
+    /// request must wait for the timer.
     pub(super) fn pause_after(&mut self, bytes: u64, tuning: &Tuning, effects: &mut Out) -> bool {
         let Some(phase) = &mut self.phase else { return false };
         let mut pause_ms = phase.pause_ms(bytes, tuning);
@@ -104,7 +109,7 @@ impl JoinRateLimit {
         pause_ms.is_some()
     }
 
-    /// The timer has fired. Returns whether that ends a pause.
+    /// Called when the timer fires. Returns whether that ends a pause.
     pub(super) fn on_timer(&mut self) -> bool {
         self.phase.as_mut().is_some_and(|phase| std::mem::take(&mut phase.is_paused))
     }
@@ -112,22 +117,22 @@ impl JoinRateLimit {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Phase {
-    /// How many bytes to fetch, at least, for how many bytes of growth.
+    /// The minimum ratio of fetched bytes to the log's growth, as numerator and denominator.
     min_ratio: (u64, u64),
     /// How many times longer the pauses are than those of a snapshot.
     pause_factor: u64,
     /// Bytes fetched in this phase.
     fetched_bytes: u64,
-    /// Bytes by which the log has grown since the start.
+    /// Bytes by which the log has grown in this phase.
     growth_bytes: u64,
-    /// The last slot that counts as growth, or was chosen before the start.
+    /// The last slot that was counted as growth, or was chosen before this phase.
     counted: Slot,
-    /// Whether to wait for the timer before the next chunk is asked for.
+    /// Whether the next request must wait for the timer.
     is_paused: bool,
 }
 
 impl Phase {
-    /// For a snapshot, while the log reaches up to `known`.
+    /// The phase that fetches the snapshot. `known` is the last chosen slot at its start.
     fn snapshot(known: Slot) -> Phase {
         Phase {
             min_ratio: SNAPSHOT_RATIO,
@@ -139,12 +144,12 @@ impl Phase {
         }
     }
 
-    /// For the log above a snapshot.
+    /// The phase that fetches the log after the snapshot.
     fn log(known: Slot) -> Phase {
         Phase { min_ratio: LOG_RATIO, pause_factor: 2, ..Phase::snapshot(known) }
     }
 
-    /// The leader has streamed these values.
+    /// Counts the values that the leader has streamed as growth.
     fn on_streamed(&mut self, first: Slot, values: &[Value]) {
         for (slot, value) in (first.0..).zip(values) {
             if slot > self.counted.0 {
@@ -154,7 +159,7 @@ impl Phase {
         }
     }
 
-    /// The leader has withheld `bytes` more, of slots up to `prefix`.
+    /// Counts as growth `bytes` more that the leader has withheld, from slots up to `prefix`.
     fn on_withheld(&mut self, bytes: u64, prefix: Slot) {
         if bytes > 0 {
             self.growth_bytes += bytes;
@@ -162,8 +167,8 @@ impl Phase {
         }
     }
 
-    /// A chunk of `bytes` has come. Milliseconds to wait before the next chunk is asked for, or
-    /// none.
+    /// Counts a chunk of `bytes`. Returns the milliseconds to pause before the next request, if
+    /// any.
     fn pause_ms(&mut self, bytes: u64, tuning: &Tuning) -> Option<u64> {
         self.fetched_bytes += bytes;
         let (numerator, denominator) = self.min_ratio;
@@ -178,19 +183,21 @@ impl Phase {
     }
 }
 
-/// Bytes of the log that a leader has withheld since this learner asked for no values.
+/// Tracks the bytes of the log that a leader has withheld since this learner asked it to stream no
+/// values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Withheld {
-    /// The leader, and its number of bytes. Absent if it streams everything.
+    /// The leader, and the total that it last reported. `None` if it streams all values.
     reported: Option<(ProposerId, u64)>,
 }
 
 impl Withheld {
-    /// `from` has withheld `bytes`. Returns how many of them are new.
+    /// Records that `from` has withheld a total of `bytes`. Returns the increase since its last
+    /// report.
     fn update(&mut self, from: ProposerId, bytes: u64) -> u64 {
         let before = self.reported.filter(|(leader, _)| *leader == from).map_or(0, |(_, bytes)| bytes);
         self.reported = (bytes > 0).then_some((from, bytes));
-        // Fewer than before: the leader has started to count again.
+        // A lower total means that the leader has restarted its count.
         bytes.checked_sub(before).unwrap_or(bytes)
     }
 }

@@ -1,21 +1,26 @@
-//! The snapshot receiver: fetches a peer's whole state when nobody's log has this learner's next
-//! slot any more (I10).
+//! The snapshot receiver: fetches a peer's complete state (I10) when no acceptor or peer keeps this
+//! learner's next slot any more.
 //!
-//! Acceptors drop slots that enough learners have synced (S11). So a learner that was away for
-//! long, or has lost its disk, may find that nobody keeps its next slot. It then asks a peer for a
-//! snapshot, chunk by chunk, and builds the new state beside its own. Only when the last chunk has
-//! arrived, and digest and totals are right, does the new state replace the old one: at once and
-//! whole, with the reply cache and the hash chain (S7, S9). It never replaces a newer one. Nothing
-//! is durable before the next checkpoint, so a crash changes nothing. If a peer doesn't reply, the
-//! next peer with a snapshot of the same slot is asked; if there is none, the transfer starts over.
-//! If no learner can help, that is logged once, with what to do. While chunks arrive as a
-//! [transfer](synod_protocol::transport#transfers), none times out, and two are in flight. On a
-//! quicker link, each chunk that needs no pause adds a request, as in TCP's slow start. So sender,
-//! link and receiver work at the same time.
+//! Acceptors discard slots that enough learners have synced (S11). So a learner that was down for a
+//! long time, or has lost its disk, may be unable to fetch its next slot. It then requests a
+//! snapshot from a peer, chunk by chunk, and builds the new state next to its own. The new state
+//! replaces the old one only when the last chunk has arrived and the digest and totals are correct.
+//! The replacement is atomic, includes the reply cache and the hash chain (S7, S9), and never
+//! overwrites a newer state. Nothing is durable before the next checkpoint, so a crash until then
+//! changes nothing.
 //!
-//! The disk engine writes the new state as it arrives. If the disk is full, the receiver stops
-//! asking until there is space (I14). A peer that isn't asked for a while drops its snapshot, and
-//! pins no log for it (S11).
+//! If a peer doesn't reply, the next peer with a snapshot of the same slot is asked. If there is no
+//! such peer, the download starts over. If no learner can help, an error with advice is logged
+//! once.
+//!
+//! While chunks arrive slowly, as a [transfer](synod_protocol::transport#transfers), they don't
+//! time out, and two are in flight. On a faster link, each chunk that needs no pause adds a request
+//! to the window, as in TCP's slow start. So the sender, the link and the receiver work in
+//! parallel.
+//!
+//! The disk engine writes the new state as it arrives. If the disk is full, the receiver sends no
+//! requests until there is space (I14). A peer that gets no request for a while drops its snapshot,
+//! and stops pinning the log for it (S11).
 
 use std::collections::BTreeSet;
 
@@ -37,7 +42,7 @@ use crate::timer::{Out, Timer};
 
 /// The timeout of a request doubles at most this often.
 const MAX_DOUBLINGS: u32 = 3;
-/// The most chunks that are asked for at once, and the same on a narrow link.
+/// The maximum number of chunks in flight, on a normal link and on a low-bandwidth link.
 const WINDOW: u64 = 4;
 const NARROW_WINDOW: u64 = 2;
 /// A repair is abandoned after this many milliseconds without a chunk.
@@ -52,39 +57,41 @@ pub(crate) struct SnapshotReceiver<S> {
     rate_limit: JoinRateLimit,
     /// How many snapshots were installed.
     installed: u64,
-    /// Whether an abandoned repair has left a partial store. The host removes that when it supplies
-    /// the next storage.
+    /// Whether an abandoned repair has left a partial store. The host removes that store when it
+    /// supplies the next storage.
     has_leftover: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Download<S> {
-    /// The oldest slot of a useful snapshot: nobody keeps the log before it.
+    /// The oldest slot that a useful snapshot may have. The log is available only after this slot.
     min_slot: Slot,
-    /// The peer that is asked.
+    /// The peer from which chunks are requested.
     source: Option<LearnerId>,
     /// In a [repair](super::repair), the only peer that may be asked.
     repair_source: Option<LearnerId>,
-    /// Peers that can't help.
+    /// The peers that have no suitable snapshot, or have sent an unusable one.
     refused: BTreeSet<LearnerId>,
-    /// The slot of the snapshot, and the state built so far. Absent until the first chunk comes.
+    /// The slot of the snapshot, and the state built so far. `None` until the first chunk arrives.
     building: Option<(Slot, SnapshotLoader<S>)>,
     /// The cursor of the next chunk.
     cursor: Bytes,
     bytes: u64,
-    /// Whether a chunk was asked for.
+    /// Whether any chunk has been requested.
     was_requested: bool,
-    /// Whether requests run ahead of `cursor`: each is for the chunk after the last one sent.
+    /// Whether requests run ahead of `cursor`. Each request then asks for the chunk after the last
+    /// one that the peer has sent.
     is_pipelined: bool,
-    /// Chunks that were asked of `source`, and haven't come.
+    /// The number of chunks that were requested from `source`, and haven't arrived.
     in_flight: u64,
-    /// Whether a timeout has ended a pipeline, and wasted its chunks. Then no window grows again.
+    /// Whether a timeout has ended a pipeline and wasted its chunks. If so, the window never grows
+    /// again in this download.
     has_lost_window: bool,
-    /// Whether a chunk has come since the timer was set.
+    /// Whether a chunk has arrived since the timer was set.
     has_progressed: bool,
     /// Whether it was logged that no peer can help.
     is_stuck_logged: bool,
-    /// Milliseconds for which no chunk has come.
+    /// Milliseconds since the last chunk arrived.
     idle_ms: u64,
     /// Requests in a row that timed out.
     timeouts: u32,
@@ -115,12 +122,12 @@ impl<S> Download<S> {
         }
     }
 
-    /// The oldest snapshot that may replace a state at `applied`.
+    /// The slot of the oldest snapshot that may replace a state at `applied`.
     fn oldest_useful(&self, applied: Slot) -> Slot {
         self.min_slot.max(if self.repair_source.is_some() { applied } else { applied.next() })
     }
 
-    /// Throws away the chunks that have come.
+    /// Discards the chunks that have arrived.
     fn start_over(&mut self) {
         let Download { source, repair_source, is_stuck_logged, idle_ms, has_lost_window, .. } = *self;
         *self = Download {
@@ -133,7 +140,7 @@ impl<S> Download<S> {
         };
     }
 
-    /// Asks for the chunk after the last one that was asked for, if the window has room.
+    /// Requests the chunk after the last requested one, if the window has space.
     fn request_ahead(&mut self, state: &State<S>, effects: &mut Out)
     where
         S: Storage,
@@ -141,7 +148,7 @@ impl<S> Download<S> {
         let (Some(from), Some((slot, _))) = (self.source, &self.building) else { return };
         let Tuning { peer_queue_bytes, chunk_bytes, .. } = state.config.tuning;
         let widest = if state.has_transfer(from) { NARROW_WINDOW } else { WINDOW };
-        // The sender would drop what its queue has no room for.
+        // The sender would drop chunks that don't fit its send queue.
         let window = (peer_queue_bytes / chunk_bytes.max(1)).clamp(1, widest);
         // Before cluster version 3, the peer may run a release that needs a cursor.
         self.is_pipelined = state.version >= Some(ClusterVersion::V3);
@@ -163,7 +170,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
     }
 
-    /// Whether a peer is asked for chunks. Then missing slots needn't be fetched.
+    /// Whether a peer is selected as the source of a snapshot. If so, missing slots needn't be
+    /// fetched.
     pub(crate) fn is_fetching(&self) -> bool {
         self.download.as_ref().is_some_and(|download| download.source.is_some())
     }
@@ -183,28 +191,29 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.rate_limit.is_paused()
     }
 
-    /// Lets joins pause only as far as clients write.
+    /// Makes the pauses of a join depend on the clients' writes.
     pub(crate) fn follow_load(&mut self) {
         self.rate_limit.follow_load();
     }
 
-    /// A chunk of `bytes` of the log has arrived. Returns whether the rate limit delays the next.
+    /// Counts a chunk of `bytes` of the log. Returns whether the rate limit delays the next
+    /// request.
     pub(crate) fn pause_after(&mut self, bytes: u64, tuning: &Tuning, effects: &mut Out) -> bool {
         self.rate_limit.pause_after(bytes, tuning, effects)
     }
 
-    /// The rate limit's timer has fired. Returns whether the next chunk is to be fetched.
+    /// Called when the rate limit's timer fires. Returns whether to fetch the next chunk.
     pub(crate) fn on_rate_limit_timer(&mut self) -> bool {
         self.rate_limit.on_timer()
     }
 
-    /// A leader's message shows how quickly the log grows.
+    /// Passes a leader's message to the rate limit, which measures how quickly the log grows.
     #[inline]
     pub(crate) fn on_chosen(&mut self, from: ProposerId, chosen: &Chosen) {
         self.rate_limit.on_chosen(from, chosen);
     }
 
-    /// No slot is missing, which ends a join.
+    /// Ends a join, because no slot is missing any more.
     #[inline]
     pub(crate) fn on_caught_up(&mut self) {
         self.rate_limit.end();
@@ -219,7 +228,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.installed
     }
 
-    /// Advises a client that would wait for this learner to try another.
+    /// Advises a client to try another learner, if its request would have to wait for this learner
+    /// to catch up.
     #[inline]
     pub(crate) fn redirect_client(
         &self,
@@ -241,13 +251,13 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.download.as_ref().is_some_and(|download| download.backoff.is_full())
     }
 
-    /// Bytes of the chunks that have arrived of a snapshot.
+    /// Bytes of the snapshot that have arrived so far.
     #[cfg(feature = "daemon")]
     pub(crate) fn fetched_bytes(&self) -> u64 {
         self.download.as_ref().map_or(0, |download| download.bytes)
     }
 
-    /// The state in those chunks.
+    /// The partial state that was built from the chunks so far.
     #[cfg(feature = "daemon")]
     pub(crate) fn fetched_state(&self) -> Option<&SnapshotLoader<S>> {
         let (_, loader) = self.download.as_ref()?.building.as_ref()?;
@@ -260,7 +270,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         Some(SnapshotProgress { from: *source, slot, bytes: *bytes })
     }
 
-    /// Whether an empty storage is needed to build a peer's snapshot in.
+    /// Whether the host must supply an empty storage, to build a peer's snapshot in or to remove
+    /// the leftover of a repair.
     pub(crate) fn needs_storage(&self) -> bool {
         self.download.as_ref().map_or(self.has_leftover, |download| download.building.is_none())
             && self.storage.is_none()
@@ -272,8 +283,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.has_leftover = false;
     }
 
-    /// Nobody keeps the next slot any more; the lowest slot kept is `floor`. Begins to fetch a
-    /// snapshot, unless that has begun already. The log reaches up to `known`.
+    /// Begins to fetch a snapshot, unless a download is already in progress. `floor` is the lowest
+    /// slot that is still available from the log, and `known` is the last chosen slot.
     pub(crate) fn begin(&mut self, floor: Slot, known: Slot, state: &State<S>, effects: &mut Out) {
         if self.download.is_some() {
             return;
@@ -281,7 +292,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         let applied = state.machine.applied();
         info!(next = %applied.next(), %floor, "nobody's log has its next slot any more: fetches a snapshot of a peer");
         self.download = Some(Download::new(floor.previous()));
-        // A learner that had a state should be back soon. A new one can wait.
+        // Only a new learner is rate-limited. A learner that already had a state should return to
+        // service quickly.
         self.rate_limit.begin(applied == Slot::ZERO, known);
         self.request_chunk(state, effects);
         self.set_timer(state, effects);
@@ -315,8 +327,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
     }
 
-    /// Slots up to `applied` were learned from the log. Cancels the transfer, unless its snapshot
-    /// is newer.
+    /// Called when the slots up to `applied` were learned from the log. Cancels the download,
+    /// unless its snapshot is newer.
     pub(crate) fn on_progress(&mut self, applied: Slot) {
         let Some(download) = &self.download else { return };
         let is_needed = download.building.as_ref().is_some_and(|(slot, _)| applied < *slot);
@@ -327,7 +339,8 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
     }
 
-    /// If no chunk has come since the last time, asks again: the same peer or the next.
+    /// If no chunk has arrived since the timer was set, repeats the request to the same peer or the
+    /// next one.
     pub(crate) fn on_transfer_timer(&mut self, state: &State<S>, effects: &mut Out) {
         if self.rate_limit.is_paused() {
             return self.set_timer(state, effects);
@@ -335,11 +348,12 @@ impl<S: Storage> SnapshotReceiver<S> {
         if self.is_disk_full() && !self.try_spill() {
             return self.back_off(effects);
         }
+
         let Some(download) = &mut self.download else { return };
         let was_requested = download.was_requested;
         let is_awaited =
             was_requested && download.source.is_some_and(|peer| !download.refused.contains(&peer));
-        // The chunk may come from a peer that was asked earlier.
+        // Check all peers, because the chunk may arrive from a peer that was asked earlier.
         let is_arriving = is_awaited
             && state
                 .connected_learners()
@@ -379,22 +393,23 @@ impl<S: Storage> SnapshotReceiver<S> {
             let Some((slot, _)) = download.building else {
                 log_stuck(state, download);
                 download.start_over();
-                // Until the timer fires, ask for the log again: an acceptor that was out of reach
-                // may have it. Otherwise two peers that lack the same slots would wait for each
-                // other for ever.
+                // Until the timer fires, let catch-up request the log again, because an acceptor
+                // that was unreachable may have it. Otherwise two peers that lack the same slots
+                // would wait for each other forever.
                 download.source = None;
                 return;
             };
             warn!(%slot, "no peer keeps the snapshot any more: starts over with another");
             download.start_over();
         }
+
         let is_candidate = |peer: &&LearnerId| !download.refused.contains(*peer);
         let later =
             peers.iter().filter(is_candidate).find(|peer| download.source.is_none_or(|from| **peer > from));
         download.source = later.or_else(|| peers.iter().find(is_candidate)).copied();
     }
 
-    /// Asks for the next chunk.
+    /// Requests the next chunk.
     pub(crate) fn request_chunk(&mut self, state: &State<S>, effects: &mut Out) {
         if self.download.as_ref().is_some_and(|download| download.source.is_none()) {
             self.rotate_source(state);
@@ -406,6 +421,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         if download.building.is_none() && self.storage.is_none() {
             return debug!("waits for an empty storage");
         }
+
         let Some(from) = download.source else { return };
         download.was_requested = true;
         let slot = download.building.as_ref().map(|(slot, _)| *slot);
@@ -432,13 +448,14 @@ impl<S: Storage> SnapshotReceiver<S> {
             return ignore_stale(from);
         }
         download.refused.insert(from);
-        // If it was the last one, wait for the timer: otherwise peers that can't help would be
+
+        // If this was the last peer, wait for the timer. Otherwise peers that can't help would be
         // asked in an endless loop.
         let all = state.peers().filter(|peer| state.is_connected(*peer)).count();
         let Some(download) = &mut self.download else { return };
         if download.source == Some(from) && download.refused.len() < all && download.repair_source.is_none() {
             self.rotate_source(state);
-            // If the late reply of the next peer is arriving, it isn't asked again.
+            // If a late reply from the next peer is already arriving, don't repeat the request.
             let source = self.download.as_ref().and_then(|download| download.source);
             if !source.is_some_and(|peer| state.has_transfer(peer)) {
                 self.request_chunk(state, effects);
@@ -446,7 +463,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
     }
 
-    /// A chunk of a peer's snapshot has arrived. Returns the whole state after the last chunk.
+    /// Handles a chunk of a peer's snapshot. Returns the complete state after the last chunk.
     pub(crate) fn on_snapshot_chunk(
         &mut self,
         from: LearnerId,
@@ -459,6 +476,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             ignore_stale(from);
             return None;
         };
+
         let is_wanted = match &download.building {
             Some((slot, _)) => *slot == chunk.slot,
             None => chunk.slot >= download.oldest_useful(applied),
@@ -472,6 +490,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             download.refused.insert(from);
             return None;
         }
+
         let (slot, mut builder) = match download.building.take() {
             Some(building) => building,
             None => match storage.take() {
@@ -487,6 +506,7 @@ impl<S: Storage> SnapshotReceiver<S> {
             self.refuse_snapshot(from);
             return None;
         }
+
         download.bytes += chunk.bytes.len() as u64;
         download.timeouts = download.timeouts.saturating_sub(1);
         download.in_flight = download.in_flight.saturating_sub(1);
@@ -509,6 +529,8 @@ impl<S: Storage> SnapshotReceiver<S> {
             }
             return None;
         }
+
+        // That was the last chunk.
         let bytes = download.bytes;
         match builder.finish() {
             Ok(machine) if machine.applied() == slot => {
@@ -524,7 +546,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         None
     }
 
-    /// The new state's storage is full: stops asking until it can write to disk.
+    /// Suspends the requests while the new state's storage is full, until it can write to disk.
     fn back_off(&mut self, effects: &mut Out) {
         let Some(Download { backoff, .. }) = &mut self.download else { return };
         if backoff.on_full() {
@@ -536,7 +558,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         effects.set_timer(Timer::Transfer, Delay::exactly(backoff.retry_ms()));
     }
 
-    /// Tries to write the new state to disk. Returns whether the transfer may go on.
+    /// Tries to write the new state to disk. Returns whether the download may continue.
     fn try_spill(&mut self) -> bool {
         let Some(Download { building, backoff, .. }) = &mut self.download else { return true };
         let is_full = building.as_mut().is_some_and(|(_, builder)| {
@@ -549,7 +571,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         !is_full
     }
 
-    /// The snapshot of `from` can't be used: starts over with another peer.
+    /// Discards the unusable snapshot of `from`, and starts over with another peer.
     fn refuse_snapshot(&mut self, from: LearnerId) {
         if let Some(download) = &mut self.download {
             download.start_over();
@@ -562,20 +584,20 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
     }
 
-    /// The snapshot is complete. The log reaches up to `known`.
+    /// Ends the download of a complete snapshot. `known` is the last chosen slot.
     pub(crate) fn finish(&mut self, known: Slot) {
         self.download = None;
         self.rate_limit.on_snapshot_complete(known);
     }
 }
 
-/// The timeout of a request after this many in a row: exponential backoff, as far as the sender
-/// keeps its snapshot meanwhile.
+/// The timeout of a request after this many consecutive timeouts. The exponential backoff is
+/// capped, so that the sender doesn't drop its snapshot in the meantime.
 fn timeout_ms(timeouts: u32, tuning: &Tuning) -> u64 {
     (tuning.times.resend_ms << timeouts).min(tuning.snapshot_keep_ms / 4).max(tuning.times.resend_ms)
 }
 
-/// Logs that no connected learner can help, once in each transfer. Not before peers have had the
+/// Logs that no connected learner can help, once per download, and only after the peers have had
 /// time to connect.
 fn log_stuck<S: Storage>(state: &State<S>, download: &mut Download<S>) {
     let tuning = &state.config.tuning;
@@ -591,7 +613,7 @@ fn log_stuck<S: Storage>(state: &State<S>, download: &mut Download<S>) {
     }
 }
 
-/// The message replies to an earlier request or transfer, or came twice.
+/// Logs a message that is a duplicate, or that replies to an earlier request or download.
 fn ignore_stale(from: LearnerId) {
     debug!(%from, "ignores a chunk of a snapshot that wasn't asked for, or was asked for before");
 }
