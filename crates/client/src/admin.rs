@@ -64,12 +64,12 @@ impl Client {
     /// # }
     /// ```
     pub async fn value_limit(&self) -> Result<u64, CallError> {
-        let formed = self.cluster().limits.value_bytes;
+        let configured = self.cluster().limits.value_bytes;
         match self.driver().query(RangeQuery::raised_value_limit()).await {
-            Ok(Response::Part(page)) => Ok(formed.max(page.count)),
+            Ok(Response::Part(page)) => Ok(configured.max(page.count)),
             Ok(_) => Err(Failure::Closed.into()),
             // Only a release that can't raise the limit refuses this query during a restore.
-            Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(formed),
+            Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(configured),
             Err(error) => Err(error),
         }
     }

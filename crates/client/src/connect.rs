@@ -97,7 +97,7 @@ impl Endpoints {
                     .await,
             )
         };
-        let mut asked: FuturesUnordered<_> =
+        let mut pending_seeds: FuturesUnordered<_> =
             (0..self.addresses.len()).map(|index| ask(index, Duration::ZERO)).collect();
         let mut seeds = Vec::from_iter(self.addresses.iter().map(|_| Seed::Silent));
         let mut looked_up = BTreeSet::from_iter(self.addresses.iter().cloned());
@@ -106,23 +106,23 @@ impl Endpoints {
         let known = ClientKnowledge::of_endpoints(&self.addresses);
         let mut seen = Sightings::default();
         let mut found = BTreeMap::new();
-        let mut traced = BTreeSet::new();
+        let mut lineage_requested = BTreeSet::new();
         let mut lineages = FuturesUnordered::new();
         let began = Instant::now();
         let mut end = began + self.timeout;
 
-        while !asked.is_empty() || !found.is_empty() && !lookups.is_empty() {
+        while !pending_seeds.is_empty() || !found.is_empty() && !lookups.is_empty() {
             tokio::select! {
                 biased;
                 Some((address, sockets)) = lookups.next() => seen.record_sockets(&address, sockets),
-                Some((index, reply)) = asked.next() => {
+                Some((index, reply)) = pending_seeds.next() => {
                     if let Some((cluster, id)) = seeds[index].record(&self.addresses[index], reply, &mut seen)? {
                         // The roster may spell the endpoints in another way.
                         let listed = cluster.addresses().into_iter().map(String::from);
                         lookups.extend(listed.filter(|it| looked_up.insert(it.clone())).map(sockets_of));
                         found.insert(id, cluster);
                     }
-                    asked.extend((found.is_empty() && !seeds[index].is_final()).then(|| ask(index, RETRY_PAUSE)));
+                    pending_seeds.extend((found.is_empty() && !seeds[index].is_final()).then(|| ask(index, RETRY_PAUSE)));
                 }
                 Some(cluster) = lineages.next() => seen.describe(cluster),
                 () = sleep_until(end) => break,
@@ -137,7 +137,7 @@ impl Endpoints {
 
             // A cluster that was passed over may turn out to be the right one once its lineage is
             // known.
-            for other in verdict.lacking_sources().into_iter().filter(|it| traced.insert(it.id)) {
+            for other in verdict.lacking_sources().into_iter().filter(|it| lineage_requested.insert(it.id)) {
                 lineages.push(with_lineage(found[&other.id].clone(), other, self.timeout));
             }
 
@@ -160,7 +160,7 @@ impl Endpoints {
             }
             Verdict::Stay | Verdict::Wait(Reason::TooFewAnswers) => {
                 let why = self.explain(&seeds, roster.get());
-                Err(if asked.is_empty() {
+                Err(if pending_seeds.is_empty() {
                     ConnectError::Mismatch(why)
                 } else {
                     ConnectError::Unreachable(why)

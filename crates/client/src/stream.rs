@@ -19,7 +19,7 @@ const LOADING_PAUSE: Duration = Duration::from_millis(500);
 /// in flight, so its `next` is cancel-safe.
 pub(crate) fn until_error<S, T, F>(
     source: S,
-    goes_on: fn(&CallError) -> bool,
+    should_continue: fn(&CallError) -> bool,
     next: impl Fn(S) -> F + Send + 'static,
 ) -> BoxStream<'static, Result<T, CallError>>
 where
@@ -33,10 +33,10 @@ where
             let (item, source) = call?.await;
             // During a restore, requests fail immediately instead of at their deadline, so pause to
             // avoid a busy loop.
-            if item.as_ref().is_err_and(|error| error.is_loading() && goes_on(error)) {
+            if item.as_ref().is_err_and(|error| error.is_loading() && should_continue(error)) {
                 sleep_until(Instant::now() + LOADING_PAUSE).await;
             }
-            let source = item.as_ref().err().is_none_or(goes_on).then_some(source);
+            let source = item.as_ref().err().is_none_or(should_continue).then_some(source);
             Some((item.transpose()?, source))
         }
     };

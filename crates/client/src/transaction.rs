@@ -48,15 +48,15 @@ pub struct Transaction {
 /// A guard that marks an attempt as ended when it is dropped, which also happens if the transaction
 /// is cancelled.
 #[derive(Default)]
-struct Running(Arc<Mutex<Attempt>>);
+struct AttemptGuard(Arc<Mutex<Attempt>>);
 
-impl Running {
+impl AttemptGuard {
     fn end(&self) -> Attempt {
         std::mem::replace(&mut *lock(&self.0), Attempt { has_ended: true, ..Attempt::default() })
     }
 }
 
-impl Drop for Running {
+impl Drop for AttemptGuard {
     fn drop(&mut self) {
         self.end();
     }
@@ -104,8 +104,9 @@ impl Attempt {
             keys: KeyRange::one(key),
             test: Predicate::Modified(Comparison::Equal, modified),
         };
-        let mut kept = self.leases;
-        kept.retain(|key, lease| self.written.get(key).flatten().is_some_and(|(_, new)| new == Some(*lease)));
+        let mut kept_leases = self.leases;
+        kept_leases
+            .retain(|key, lease| self.written.get(key).flatten().is_some_and(|(_, new)| new == Some(*lease)));
         let mut txn = Txn {
             when: self.read.into_iter().map(unchanged).chain(self.conditions).collect(),
             then: self.written.into_actions().into_iter().map(Step::Do).collect(),
@@ -115,12 +116,12 @@ impl Attempt {
         // A `has_lease` condition lets a put keep the key's lease without permission for the
         // lease's other keys. But these conditions count towards the transaction's limits, so they
         // are added only after the commit was denied without them.
-        if !kept.is_empty() {
+        if !kept_leases.is_empty() {
             match client.with_deadline(until(deadline.end)).txn(txn.clone()).await {
                 Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => {}
                 ended => return Ok(ended?.value.held),
             }
-            txn.when.extend(kept.into_iter().map(|(key, lease)| Condition::has_lease(key, lease)));
+            txn.when.extend(kept_leases.into_iter().map(|(key, lease)| Condition::has_lease(key, lease)));
         }
         Ok(client.with_deadline(until(deadline.end)).txn(txn).await?.value.held)
     }
@@ -247,11 +248,10 @@ impl Client {
         let (mut conflicts, mut queue_head) = (0, None);
         while deadline.allows_commit() {
             let started_at = Instant::now();
-            let running = Running::default();
-            let tx =
-                Transaction { client: self.clone(), deadline, conflicts, attempt: Arc::clone(&running.0) };
+            let guard = AttemptGuard::default();
+            let tx = Transaction { client: self.clone(), deadline, conflicts, attempt: Arc::clone(&guard.0) };
             let output = closure(tx).await;
-            let mut attempt = running.end();
+            let mut attempt = guard.end();
 
             // If a different cluster has replaced the snapshot's cluster, the revisions that were
             // read are meaningless.
@@ -479,7 +479,7 @@ impl Transaction {
     /// [`Error::Fenced`] if it has been lost.
     pub async fn fence(&self, holder: &impl AsRef<Ticket>) -> Result<(), Error> {
         let Ticket { key, made, .. } = holder.as_ref();
-        let record = self.checked(self.record(key)).await?;
+        let record = self.track_failure(self.record(key)).await?;
         let test = Predicate::Created(Comparison::Equal, *made);
         self.open()?.conditions.push(Condition { keys: KeyRange::one(key.clone()), test });
         if record.is_some_and(|record| record.stamp.created == *made) { Ok(()) } else { Err(Error::Fenced) }
@@ -496,7 +496,7 @@ impl Transaction {
     }
 
     /// Runs a read. If the read fails, records the failure so that the attempt can't commit.
-    async fn checked<T>(&self, read: impl Future<Output = Result<T, CallError>>) -> Result<T, Error> {
+    async fn track_failure<T>(&self, read: impl Future<Output = Result<T, CallError>>) -> Result<T, Error> {
         drop(self.open()?);
         let had_time = self.deadline.allows_commit();
         let had_most_time = until(self.deadline.end) > self.client.driver().deadline() / 2;
@@ -530,7 +530,7 @@ impl Transaction {
         if let Some(written) = self.attempt().written.get(&key) {
             return Ok(written);
         }
-        let record = self.checked(self.record(&key)).await?;
+        let record = self.track_failure(self.record(&key)).await?;
         self.open()?.leases.extend(record.as_ref().and_then(|record| Some((key.clone(), record.lease?))));
         self.open()?.read.insert(key, record.as_ref().map_or(Revision::ZERO, |record| record.stamp.modified));
         Ok(record.map(|record| (record.value, record.lease)))
@@ -539,11 +539,12 @@ impl Transaction {
     /// Reads a key's record at the snapshot. It tries the current record first, which usually is
     /// the same and is cheaper to read than the history.
     async fn record(&self, key: &Bytes) -> Result<Option<Record>, CallError> {
-        let present = self.reader().record(key.clone(), Consistency::Linearizable).await?.value;
-        let snapshot = self.snapshot_or(present.revision);
-        let since = present.record.as_ref().map_or(present.revision, |record| record.stamp.modified);
-        if (since..=present.revision).contains(&snapshot) {
-            return Ok(present.record);
+        let current_read = self.reader().record(key.clone(), Consistency::Linearizable).await?.value;
+        let snapshot = self.snapshot_or(current_read.revision);
+        let since =
+            current_read.record.as_ref().map_or(current_read.revision, |record| record.stamp.modified);
+        if (since..=current_read.revision).contains(&snapshot) {
+            return Ok(current_read.record);
         }
         let found = self.reader().list(KeyRange::one(key.clone())).at(snapshot).next().await?;
         Ok(found.map(|found| found.record))
@@ -596,7 +597,8 @@ impl Transaction {
         let mut snapshot = Revision::ZERO;
         for part in &parts {
             if stored.len() < wanted {
-                let (records, revision) = self.checked(self.records(part, wanted - stored.len())).await?;
+                let (records, revision) =
+                    self.track_failure(self.records(part, wanted - stored.len())).await?;
                 stored.extend(
                     records.into_iter().map(|(key, record)| (key, (record.value, record.stamp.modified))),
                 );

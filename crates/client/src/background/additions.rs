@@ -51,14 +51,14 @@ pub(crate) struct Additions(Arc<Mutex<State>>);
 
 /// A caller's handle to its addition. Dropping the handle withdraws the addition if it is still
 /// waiting.
-struct Caller<'a> {
+struct AdditionHandle<'a> {
     additions: &'a Additions,
     key: &'a Bytes,
     id: u64,
     reply: oneshot::Receiver<Sum>,
 }
 
-impl Caller<'_> {
+impl AdditionHandle<'_> {
     /// Ensures that no later write includes the addition. Returns true if the addition was still
     /// waiting, and so has had no effect.
     fn withdraw(&mut self) -> bool {
@@ -68,7 +68,7 @@ impl Caller<'_> {
     }
 }
 
-impl Drop for Caller<'_> {
+impl Drop for AdditionHandle<'_> {
     fn drop(&mut self) {
         self.withdraw();
     }
@@ -95,7 +95,7 @@ impl Additions {
             state.waiting.entry(key.clone()).or_default().insert(id, Addition { delta, deadline, reply_to });
             (id, has_task)
         };
-        let mut caller = Caller { additions: self, key, id, reply };
+        let mut handle = AdditionHandle { additions: self, key, id, reply };
 
         if !has_task {
             let task = Combiner {
@@ -107,10 +107,10 @@ impl Additions {
             runtime.spawn(task.run());
         }
 
-        match timeout_at(deadline.end, &mut caller.reply).await {
+        match timeout_at(deadline.end, &mut handle.reply).await {
             Some(sum) => sum.unwrap_or(Err(CallError::Unknown)),
-            None if caller.withdraw() => Err(driver.diagnose().await),
-            None => caller.reply.try_recv().unwrap_or(Err(CallError::Unknown)),
+            None if handle.withdraw() => Err(driver.diagnose().await),
+            None => handle.reply.try_recv().unwrap_or(Err(CallError::Unknown)),
         }
     }
 }
@@ -130,7 +130,8 @@ impl Combiner {
         let mut denied_lease = None;
         while let Some((before_id, deadline)) = self.next_round() {
             let started_at = Instant::now();
-            let too_late = CallError::from(if conflicts > 0 { Failure::Busy } else { Failure::OUT_OF_TIME });
+            let timeout_error =
+                CallError::from(if conflicts > 0 { Failure::Busy } else { Failure::OUT_OF_TIME });
 
             // Read the counter.
             let read = self.driver.with_deadline(until(deadline.last_commit));
@@ -141,7 +142,7 @@ impl Combiner {
                 Ok(At { value: Response::Known(read), .. }) => read.record,
                 other => {
                     let error = other.err().unwrap_or(Failure::Closed.into());
-                    let error = if error == Failure::OUT_OF_TIME.into() { too_late } else { error };
+                    let error = if error == Failure::OUT_OF_TIME.into() { timeout_error } else { error };
                     // During a restore or recovery, the cluster refuses immediately, so retries
                     // would spin.
                     let is_final = !error.is_transient() || error.is_loading();
@@ -151,7 +152,7 @@ impl Combiner {
             };
 
             // Write the total of the additions that still have time for a commit.
-            self.fail(before_id, &too_late, |late| !late.allows_commit());
+            self.fail(before_id, &timeout_error, |late| !late.allows_commit());
             let lease =
                 record.as_ref().and_then(|record| record.lease).filter(|lease| Some(*lease) != denied_lease);
             let (combined, write) = self.submit(before_id, record.as_ref(), lease, deadline);

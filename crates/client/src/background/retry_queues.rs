@@ -36,7 +36,7 @@ impl RetryQueues {
 
     /// Waits for a turn in the queue of this key. Dropping the result ends the turn.
     pub(crate) async fn turn(&self, key: Bytes, runtime: &Spawner) -> JoinSet<()> {
-        let (queue, (begin, begun), mut turn) = (self.of(key), oneshot::channel(), JoinSet::new());
+        let (queue, (begin, begun), mut turn) = (self.get_or_create(key), oneshot::channel(), JoinSet::new());
         let hold = async move {
             let _head = queue.lock().await;
             let _gone = begin.send(());
@@ -50,7 +50,7 @@ impl RetryQueues {
     }
 
     /// Returns the queue of this key, and creates it if necessary.
-    fn of(&self, key: Bytes) -> Arc<Queue> {
+    fn get_or_create(&self, key: Bytes) -> Arc<Queue> {
         let mut queues = self.queues();
         queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             queues.retain(|_, queue| queue.strong_count() > 0);

@@ -21,7 +21,7 @@ use crate::session::DownReason;
 /// After reading this many bytes of replies, the task yields so that the application can consume
 /// them. The event queue limits only the number of replies, so large replies could otherwise pile
 /// up (I14: memory stays bounded).
-const TURN_BYTES: usize = 512 << 10;
+const YIELD_AFTER_BYTES: usize = 512 << 10;
 
 /// An event that a connection's task reports to the driver.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ pub(super) async fn connect(
             DownReason::NoCluster
         }
         Ok((link, address)) => {
-            let theirs = link.profile().map(|profile| profile.id);
+            let peer_cluster = link.profile().map(|profile| profile.id);
             // Compare the member lists if possible. The roster number in the cluster file may date
             // from before a disaster recovery.
             let is_stale = link
@@ -109,7 +109,7 @@ pub(super) async fn connect(
             if is_stale {
                 let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
             }
-            if let Some(id) = theirs {
+            if let Some(id) = peer_cluster {
                 let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
             }
             let _gone =
@@ -117,7 +117,7 @@ pub(super) async fn connect(
 
             // Dropping the set aborts the spawned task when this connection's task ends.
             let mut identity_task = JoinSet::new();
-            if theirs.is_none() {
+            if peer_cluster.is_none() {
                 let addresses =
                     Arc::clone(if cluster.address(node) == Some(address) { &cluster } else { &configured });
                 let events = events.clone();
@@ -166,7 +166,7 @@ async fn await_cluster_id(cluster: &Cluster, own_id: ClientId, node: NodeId, tim
 async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events: &EventSender) -> String {
     let mut received_bytes = 0;
     loop {
-        if received_bytes > TURN_BYTES {
+        if received_bytes > YIELD_AFTER_BYTES {
             received_bytes = 0;
             tokio::task::yield_now().await;
         }

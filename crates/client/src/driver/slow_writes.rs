@@ -46,12 +46,12 @@ impl SlowWrites {
     #[inline]
     pub(super) fn find_overdue<T>(&mut self, session: &Session<T>, now: Duration) {
         while let Some((numbers, began)) = self.recent.front().filter(|it| it.1 + REPORTED_AFTER <= now) {
-            let room = MAX_WRITES - self.overdue.len() - self.ended.len();
+            let capacity_left = MAX_WRITES - self.overdue.len() - self.ended.len();
             let open = numbers.clone().filter_map(|number| {
                 let report = SlowWrite::of(session.open_write(number)?)?;
                 Some(Overdue { number, began: *began, report })
             });
-            self.overdue.extend(open.take(room));
+            self.overdue.extend(open.take(capacity_left));
             self.recent.pop_front();
         }
     }

@@ -197,21 +197,21 @@ impl WaitQueue {
         ttl: Duration,
         then: impl FnOnce(Ticket) -> F,
     ) -> Result<(T, Lease), RecipeError> {
-        let lease = self.certain(self.client.renewed_lease(ttl, LossPolicy::GiveUp).await).await?;
+        let lease = self.resolve_unknown(self.client.renewed_lease(ttl, LossPolicy::GiveUp).await).await?;
         let output = tokio::select! {
             biased;
             () = lease.lost() => Err(RecipeError::Lost),
-            output = async { then(self.certain(self.enter(lease.id(), value).await).await?).await } => output,
+            output = async { then(self.resolve_unknown(self.enter(lease.id(), value).await).await?).await } => output,
         };
         Ok((output.map_err(|error| self.closed_or(error))?, lease))
     }
 
     /// Converts an unknown outcome into a definite failure. This is correct for a write with a new
     /// lease, because no lock stays held: the lease is either revoked, or has no keys and expires.
-    async fn certain<T>(&self, written: Result<T, CallError>) -> Result<T, CallError> {
+    async fn resolve_unknown<T>(&self, written: Result<T, CallError>) -> Result<T, CallError> {
         match written {
             Err(CallError::Unknown) => Err(self.client.driver().diagnose().await),
-            certain => certain,
+            other => other,
         }
     }
 

@@ -63,7 +63,7 @@ pub(super) struct Lifecycle<T> {
     /// When the cluster last confirmed that the session is open.
     confirmed_at: Duration,
     /// When the client last repeated its request to confirm that the session is open.
-    asked_at: Duration,
+    confirmation_requested_at: Duration,
     /// When to renew the session next.
     renew_at: Duration,
     /// The time between two renewals of an idle session: a third of its time to live.
@@ -78,13 +78,13 @@ pub(super) struct Lifecycle<T> {
     leaves_idle_sessions: bool,
     /// Whether the client has ever abandoned an idle session. If so, the renewal timer also runs
     /// without a session, and triggers a read that keeps the client's member list up to date.
-    has_left: bool,
+    has_left_idle_session: bool,
     /// The session in which a write has ended with an unknown outcome and hasn't been fenced yet.
     /// The client must not abandon this session, because only its own low-water mark can prevent
     /// that write from taking effect later.
-    fencing: Option<SessionId>,
+    unfenced_session: Option<SessionId>,
     /// The ID of a renewal whose low-water mark is above all writes with an unknown outcome. A
-    /// successful reply to this renewal clears `fencing`.
+    /// successful reply to this renewal clears `unfenced_session`.
     fence: Option<u64>,
 }
 
@@ -96,14 +96,14 @@ impl<T> Lifecycle<T> {
             shutdown: Shutdown::Running,
             next_nonce: first_nonce,
             confirmed_at: Duration::ZERO,
-            asked_at: Duration::ZERO,
+            confirmation_requested_at: Duration::ZERO,
             renew_at: Duration::ZERO,
             renew_interval: ttl / 3,
             renew_timeout,
             is_at_session_limit: false,
             leaves_idle_sessions: false,
-            has_left: false,
-            fencing: None,
+            has_left_idle_session: false,
+            unfenced_session: None,
             fence: None,
         }
     }
@@ -240,9 +240,9 @@ impl<T> Lifecycle<T> {
     /// Whether it is time to repeat the request to confirm a session that may have expired. If so,
     /// restarts the retry timer.
     pub(super) fn take_due_confirmation(&mut self, now: Duration) -> bool {
-        let is_due = now >= self.asked_at.max(self.trusted_until()) + CONFIRMATION_RETRY;
+        let is_due = now >= self.confirmation_requested_at.max(self.trusted_until()) + CONFIRMATION_RETRY;
         if is_due {
-            self.asked_at = now;
+            self.confirmation_requested_at = now;
         }
         is_due
     }
@@ -257,7 +257,7 @@ impl<T> Lifecycle<T> {
     /// can't take effect any more.
     pub(super) fn fence_unknown_writes(&mut self, now: Duration) {
         self.renew_at = self.renew_at.min(now);
-        self.fencing = self.session();
+        self.unfenced_session = self.session();
         self.fence = None;
     }
 
@@ -271,7 +271,7 @@ impl<T> Lifecycle<T> {
     pub(super) fn on_reply(&mut self, id: u64, outcome: &Outcome, now: Duration) {
         self.confirm_open(now);
         if self.fence == Some(id) && matches!(outcome, Outcome::Renewed) {
-            self.fencing = None;
+            self.unfenced_session = None;
         }
     }
 
@@ -282,14 +282,17 @@ impl<T> Lifecycle<T> {
     /// Decides whether to abandon an idle session instead of renewing it, and records the decision.
     /// A session is kept while it has a write to fence.
     pub(super) fn leave(&mut self) -> bool {
-        let leaves = self.leaves_idle_sessions && self.fencing != self.session();
-        self.has_left |= leaves;
+        let leaves = self.leaves_idle_sessions && self.unfenced_session != self.session();
+        self.has_left_idle_session |= leaves;
         leaves
     }
 
     /// If a renewal is due, schedules the next one and returns the deadline of this one.
     pub(super) fn take_due_renewal(&mut self, now: Duration) -> Option<Duration> {
-        if (self.session().is_none() && !self.has_left) || !self.accepts_calls() || now < self.renew_at {
+        if (self.session().is_none() && !self.has_left_idle_session)
+            || !self.accepts_calls()
+            || now < self.renew_at
+        {
             return None;
         }
         self.postpone_renewal(now);
@@ -300,7 +303,7 @@ impl<T> Lifecycle<T> {
     /// a write is waiting for the session, which `needs_leader` indicates.
     pub(super) fn next_send(&self, needs_leader: bool) -> Option<Duration> {
         match &self.state {
-            State::Absent if self.has_left => Some(self.renew_at),
+            State::Absent if self.has_left_idle_session => Some(self.renew_at),
             State::Absent => None,
             State::Opening(opening) => needs_leader.then_some(opening.due),
             State::Open(_) => Some(self.renew_at),

@@ -130,8 +130,8 @@ impl<T> Pending<T> {
             QueryRequest::Look(query) => {
                 // A query for the keys of a lease always reads the current state, whichever
                 // revision it names.
-                let reads_past = query.want.reads_keys() && !matches!(query.want, QueryKind::Attached(_));
-                let needed = query.revision.filter(|_| reads_past && !self.options.continues_list);
+                let reads_history = query.want.reads_keys() && !matches!(query.want, QueryKind::Attached(_));
+                let needed = query.revision.filter(|_| reads_history && !self.options.continues_list);
                 needed.is_some_and(|revision| revision < compacted)
             }
             // The changes at the revision of a compaction can still be watched.

@@ -11,7 +11,7 @@ use synod_protocol::message::Consistency;
 
 /// How long linearizable reads may be retried at one learner without any success. This is longer
 /// than a leader election takes.
-const PATIENCE: Duration = Duration::from_secs(3);
+const STARVATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time of the first retry of a linearizable read since such a read last succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(super) struct Starvation(Option<Duration>);
 impl Starvation {
     /// Records the retry of a read. Returns whether the client should leave its learner.
     pub(super) fn on_retry(&mut self, consistency: Consistency, now: Duration) -> bool {
-        consistency == Consistency::Linearizable && now >= *self.0.get_or_insert(now) + PATIENCE
+        consistency == Consistency::Linearizable && now >= *self.0.get_or_insert(now) + STARVATION_TIMEOUT
     }
 
     /// The learner has served a read.

@@ -13,7 +13,7 @@ use synod_protocol::message::{QueryReply, QueryResult};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KnownLimits {
     /// The limits in the cluster file.
-    formed: Limits,
+    configured: Limits,
     /// The raised limit that the latest lookup returned, or 0. If the cluster has since been
     /// replaced by one with a lower limit, the new cluster refuses an oversized write itself.
     raised_value_bytes: u64,
@@ -23,13 +23,13 @@ pub(super) struct KnownLimits {
 }
 
 impl KnownLimits {
-    pub(super) fn new(formed: Limits) -> KnownLimits {
-        KnownLimits { formed, raised_value_bytes: 0, lookups: BTreeMap::new() }
+    pub(super) fn new(configured: Limits) -> KnownLimits {
+        KnownLimits { configured, raised_value_bytes: 0, lookups: BTreeMap::new() }
     }
 
     #[inline]
     pub(super) fn get(&self) -> Limits {
-        self.formed.raised_to(self.raised_value_bytes)
+        self.configured.raised_to(self.raised_value_bytes)
     }
 
     pub(super) fn begin_lookup(&mut self, query: u64, write: u64) {
