@@ -28,7 +28,7 @@ pub(crate) const TIMED_CHECKPOINT: NamedTimer = NamedTimer::new("timed checkpoin
 /// items. For example, with 50,000 items it is due after three intervals.
 const ITEMS_PER_INTERVAL: u64 = 20_000;
 /// The factor by which the rate limit rises for an urgent checkpoint.
-const HURRY_FACTOR: u64 = 64;
+const URGENT_RATE_FACTOR: u64 = 64;
 
 /// A checkpoint that must be made durable.
 #[derive(Clone, Debug)]
@@ -325,7 +325,7 @@ impl Checkpoints {
     pub(crate) fn bytes_per_s<S: Storage>(&self, state: &State<S>) -> u64 {
         let tuning = &state.config.tuning;
         if self.is_unsaved || state.corruption.is_some() || self.requested_above.is_some() {
-            return tuning.checkpoint_bytes_per_s.saturating_mul(HURRY_FACTOR);
+            return tuning.checkpoint_bytes_per_s.saturating_mul(URGENT_RATE_FACTOR);
         }
         let quarters = self.since_bytes / (self.interval_bytes(tuning) / 4).max(1);
         tuning.checkpoint_bytes_per_s.saturating_mul(4 + quarters.saturating_sub(4)) / 4

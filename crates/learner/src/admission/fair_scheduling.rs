@@ -108,7 +108,7 @@ pub(super) struct Scheduler {
     /// For each tenant with expensive transactions, the estimated bytes of work of its next one.
     txn_costs: BTreeMap<CallerId, u64>,
     /// The estimates that have changed in this batch, and must be reported to the leader.
-    unreported: BTreeMap<CallerId, u64>,
+    unreported_costs: BTreeMap<CallerId, u64>,
     /// A transaction is expensive if its work exceeds this many bytes.
     cheap_txn_bytes: u64,
     /// Bytes of each owner's replies in this batch.
@@ -134,7 +134,7 @@ impl Scheduler {
             queued_queries: BTreeSet::new(),
             is_queued_timer_set: false,
             txn_costs: BTreeMap::new(),
-            unreported: BTreeMap::new(),
+            unreported_costs: BTreeMap::new(),
             cheap_txn_bytes: tuning.batch_bytes,
             reply_bytes: BTreeMap::new(),
             max_bytes: tuning.peer_queue_bytes.div_ceil(2),
@@ -355,7 +355,7 @@ impl Scheduler {
         let is_expensive = cost > self.cheap_txn_bytes;
         self.txn_costs.extend(is_expensive.then_some((caller, cost)));
         if is_expensive || before.is_some() {
-            self.unreported.insert(caller, cost);
+            self.unreported_costs.insert(caller, cost);
             self.is_dirty = true;
         }
     }
@@ -390,8 +390,8 @@ impl Scheduler {
             effects.set_named_timer(QUEUED_TIMER, Delay::exactly(QUEUED_INTERVAL_MS));
         }
 
-        if !self.unreported.is_empty() {
-            let costs = std::mem::take(&mut self.unreported).into_iter().collect();
+        if !self.unreported_costs.is_empty() {
+            let costs = std::mem::take(&mut self.unreported_costs).into_iter().collect();
             if let Some(leader) = state.leader() {
                 effects.send_control(leader, Control::TxnCosts(state.machine.applied(), costs));
             }

@@ -195,10 +195,10 @@ impl<S: Storage> CheckpointThread<S> {
 
     /// See [`CheckpointWriter::request_defragmentation`].
     pub(crate) fn defragment(&mut self) -> Receiver<bool> {
-        let (reply, had_room) = channel();
+        let (reply, had_space) = channel();
         // If the thread has ended, the next `after_batch` reports its error.
         (self.submit)(Job::Defragment(reply));
-        had_room
+        had_space
     }
 
     /// Removes the rate limit, until `begin_if_due` sets it again.

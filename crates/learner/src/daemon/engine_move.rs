@@ -31,7 +31,7 @@ const MEASURE_DIVISOR: u64 = 1_024;
 const CACHE_DIVISOR: u64 = 32;
 /// The number of ticks until the free disk space is checked again, and until a failed move is
 /// retried. A tick is about a second.
-const ROOM_TICKS: u32 = 3;
+const DISK_CHECK_TICKS: u32 = 3;
 const RETRY_TICKS: u32 = 30;
 
 enum Stage {
@@ -144,8 +144,8 @@ impl EngineMove {
         // Check the free disk space only when a move is due.
         let facts = facts_of(learner, self.engine, usage);
         if self.disk_ticks == 0 && !self.is_under_way() && choose(facts) != Choice::Stay {
-            self.disk_trouble = self.lack_of_room(learner);
-            self.disk_ticks = ROOM_TICKS;
+            self.disk_trouble = self.disk_space_shortage(learner);
+            self.disk_ticks = DISK_CHECK_TICKS;
         }
         // Until a corrupt checkpoint is rewritten, only memory has the state.
         let can_convert = self.disk_trouble.is_none() && learner.state.corruption.is_none();
@@ -178,7 +178,7 @@ impl EngineMove {
         }
     }
 
-    fn lack_of_room<S: Storage>(&self, learner: &Learner<S>) -> Option<String> {
+    fn disk_space_shortage<S: Storage>(&self, learner: &Learner<S>) -> Option<String> {
         // If the files can't be read, the conversion will report the error.
         let room = conversion::room(self.directory.path(), 0).ok()?;
 

@@ -30,22 +30,22 @@ pub(crate) struct RestartFiles {
     /// The number of the newest roster that `update` has handled, even if the write failed.
     roster_number: u64,
     /// The contents of the file `members`, as last read or written.
-    found: Option<Members>,
+    stored_members: Option<Members>,
 }
 
 impl RestartFiles {
     /// Reads the files into a learner that hasn't started.
     pub(crate) fn open<S: Storage>(directory: &Path, learner: &mut Learner<S>) -> RestartFiles {
-        let (mut restart, mark) = (Restart::default(), directory.join(STOPPED_CLEANLY));
+        let (mut restart, marker) = (Restart::default(), directory.join(STOPPED_CLEANLY));
         // The marker must be durably deleted before the learner applies another slot. Otherwise a
         // later crash could look like a clean stop.
-        restart.was_clean = fs::read(&mark).is_ok_and(|text| {
-            remove_file(directory, STOPPED_CLEANLY).is_ok() && text == mark_text(learner).as_bytes()
+        restart.was_clean = fs::read(&marker).is_ok_and(|text| {
+            remove_file(directory, STOPPED_CLEANLY).is_ok() && text == marker_text(learner).as_bytes()
         });
         restart.members = fs::read(directory.join(MEMBERS)).ok().and_then(|bytes| decode(&bytes));
-        let found = restart.members.clone();
+        let stored_members = restart.members.clone();
         learner.resume(restart);
-        RestartFiles { directory: directory.into(), roster_number: 0, found }
+        RestartFiles { directory: directory.into(), roster_number: 0, stored_members }
     }
 
     /// Writes the members, if they have changed.
@@ -59,13 +59,14 @@ impl RestartFiles {
     #[cold]
     fn write_members(&mut self, members: Members) {
         self.roster_number = members.rosters.now.number;
-        if self.found.as_ref().is_some_and(|found| {
-            found.cluster == members.cluster && found.rosters.now.number >= self.roster_number
+        if self.stored_members.as_ref().is_some_and(|stored_members| {
+            stored_members.cluster == members.cluster
+                && stored_members.rosters.now.number >= self.roster_number
         }) {
             return;
         }
         if self.save(&members) {
-            self.found = Some(members);
+            self.stored_members = Some(members);
         }
     }
 
@@ -85,13 +86,13 @@ impl RestartFiles {
             file.read_to_end(&mut content)?;
             decode(&content).map(drop).ok_or(ErrorKind::InvalidData.into())
         };
-        self.found.is_some().then(|| ScrubTarget { name: MEMBERS.into(), verify: Box::new(verify) })
+        self.stored_members.is_some().then(|| ScrubTarget { name: MEMBERS.into(), verify: Box::new(verify) })
     }
 
     /// Rewrites the file `members` from memory. Returns false if `name` is another file.
     pub(crate) fn on_corrupt_file(&self, name: &str) -> bool {
         if name == MEMBERS
-            && let Some(members) = &self.found
+            && let Some(members) = &self.stored_members
         {
             self.save(members);
         }
@@ -101,14 +102,15 @@ impl RestartFiles {
     /// Writes the marker `stopped-cleanly` at shutdown, if the learner's state is fully saved.
     pub(crate) fn close<S: Storage>(&self, learner: &Learner<S>) {
         if learner.is_saved()
-            && let Err(error) = replace_file(&self.directory, STOPPED_CLEANLY, mark_text(learner).as_bytes())
+            && let Err(error) =
+                replace_file(&self.directory, STOPPED_CLEANLY, marker_text(learner).as_bytes())
         {
             warn!(%error, "can't write the file {STOPPED_CLEANLY}: the next start counts as one after a crash");
         }
     }
 }
 
-fn mark_text<S: Storage>(learner: &Learner<S>) -> String {
+fn marker_text<S: Storage>(learner: &Learner<S>) -> String {
     format!("{}\n", learner.machine().applied())
 }
 

@@ -77,7 +77,7 @@ pub(crate) struct Backfill {
     /// turn.
     last_asked: Option<LearnerId>,
     /// The peers that have nothing before the cursor.
-    lacking: BTreeSet<LearnerId>,
+    exhausted_peers: BTreeSet<LearnerId>,
     /// The fetched pages that haven't been passed to the store yet, newest first, and their bytes.
     run: Vec<Page>,
     run_bytes: u64,
@@ -121,8 +121,11 @@ impl Backfill {
 
         // Don't wait for the changes at the compacted revision itself. A restore counts as a
         // compaction, and no learner has changes at its revision.
-        let is_short = self.cursor(history).is_some_and(|cursor| cursor.revision > history.compacted());
-        is_short && (!state.rosters.now.is_known() || state.peers().any(|peer| !self.lacking.contains(&peer)))
+        let lacks_revisions =
+            self.cursor(history).is_some_and(|cursor| cursor.revision > history.compacted());
+        lacks_revisions
+            && (!state.rosters.now.is_known()
+                || state.peers().any(|peer| !self.exhausted_peers.contains(&peer)))
     }
 
     pub(super) fn extent<S: Storage>(&self, history: &History, state: &State<S>) -> HistoryExtent {
@@ -173,12 +176,12 @@ impl Backfill {
     /// Handles a connection to `peer` that has opened or closed.
     pub(crate) fn on_link(&mut self, peer: LearnerId) {
         // The peers that had no older pages may have fetched some from this peer in the meantime.
-        self.lacking.clear();
-        self.leave(peer);
+        self.exhausted_peers.clear();
+        self.stop_expecting(peer);
     }
 
     /// Stops expecting pages from `peer`.
-    fn leave(&mut self, peer: LearnerId) {
+    fn stop_expecting(&mut self, peer: LearnerId) {
         self.source.take_if(|source| *source == peer);
         if matches!(self.step, Step::Asked { peer: asked, .. } if asked == peer) {
             self.step = Step::Idle;
@@ -224,7 +227,7 @@ impl Backfill {
     fn next_peer<S: Storage>(&self, state: &State<S>) -> Option<LearnerId> {
         state
             .connected_learners()
-            .filter(|peer| state.is_trusted_source(*peer) && !self.lacking.contains(peer))
+            .filter(|peer| state.is_trusted_source(*peer) && !self.exhausted_peers.contains(peer))
             .min_by_key(|peer| (Some(*peer) <= self.last_asked, *peer))
     }
 
@@ -278,8 +281,8 @@ impl Backfill {
             Vec::new()
         });
         if pages.is_empty() {
-            self.lacking.insert(from);
-            return self.leave(from);
+            self.exhausted_peers.insert(from);
+            return self.stop_expecting(from);
         }
 
         if self.fetched_bytes == 0 {
@@ -291,7 +294,7 @@ impl Backfill {
         self.fetched_bytes += bytes;
         self.source = Some(from);
         self.idle_ms = 0;
-        self.lacking.clear();
+        self.exhausted_peers.clear();
 
         // Pause for at least as long as the transfer took, which leaves a slow link to other
         // traffic for half of the time.

@@ -198,7 +198,7 @@ impl<'a> PageBuilder<'a> {
         lease: Option<LeaseId>,
     ) -> ControlFlow<()> {
         let size = (record.value.len() as u32).to_le_bytes();
-        let stand_in: &[u8] = if self.query.wants_sizes() { &size } else { &[] };
+        let placeholder: &[u8] = if self.query.wants_sizes() { &size } else { &[] };
         let PageBuilder { query: RangeQuery { keys, limit, want, .. }, page, bytes, max_bytes, buffer } =
             self;
         if !keys.contains(key) || page.count == *limit {
@@ -207,7 +207,7 @@ impl<'a> PageBuilder<'a> {
 
         let max_count =
             if *want == QueryKind::Records { MAX_PAGE_RECORDS.get() } else { MAX_PAGE_KEYS.get() };
-        let value: &[u8] = if *want == QueryKind::Records { record.value } else { stand_in };
+        let value: &[u8] = if *want == QueryKind::Records { record.value } else { placeholder };
         let more_bytes = (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
         if page.count == max_count || (*bytes > 0 && *bytes + more_bytes > *max_bytes) {
             page.next = Some(Bytes::copy_from_slice(key));

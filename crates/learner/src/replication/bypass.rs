@@ -26,7 +26,7 @@ use crate::timer::Out;
 const PERIOD_TIMEOUTS: u64 = 4;
 /// To win a race, an acceptor must reply within the time for which slots have been late, divided by
 /// this number.
-const ADVANTAGE: u64 = 4;
+const REQUIRED_SPEEDUP: u64 = 4;
 /// The longest time for a race, and the longest pause of a transfer before the bypass ends, in
 /// multiples of `patience_ms`.
 const MAX_TIMEOUTS: u64 = 16;
@@ -41,7 +41,7 @@ pub(super) struct Bypass {
     poll_ms: u64,
     late_ms: u64,
     /// Milliseconds since a slow transfer was last seen.
-    calm_ms: u64,
+    since_transfer_ms: u64,
     /// The highest held prefix that an acceptor has reported.
     held: Slot,
     /// The acceptors in the order in which they are raced. Initially, this is the order of their
@@ -77,9 +77,10 @@ impl Bypass {
 
     /// Advances the timers by `elapsed_ms`. Returns whether the bypass is still needed.
     pub(super) fn on_tick(&mut self, elapsed_ms: u64, now: &Context<'_>, effects: &mut Out) -> bool {
-        self.calm_ms = if now.is_trickling { 0 } else { self.calm_ms + elapsed_ms };
+        self.since_transfer_ms = if now.is_trickling { 0 } else { self.since_transfer_ms + elapsed_ms };
         // TCP pauses for seconds on a link with heavy packet loss.
-        let is_paused = self.calm_ms < MAX_TIMEOUTS * now.times.patience_ms() && now.delivered < self.held;
+        let is_paused =
+            self.since_transfer_ms < MAX_TIMEOUTS * now.times.patience_ms() && now.delivered < self.held;
         let is_needed = now.is_trickling || is_paused;
         if is_needed {
             self.poll_and_race(elapsed_ms, now, effects);
@@ -114,7 +115,7 @@ impl Bypass {
         };
 
         *race_ms += elapsed_ms;
-        if *race_ms > (self.late_ms / ADVANTAGE).clamp(timeout_ms, MAX_TIMEOUTS * timeout_ms) {
+        if *race_ms > (self.late_ms / REQUIRED_SPEEDUP).clamp(timeout_ms, MAX_TIMEOUTS * timeout_ms) {
             self.pause_ms = PAUSE_FACTOR * *race_ms;
             self.race = None;
             self.winner = None;
