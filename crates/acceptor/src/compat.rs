@@ -1,4 +1,5 @@
-//! The names of release 15f95a26, which keep compiling. No other code of this crate uses them.
+//! Backward compatibility: aliases that keep the public names of release 15f95a26 compiling. No
+//! other code of this crate uses them.
 
 use synod_journal::Disk;
 
@@ -50,7 +51,7 @@ impl<D: Disk> VoteLog<D> {
     /// The released name of [`VoteLog::update_acceptor`].
     ///
     /// # Errors
-    /// A journal error; the process must end.
+    /// Returns an error if the journal fails. The process must then exit.
     #[inline]
     pub fn tell(&mut self, acceptor: &mut Acceptor) -> Result<(), VoteLogError> {
         self.update_acceptor(acceptor)

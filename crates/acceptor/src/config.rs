@@ -3,23 +3,24 @@
 use synod_protocol::AcceptorId;
 use synod_protocol::cluster::{Cluster, Limits};
 
-/// What an acceptor knows at its start. Nothing here changes what a vote means.
+/// The settings with which an acceptor starts. None of them changes the meaning of a vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// This acceptor's id.
     pub id: AcceptorId,
     /// The cluster's limits, which are fixed at formation.
     pub limits: Limits,
-    /// Milliseconds without a message of the promised ballot's leader until it counts as silent.
+    /// The leader of the promised ballot counts as silent after this many milliseconds without a
+    /// message.
     pub election_timeout_ms: u64,
-    /// Bytes of values in one chunk of a promise or a Fetched.
+    /// Maximum bytes of values in one chunk of a `Promise` or `Fetched` reply.
     pub chunk_bytes: u64,
-    /// Bytes of values kept in memory after they are on disk.
+    /// Bytes of values that stay cached in memory after they have been written to disk.
     pub cache_bytes: u64,
 }
 
 impl Config {
-    /// The part of a cluster file that acceptor `id` needs.
+    /// Extracts the configuration of acceptor `id` from a cluster file.
     pub fn new(id: AcceptorId, cluster: &Cluster) -> Config {
         Config {
             id,

@@ -1,4 +1,6 @@
-//! What the role must know about corruption in its journal. The vote log keeps it up to date.
+//! Tracks which votes in the acceptor's journal are corrupt. The acceptor uses this to avoid
+//! serving unreadable votes, and to ask the leader for the log truncation that removes the corrupt
+//! segments. The vote log keeps this state up to date.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +16,10 @@ pub(crate) struct Corruption {
 }
 
 impl Corruption {
-    /// The part of `fetch` before the first unreadable vote. If there is none, the acceptor must
-    /// stay silent: only a timeout makes a leader ask the next acceptor.
+    /// Shortens `fetch` so that it ends before the first unreadable vote.
+    ///
+    /// Returns `None` if the first requested vote is unreadable. The acceptor must then send no
+    /// reply, because only a timeout makes a leader ask the next acceptor.
     pub(crate) fn readable_part(&self, fetch: Fetch, floor: Slot) -> Option<Fetch> {
         match self.unreadable.range(fetch.first.max(floor)..).next() {
             None => Some(fetch),

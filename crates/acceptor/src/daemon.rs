@@ -1,4 +1,5 @@
-//! Opens an acceptor's journal, and joins it with the role for a daemon's event loop.
+//! Starts an acceptor: recovers its state from the journal, and builds the service that a daemon's
+//! event loop runs.
 
 use std::path::Path;
 
@@ -11,25 +12,29 @@ use crate::acceptor::Acceptor;
 use crate::config::Config;
 use crate::vote_log::VoteLog;
 
-/// Bytes of the next segment prepared in one step: a short pause between two batches.
+/// Bytes of the next journal segment that are preallocated in one step. A step must be short,
+/// because it runs between two batches.
 const PREPARE_STEP_BYTES: u64 = 256 << 10;
 
-/// The acceptor whose votes lie in `data_dir`.
+/// Opens the acceptor whose votes are stored in `data_dir`.
 pub fn open(setup: Setup, data_dir: &Path) -> Result<Service, Failure> {
     Ok(recover(setup, data_dir)?)
 }
 
-/// The same for a server, which words the error for its own deployment.
+/// Like `open`, but returns the error as a `Halt`, so that a server can add the advice that fits
+/// its own deployment.
 pub fn recover(setup: Setup, data_dir: &Path) -> Result<Service, Halt> {
     let config = Config::new(AcceptorId(setup.id), &setup.cluster);
     let segment_bytes = setup.cluster.tuning.segment_bytes.next_multiple_of(4096);
     let options = Options { segment_bytes, prepare_step_bytes: PREPARE_STEP_BYTES, ..Options::default() };
+
     let (setup, (mut vote_log, durable)) = setup.recover(data_dir, |disk| {
         VoteLog::open(disk, options.clone(), config.id, config.limits.digest(), config.cache_bytes)
     })?;
     tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
 
-    // Every first start is like this. The warning comes when a running cluster calls.
+    // This is normal at every first start, so it is only logged as information. A warning follows
+    // if a running cluster connects to this acceptor.
     if durable.cluster().is_none() {
         let remedy = Remedy::OpenDisk(config.id).worded(Deployment::of(&setup.cluster.name));
         tracing::info!(formation = ?durable.head().formation, "its disk isn't part of any cluster, so it doesn't vote; {remedy}");

@@ -1,16 +1,21 @@
-//! Rollback detection (S12). A disk that is restored from an old copy has forgotten votes, and must
-//! never be counted again.
+//! Detects that an acceptor's disk was rolled back. A disk that is restored from an old copy has
+//! forgotten votes, and must never be counted again (S12).
 //!
-//! A disk's position is the number of records that it has applied. Each acceptor reports its
-//! position with its replies ([`OwnPosition`]). The leader passes the highest positions on. The
-//! other acceptors keep them in their journals and segment heads, and report them to candidates and
-//! in quorum reads. The process that counts those replies judges the disks; an acceptor judges only
-//! its own. It records that verdict, since further records would hide the rollback.
+//! A disk's position is the number of journal records that it has applied. Each acceptor reports
+//! its position in its replies ([`OwnPosition`]), and the leader forwards the highest positions to
+//! the other acceptors. They store these positions in their journals and segment heads, and report
+//! them to candidates and in quorum reads. For example, if a2 once reported 500 and later reports
+//! 400, its disk was rolled back.
 //!
-//! A sound disk is never taken for one that was rolled back, even when messages are late. An
+//! The candidate or learner that counts the replies checks all disks. An acceptor checks only its
+//! own disk. If that disk was rolled back, the acceptor records the fact, because further records
+//! would raise the position and hide the rollback.
+//!
+//! An intact disk is never mistaken for a rolled-back disk, even when messages are delayed. An
 //! acceptor reports its position to a leader only while it has promised no higher ballot, and other
-//! acceptors record that position only at exactly that promise. So a candidate's Phase 1 finds only
-//! positions that the disk had reached before it promised the candidate's ballot.
+//! acceptors record that position only while their promise is exactly that leader's ballot. So a
+//! candidate's Phase 1 finds only positions that the disk had reached before it promised the
+//! candidate's ballot.
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions, POSITION_STEP};
 use synod_protocol::{Ballot, ClusterVersion, ProposerId};
@@ -19,15 +24,19 @@ use tracing::{debug, error};
 use crate::durable::Head;
 use crate::record::Record;
 
-/// The position that an acceptor reports: from cluster version 3 on, at least that of its last
-/// vote. Older releases report rounded positions, which would look like a rollback after exact
-/// ones.
+/// The position that an acceptor reports for its own disk.
 ///
-/// Other records don't count. Otherwise acceptors would record each other's positions without end,
-/// and a promise to a new leader could make up for a lost vote.
+/// The position is rounded down to a multiple of `POSITION_STEP`. From cluster version 3 on, it is
+/// also at least the exact position of the last vote. Exact positions must wait for that version
+/// because older releases always round: after a downgrade, a rounded position would look like a
+/// rollback.
+///
+/// Records other than votes don't advance the exact position. Otherwise acceptors would endlessly
+/// record each other's positions, and a promise to a new leader could hide the loss of a vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct OwnPosition {
-    /// The position after the last vote, or at the start. `None` below cluster version 3.
+    /// The position just after the last vote. Until there is a new vote, it is the position at
+    /// which exact reporting began. `None` below cluster version 3.
     exact: Option<u64>,
 }
 
@@ -38,15 +47,17 @@ impl OwnPosition {
         }
     }
 
-    /// Exact positions exist only from cluster version 3 on. So one in `reported` proves that
-    /// version to an acceptor that crashed before it had recorded it.
+    /// Switches to exact positions if `reported` contains an unrounded position. Such a position
+    /// proves that the cluster is at version 3 or later, even if this acceptor crashed before it
+    /// had recorded that version.
     pub(crate) fn on_reported(&mut self, reported: &DiskPositions, head: &Head) {
         if self.exact.is_none() && reported.all().any(|disk| !disk.position.is_multiple_of(POSITION_STEP)) {
             self.exact = Some(head.position);
         }
     }
 
-    /// `record` was applied to `head`.
+    /// Advances the exact position if `record`, which has just been applied to `head`, holds votes
+    /// or rosters.
     #[inline]
     pub(crate) fn on_applied(&mut self, record: &Record, head: &Head) {
         if let Some(exact) = &mut self.exact
@@ -57,20 +68,24 @@ impl OwnPosition {
         }
     }
 
-    /// The disk and its position. The position never falls, not even across a restart.
+    /// Returns the disk and the position to report. The position never decreases, even across a
+    /// restart.
     #[inline]
     pub(crate) fn of(self, head: &Head) -> DiskPosition {
         let rounded = head.disk();
         DiskPosition { position: rounded.position.max(self.exact.unwrap_or(0)), ..rounded }
     }
 
-    /// The position that `check` compares with what others know. Rounding matters only in reports.
+    /// Returns the position that `check` compares with the position that other processes remember.
+    /// Below cluster version 3 it is not rounded, because only reports need rounding.
     pub(crate) fn for_check(self, head: &Head) -> DiskPosition {
         self.exact.map_or(DiskPosition { position: head.position, ..head.disk() }, |_| self.of(head))
     }
 
-    /// The record by which a disk that `reported` has shown to be rolled back remembers that: an
-    /// entry for itself among the positions of the others.
+    /// Returns the positions to record after `reported` has shown that this disk was rolled back.
+    /// The rollback is stored as an entry for this disk among the positions of the other disks.
+    ///
+    /// Returns `None` below cluster version 3, and if the rollback is already recorded.
     pub(crate) fn evidence(self, head: &Head, reported: &DiskPositions) -> Option<DiskPositions> {
         let own = reported.all().find(|disk| disk.id == head.disk().id)?;
         let mut positions = DiskPositions::default();
@@ -91,8 +106,9 @@ pub(crate) fn check_own_record(head: &Head) -> Result<(), String> {
     ))
 }
 
-/// Checks the positions that the proposer of `ballot` has sent. Returns those that should be
-/// recorded, if any, or why this acceptor must stop.
+/// Checks the positions that the proposer of `ballot` has sent. Returns the new positions of other
+/// disks that should be recorded, if there are any. Fails if this acceptor's disk was rolled back,
+/// so that the acceptor must stop.
 pub(crate) fn check(
     head: &Head,
     own: DiskPosition,
@@ -110,10 +126,12 @@ pub(crate) fn check(
         error!(%from, %known, %position, "S12: this disk went back; stops");
         return Err(why);
     }
+
     if ballot != *promised {
         debug!(%ballot, %promised, %from, "ignored positions of another ballot");
         return Ok(None);
     }
+
     let advanced = positions.advances_in(&reported.clone().without(own.id));
     Ok((!advanced.is_empty()).then_some(advanced))
 }

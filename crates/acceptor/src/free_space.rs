@@ -1,23 +1,24 @@
-//! Backpressure from the disk: how many bytes of votes the role may record before the vote log has
-//! preallocated more space.
+//! Backpressure from the disk: limits the acceptor's votes to the space that the vote log has
+//! preallocated in the journal.
 //!
-//! A vote that doesn't fit isn't cast: every vote that is cast is sure to fit the journal, so
-//! memory never runs ahead of the disk (S3). While the disk has space, the vote log then
-//! preallocates more, and the Accept is handled again, as if the network had delayed it. The
-//! leader's own retry would come late if the election timeout is long. On a full disk, the acceptor
-//! reports that it is full.
+//! The acceptor casts a vote only if the vote is sure to fit, so its state in memory never runs
+//! ahead of the disk (S3: a failed write ends the process). If a vote doesn't fit but the disk has
+//! free space, the vote log preallocates more, and the acceptor handles the Accept again, as if the
+//! network had delayed it. Waiting for the leader to resend the Accept would be slow when the
+//! election timeout is long. If the disk is full, the acceptor reports that instead.
 //!
-//! Every reply to a leader has the free space, so that learners write checkpoints in time and old
-//! votes can go. Only votes are limited. Promises and floors have a reserve of their own: with them
-//! another leader can take over, and old votes are dropped. [`crate::VoteLog`] sets the free space
-//! after each batch.
+//! Every `Accepted` reply reports the free space, so that learners write checkpoints in time and
+//! old votes can be deleted. Only votes are limited. Promises and new floors use a separate
+//! reserve, so that even on a full disk a new leader can take over and the log can be truncated.
+//! [`crate::VoteLog`] updates the free space after each batch.
 
 use synod_protocol::Value;
 use synod_protocol::message::Accept;
 
-/// Maximum bytes that a vote takes on disk beside its value.
+/// Maximum bytes that a vote takes on disk in addition to its value.
 const VOTE_BYTES: u64 = 128;
-/// Bytes of votes waiting for space, from which further ones are left to the leader's retry.
+/// When this many bytes of votes are waiting for space, further votes are dropped, and the leader
+/// has to resend them.
 const MAX_DEFERRED_BYTES: u64 = 16 << 20;
 
 /// Free space for votes on a disk.
@@ -26,9 +27,9 @@ pub enum Space {
     /// No limit.
     #[default]
     Unlimited,
-    /// The journal has preallocated `bytes`; the disk can probably give it `more_bytes`.
+    /// The journal has preallocated `bytes`, and can probably allocate `more_bytes` in addition.
     Free {
-        /// Bytes that surely fit.
+        /// Bytes that are certain to fit.
         bytes: u64,
         /// Bytes that the vote log can probably allocate when they are needed.
         more_bytes: u64,
@@ -45,8 +46,9 @@ pub(crate) struct FreeSpace {
     full: bool,
     /// Bytes of the largest vote that didn't fit, though the disk may have space for it.
     wanted_bytes: u64,
-    /// The Accepts whose votes wait for preallocation, and the size of those votes.
+    /// The Accepts whose votes are waiting for more space to be preallocated.
     deferred: Vec<Accept>,
+    /// The bytes that the votes in `deferred` will take on disk.
     deferred_bytes: u64,
 }
 
@@ -81,8 +83,9 @@ impl FreeSpace {
         std::mem::take(&mut self.wanted_bytes)
     }
 
-    /// Keeps the votes that didn't fit, if the disk may have space for them. Returns whether they
-    /// are the first that wait.
+    /// Queues an Accept whose votes didn't fit, unless the disk or the queue is full. Returns
+    /// whether the Accept became the first in the queue, in which case the caller must schedule a
+    /// retry.
     pub(crate) fn defer(&mut self, accept: Accept) -> bool {
         if self.is_disk_full() || self.deferred_bytes >= MAX_DEFERRED_BYTES {
             return false;
@@ -93,14 +96,15 @@ impl FreeSpace {
         self.deferred.len() == 1
     }
 
-    /// The Accepts that have waited, in the order of their arrival.
+    /// Removes and returns the deferred Accepts, in the order of their arrival.
     pub(crate) fn take_deferred(&mut self) -> Vec<Accept> {
         self.deferred_bytes = 0;
         std::mem::take(&mut self.deferred)
     }
 
-    /// Reserves space for a vote. If the vote doesn't fit, it is refused, and so are all later
-    /// ones: casting a smaller one would leave a gap.
+    /// Reserves space for a vote, and returns whether the vote fits. After one vote is refused, all
+    /// later votes of the batch are refused too, because casting a smaller vote would leave a gap
+    /// in the log.
     pub(crate) fn reserve(&mut self, value: &Value) -> bool {
         let needed_bytes = value.len() as u64 + VOTE_BYTES;
         let (Space::Free { bytes: left, .. } | Space::DiskFull(left)) = &mut self.left else { return true };

@@ -1,20 +1,23 @@
-//! Standing probes: an acceptor answers a proposer's latest probe again when the answer changes.
+//! Standing probes: an acceptor remembers each proposer's latest pre-vote probe, and replies to it
+//! again whenever the answer changes.
 //!
-//! So proposers may probe seldom while the leader is healthy, and still learn of its silence at
-//! once. This is the acceptor's part of [quiescence](synod_protocol::transport#quiescence). To the
-//! proposer, such a reply looks like that to a probe which the network has duplicated and delayed.
+//! This lets proposers probe rarely while the leader is healthy, and still learn immediately when
+//! the leader falls silent. It is the acceptor's part of
+//! [quiescence](synod_protocol::transport#quiescence). To the proposer, the second reply looks as
+//! if the network had duplicated and delayed the probe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::{Ballot, ProposerId};
 
-/// What a reply to a probe says.
+/// The contents of a reply to a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Answer {
     pub(crate) promised: Ballot,
     pub(crate) is_silent: bool,
-    /// Whether the leader's messages arrive as a transfer.
+    /// Whether the leader's messages are delayed by a transfer, that is, by a message that is still
+    /// arriving over a slow link.
     pub(crate) is_delayed: bool,
     pub(crate) rosters: RosterVersion,
 }
@@ -23,7 +26,7 @@ pub(crate) struct Answer {
 pub(crate) struct Probe {
     pub(crate) from: ProposerId,
     pub(crate) number: u64,
-    /// The rosters that the proposer knew.
+    /// The version of the rosters that the proposer knew when it sent the probe.
     pub(crate) known: RosterVersion,
 }
 
@@ -31,7 +34,7 @@ pub(crate) struct Probe {
 pub(crate) struct StandingProbes {
     /// The proposers whose connections allow quiescence.
     allowed: BTreeSet<ProposerId>,
-    /// Their latest probes, with the latest answers.
+    /// The latest probe of each of these proposers, with the answer that was last sent.
     answered: BTreeMap<ProposerId, (Probe, Answer)>,
 }
 
@@ -50,8 +53,8 @@ impl StandingProbes {
     }
 
     pub(crate) fn record(&mut self, probe: Probe, answer: Answer) {
-        // The proposer of the promised ballot never relies on a standing probe. If it is cut off in
-        // one direction, it would take the reply as proof that its messages arrive.
+        // The proposer of the promised ballot gets no standing probe. In a one-way partition, it
+        // would mistake an unsolicited reply for proof that its own messages arrive.
         if probe.from == answer.promised.proposer {
             self.answered.remove(&probe.from);
         } else if self.allowed.contains(&probe.from) {
@@ -59,7 +62,7 @@ impl StandingProbes {
         }
     }
 
-    /// Removes a probe whose latest answer differs from the current one.
+    /// Removes and returns one probe whose last answer differs from `current`.
     pub(crate) fn take_outdated(&mut self, current: Answer) -> Option<Probe> {
         let (probe, _) = *self.answered.values().find(|(_, answer)| *answer != current)?;
         self.answered.remove(&probe.from);

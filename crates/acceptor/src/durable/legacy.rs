@@ -1,9 +1,9 @@
-//! Recovery from the journals of releases without rosters: their segment heads, and what their
-//! records do to the [`Head`].
+//! Reads journals that were written by old releases, which had no rosters. This file decodes their
+//! segment heads, and applies their records to the [`Head`].
 //!
-//! These records and heads are only read. They lead to a [`LegacyFormation`], from which `synod
-//! admin form` derives the first roster. Once the journal has moved on to new segments, none of
-//! them is left on the disk.
+//! These legacy formats are never written. Replaying them produces a [`LegacyFormation`], from
+//! which `synod admin form` derives the first roster. They disappear from the disk when the journal
+//! has replaced its old segments.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use synod_protocol::{AcceptorId, Ballot, ClusterId, DiskId, Slot, Value};
 use super::Head;
 use crate::record::legacy::{Admission, Admit, Row, Rows};
 
-/// The stage that formation had reached.
+/// The stage that the cluster's formation had reached on this disk.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum LegacyState {
     Empty,
@@ -62,7 +62,7 @@ impl From<SegmentHead> for Head {
 }
 
 impl Head {
-    /// The cluster was open.
+    /// Applies the legacy record that completed formation and made this disk a member of `cluster`.
     pub(crate) fn apply_opened(
         &mut self,
         disk: DiskId,
@@ -75,7 +75,7 @@ impl Head {
         self.formation = Formation::Earlier(Box::new(legacy));
     }
 
-    /// This disk had replaced a lost one.
+    /// Applies the legacy record with which this disk replaced a lost disk.
     pub(crate) fn apply_entered(&mut self, admission: &Admission, cluster: ClusterId) {
         let Admission { admit, formation, disks, rows, floor, highest } = admission;
         self.apply_opened(admit.disk, cluster, *formation, disks);
@@ -84,13 +84,14 @@ impl Head {
         (self.floor, self.held, self.highest) = (*floor, floor.previous(), floor.previous().max(*highest));
     }
 
-    /// Another acceptor's disk was replaced.
+    /// Applies the legacy record which says that another acceptor's disk was replaced.
     pub(crate) fn apply_readmitted(&mut self, Admit { ballot, acceptor, disk }: Admit) {
         self.promised = self.promised.max(ballot);
         self.apply_rows(&BTreeMap::from([(acceptor, Row { since: ballot, disk, position: 0 })]));
     }
 
-    /// Records which disks had replaced others. Their positions will be reported again.
+    /// Records the latest replacement disk of each acceptor. The positions in `rows` are dropped,
+    /// because the disks will report them again.
     pub(crate) fn apply_rows(&mut self, rows: &Rows) {
         let Formation::Earlier(legacy) = &mut self.formation else { return };
         for (acceptor, Row { since, disk, .. }) in rows.iter().filter(|(_, row)| !row.since.is_none()) {

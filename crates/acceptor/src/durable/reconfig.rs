@@ -1,10 +1,12 @@
-//! Reconfiguration, on the acceptor's side: its vote for the next roster, and its knowledge of the
-//! roster in force. The leader's `reconfig.rs` describes the whole protocol.
+//! The acceptor's part of a membership change: it stores its vote for the next roster, and the
+//! roster that is in effect. The leader's `reconfig.rs` describes the whole protocol.
 //!
-//! Upholds M2: this vote follows the rules of any vote. It is refused below the promise, and raises
-//! the promise. So a leader at a higher ballot either finds the next roster in its Phase 1, or has
-//! made sure that it never comes in force. The acceptor doesn't judge the roster, or which votes
-//! count: it votes for whatever the leader of the ballot proposes.
+//! A vote for the next roster follows the same rules as a vote for a value (M2): it is refused
+//! below the promised ballot, and it raises the promise. So a leader with a higher ballot either
+//! finds the next roster in its Phase 1, or has made sure that this roster never takes effect.
+//!
+//! The acceptor neither validates the roster nor determines which votes count. It votes for the
+//! roster that the leader of the ballot proposes.
 
 use synod_protocol::Rosters;
 use synod_protocol::message::Formation;
@@ -12,7 +14,7 @@ use synod_protocol::message::Formation;
 use super::Head;
 
 impl Head {
-    /// Applies a vote for a next roster, or a newer roster in force.
+    /// Applies a vote for a next roster, or records that a newer roster has taken effect.
     pub(super) fn apply_rosters(&mut self, rosters: &Rosters) {
         if let Some((ballot, _)) = &rosters.heir {
             assert!(
@@ -22,24 +24,29 @@ impl Head {
             );
             self.promised = self.promised.max(*ballot);
         }
+
         assert!(
             rosters.version() > self.rosters.version(),
             "M2: knows {:?} after {:?}",
             rosters.version(),
             self.rosters.version()
         );
-        // A disk that has never been a member isn't removed by another reconfiguration: it still
-        // waits for its own, which may be under way already.
+
+        // A disk that has never been a member must not mistake an unrelated reconfiguration for its
+        // removal (M10). Raising `joined` lets it keep waiting for its own admission, which may
+        // already be under way.
         let is_outside =
             |rosters: &Rosters| rosters.now.disks.get(&self.acceptor).copied() != self.formation.disk();
         if rosters.now.number == self.joined + 1 && is_outside(&self.rosters) && is_outside(rosters) {
             self.joined = rosters.now.number;
         }
-        // An announced one waits through any number of them.
+
+        // A disk also waits through any number of rosters that announce it as a future member.
         if is_outside(&self.rosters) && rosters.now.announces(self.acceptor) {
             self.joined = rosters.now.number;
         }
-        // So does one that votes for its own admission, however many rosters it has missed.
+
+        // A disk that votes for its own admission waits too, however many rosters it has missed.
         let is_proposed = rosters
             .heir
             .as_ref()
@@ -48,11 +55,13 @@ impl Head {
         if is_outside(rosters) && is_proposed {
             self.joined = rosters.now.number;
         }
+
         self.rosters = rosters.clone();
         self.positions.retain_members(rosters);
     }
 
-    /// Whether a roster is in force that has left out this disk.
+    /// Whether this disk was removed: a roster that doesn't include it has taken effect since it
+    /// joined.
     pub(crate) fn is_removed(&self) -> bool {
         let Formation::Open { disk, .. } = self.formation else { return false };
         let now = &self.rosters.now;

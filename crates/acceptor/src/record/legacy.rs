@@ -1,12 +1,13 @@
-//! The contents of legacy records. In the releases that wrote them, a lost disk had a replacement
-//! procedure of its own, and there were no rosters. These records are only read, never written.
+//! The contents of journal records from old releases, which had no rosters and replaced a lost disk
+//! with a separate procedure. These records are only read, never written.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use synod_protocol::{AcceptorId, Ballot, DiskId, Slot};
 
-/// The disk that counts for an acceptor since a ballot, and its position.
+/// The disk whose votes count for an acceptor, the ballot since which they count, and the disk's
+/// position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Row {
     pub(crate) since: Ballot,
@@ -14,10 +15,10 @@ pub struct Row {
     pub(crate) position: u64,
 }
 
-/// The rows, by acceptor.
+/// The current disk of each acceptor.
 pub type Rows = BTreeMap<AcceptorId, Row>;
 
-/// Since this ballot, this disk counts for this acceptor.
+/// A disk replacement: from `ballot` on, the votes of `disk` count for `acceptor`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Admit {
     pub(crate) ballot: Ballot,
@@ -25,7 +26,7 @@ pub struct Admit {
     pub(crate) disk: DiskId,
 }
 
-/// The data with which a new disk replaced a lost one.
+/// The initial state of a new disk that replaced a lost disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Admission {
     pub(crate) admit: Admit,
