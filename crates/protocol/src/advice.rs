@@ -1,54 +1,57 @@
-//! Remedies as values, and the one place that words them.
+//! The advice that error messages give to operators. A remedy is passed around as a value, and is
+//! turned into text only here.
 //!
-//! The same trouble is mended with `synod admin` where there is a cluster file, and with `etcdctl`
-//! where members have etcd's flags. Journals, roles and handshakes can't know which. So they state
-//! a fact, and whoever shows it adds the remedy for its [`Deployment`].
+//! The same problem is fixed with `synod admin` in a cluster that has a cluster file, and with
+//! `etcdctl` in etcd mode. Journals, roles and handshakes don't know which applies. So they report
+//! only the fact, and the code that displays the error adds the remedy for its [`Deployment`].
 
 use std::fmt::Display;
 use std::time::Duration;
 
 use crate::ids::AcceptorId;
 
-/// The name of every cluster that runs with etcd's flags. Its id tells it from others.
+/// The name of every cluster in etcd mode. Such clusters are distinguished by their IDs.
 pub const LIKE_ETCD: &str = "like-etcd";
 
-/// How long a peer may be away, or a start may wait, before that is worth a warning. Processes
-/// start, join and stop one after the other.
+/// How long a peer may be unreachable, or a start may have to wait, before a warning is logged.
+/// Shorter waits are normal, because processes start, join and stop one after another.
 pub const ROUTINE_WAIT: Duration = Duration::from_secs(10);
 
-/// [`Remedy::NewDisk`] for daemons. It is released as a constant.
+/// The text of [`Remedy::NewDisk`] for separate daemons. It is a constant because the released API
+/// exports it.
 pub(crate) const NEW_DISK: &str = "keep its data directory as it is; once `synod status` says that a quorum of acceptors is up without it, start \
      it with a new data directory and run `synod admin change --replace` with its name";
 
-/// How the roles are run.
+/// How the roles are deployed, which determines the commands that fix a problem.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Deployment {
-    /// With a cluster file. These words must do for servers too, which look the same from afar.
+    /// Separate daemons with a cluster file. This advice must also work for servers, because a
+    /// remote process can't distinguish them from daemons.
     #[default]
     Daemons,
-    /// In a server with a cluster file.
+    /// A `synod-server` with a cluster file.
     Server,
-    /// In a server with etcd's flags.
+    /// A `synod-server` in etcd mode.
     LikeEtcd,
 }
 
 impl Deployment {
-    /// That of the cluster with this name.
+    /// The deployment of the cluster with this name: `LikeEtcd` in etcd mode, otherwise `Daemons`.
     pub fn of(cluster_name: &str) -> Deployment {
         if cluster_name == LIKE_ETCD { Deployment::LikeEtcd } else { Deployment::Daemons }
     }
 
-    /// The same, for a role that is known to run in a server.
+    /// Refines the deployment for a role that is known to run inside a server.
     pub fn in_server(self) -> Deployment {
         if self == Deployment::Daemons { Deployment::Server } else { self }
     }
 
-    /// What the acceptors of a new cluster wait for.
+    /// Names the event that the acceptors of a new cluster are waiting for, to complete a message.
     pub fn founder(self) -> &'static str {
         if self == Deployment::LikeEtcd { "all members to answer" } else { "`synod admin form`" }
     }
 
-    /// The commands that let a new disk of this acceptor vote.
+    /// The commands that admit a new disk for this acceptor.
     pub fn replacement(self, acceptor: AcceptorId) -> String {
         if self == Deployment::LikeEtcd {
             "`etcdctl member remove` and `etcdctl member add`".into()
@@ -58,52 +61,54 @@ impl Deployment {
     }
 }
 
-/// A member as `etcdctl` names it.
+/// The details of a member that `etcdctl member` commands need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EtcdMember<'a> {
-    /// Its id for etcd's clients.
+    /// The member ID that etcd clients see.
     pub id: u64,
-    /// Its `--name`.
+    /// The member's `--name`.
     pub name: &'a str,
-    /// Where it is to run.
+    /// The peer URLs at which the member should run.
     pub peer_urls: &'a [String],
 }
 
-/// What an operator can do about a trouble.
+/// An action with which an operator can fix a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy<'a> {
-    /// Form a cluster that is new.
+    /// Form a new cluster.
     Form,
     /// Finish a formation that has begun.
     FinishFormation,
-    /// Form a cluster without the founders that don't answer.
+    /// Form a cluster without the initial members that don't answer.
     FormWithoutSilent,
-    /// The same, where the founders have restored a snapshot.
+    /// Like `FormWithoutSilent`, when the initial members have restored a snapshot.
     RestoreWithoutSilent,
-    /// Let an empty acceptor vote, whether its cluster is new or not.
+    /// Let an acceptor with an empty disk vote, when it is unknown whether its cluster is already
+    /// formed.
     OpenDisk(AcceptorId),
-    /// The same, where its cluster is known to exist.
+    /// Mount the acceptor's old disk, or admit its empty disk to a cluster that is known to exist.
     FindOrReplaceDisk(AcceptorId),
-    /// Give up a disk that has lost votes.
+    /// Replace a disk that has lost votes.
     NewDisk,
-    /// Go on after a data directory has vanished.
+    /// Recover from the loss of a data directory.
     NewDirectory,
     /// Make a process a member.
     Add,
-    /// Announce a member with etcd's flags, and start it.
+    /// Announce a new member in etcd mode, and start it.
     AddMember(EtcdMember<'a>),
-    /// Bring back a server whose data is lost.
+    /// Replace a server that has lost its data.
     Replace(Option<EtcdMember<'a>>),
-    /// The same for a member with etcd's flags, below cluster version 4.
+    /// Like `Replace`, for a member in etcd mode below cluster version 4, where `etcdctl member`
+    /// commands aren't available.
     ReplaceWithoutList(AcceptorId),
-    /// Let the member list say where a member runs.
+    /// Update a member's peer URLs in the member list.
     UpdateMember(EtcdMember<'a>),
-    /// Go on without a quorum.
+    /// Recover a cluster that has lost its quorum.
     Recover,
 }
 
 impl Remedy<'_> {
-    /// The remedy as a clause.
+    /// The text of the remedy for this deployment, as a clause of an error message.
     pub fn worded(self, deployment: Deployment) -> String {
         use Deployment::{Daemons, LikeEtcd, Server};
 
@@ -142,7 +147,8 @@ impl Remedy<'_> {
                 "keep its data directory as it is; once `synod status` says that a quorum of acceptors is up without it, move \
                  that directory aside, restart this server, and run `synod admin change --replace` with the acceptor's name".into()
             }
-            // The member asks the others before it advises more: this may be the best data left.
+            // This may be the best copy of the data that is left, so the member checks the other
+            // members before it gives further advice.
             (Remedy::NewDisk, LikeEtcd) => "keep its data directory as it is".into(),
             (Remedy::NewDirectory, LikeEtcd) => {
                 format!("if it is lost and the other members serve, {}", Remedy::Replace(None).worded(deployment))
@@ -186,7 +192,7 @@ impl Remedy<'_> {
     }
 }
 
-/// A fact, followed by its remedy if it has one.
+/// Formats `fact`, followed by the remedy if there is one.
 pub fn with_remedy(fact: &dyn Display, remedy: Option<Remedy<'_>>, deployment: Deployment) -> String {
     match remedy {
         Some(remedy) => format!("{fact}; {}", remedy.worded(deployment)),

@@ -1,8 +1,10 @@
-//! What a process attaches to a [`Cluster`](crate::Cluster), so that all its clones share it.
+//! Process-local data that is attached to a [`Cluster`](crate::Cluster), and shared by all its
+//! clones: the cluster that the process belongs to, and the source of its member key.
 //!
-//! Released functions take only a `Cluster`, and yet must know which cluster their caller means
-//! (S13). That struct is frozen, and only its `quorums` have a private part, so the attachment lies
-//! there. It is never compared, hashed, stored or sent.
+//! A request may be answered only by the cluster that its client intends (S13), but functions of
+//! the released API take only a `Cluster`. That struct can't gain fields, and only its `quorums`
+//! field has private contents, so the attachment is stored there. The attachment is never compared,
+//! hashed, stored on disk or sent.
 
 use std::any::Any;
 use std::hash::{Hash, Hasher};

@@ -1,5 +1,5 @@
-//! What learners tell each other, and operators, of a backfill: the fetch of the older history that
-//! a learner lacks.
+//! The messages and status reports of a backfill, in which a learner fetches the older history that
+//! it lacks from other learners.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,28 +9,31 @@ use crate::ids::{LearnerId, Revision, Slot};
 /// A message about a backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum BackfillNote {
-    /// Asks a peer for the last pages before this entry of this slot. A peer that may have them
-    /// later doesn't reply.
+    /// Asks a peer for the pages of history that directly precede this position, which is a slot
+    /// and an entry number. A peer that lacks the pages but may get them later doesn't reply.
     Ask((Slot, u64)),
-    /// The pages before that entry, newest first. There are none if the peer has none.
+    /// The reply to `Ask`: the requested position and the pages before it, newest first. The list
+    /// is empty if the peer has no such pages.
     Pages((Slot, u64), Vec<Bytes>),
-    /// Tells a client that its request waits for a backfill, while a peer may serve it at once.
+    /// Notifies a client that its request has to wait for a backfill, and that another learner may
+    /// be able to serve it immediately.
     TryPeer,
 }
 
-/// How much history a learner has, and whether it gets more.
+/// How far back a learner's history reaches, and whether a backfill is extending it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HistoryExtent {
-    /// It has every change after this revision. 0 if it lacks only what is compacted.
+    /// The learner has every change after this revision. The value is 0 if only compacted revisions
+    /// are missing.
     pub after: Revision,
-    /// Whether a backfill makes progress, or the snapshot that precedes one.
+    /// Whether a backfill, or the snapshot transfer that precedes it, is making progress.
     pub is_growing: bool,
-    /// The peer whose pages are arriving.
+    /// The peer from which the learner is fetching pages.
     pub source: Option<LearnerId>,
 }
 
 impl HistoryExtent {
-    /// That of a learner without any history.
+    /// The extent of a learner that has no history.
     pub const NONE: HistoryExtent =
         HistoryExtent { after: Revision(u64::MAX), is_growing: false, source: None };
 }

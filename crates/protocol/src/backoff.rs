@@ -1,13 +1,13 @@
 //! Capped exponential backoff, with optional jitter.
 //!
-//! A [`Backoff`] is only the policy. Its user counts the failures and supplies the random
-//! generator, so a simulated run stays reproducible.
+//! A [`Backoff`] is only the policy. The caller counts the failures and supplies the random number
+//! generator, so that a simulated run stays reproducible.
 
 use std::time::Duration;
 
 use crate::random::Random;
 
-/// The delay doubles at most this often, so that the factor can't overflow.
+/// The delay doubles at most this many times, so that the factor can't overflow.
 const MAX_DOUBLINGS: u32 = 16;
 
 /// A delay that starts at a minimum, and doubles with each failure up to a maximum.
@@ -18,14 +18,14 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The backoff from `min` to `max`. If `min` is the larger one, every delay is `max`.
+    /// Creates a backoff from `min` to `max`. If `min` exceeds `max`, every delay is `max`.
     #[inline]
     pub const fn new(min: Duration, max: Duration) -> Backoff {
         Backoff { min, max }
     }
 
-    /// The delay after `failures` earlier failures in a row: `min` doubled that many times, up to
-    /// 16 times, and at most `max`.
+    /// The delay after `failures` consecutive failures: `min` doubled once per failure (at most 16
+    /// times), and capped at `max`.
     #[inline]
     pub fn delay(self, failures: u32) -> Duration {
         self.min.saturating_mul(1 << failures.min(MAX_DOUBLINGS)).min(self.max)
@@ -38,7 +38,7 @@ impl Backoff {
         random.jitter(self.delay(failures))
     }
 
-    /// The delay that follows `previous`, for users that store the delay instead of a count.
+    /// The delay that follows `previous`, for callers that store the last delay instead of a count.
     #[inline]
     pub fn double(self, previous: Duration) -> Duration {
         previous.saturating_mul(2).min(self.max)

@@ -2,8 +2,9 @@
 //! module that uses bincode; [`crate::wire`] builds frames on top of it.
 //!
 //! The format is bincode's, with little-endian integers of fixed width. bincode 2.0.1 is
-//! unmaintained (RUSTSEC-2025-0141), so it is confined here and always runs with a limit (I14). The
-//! golden bytes in the tests of `wire` make it possible to replace it without changing the format.
+//! unmaintained (RUSTSEC-2025-0141), so it is confined to this module, and always runs with a size
+//! limit (I14: memory is bounded). The golden bytes in the tests of `wire` make it possible to
+//! replace bincode without changing the format.
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::de::{Decode, Decoder};
@@ -13,13 +14,13 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, Deserializer, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-/// Maximum bytes of a frame before the hello.
+/// Maximum bytes of a frame that arrives before the peer's hello has identified it.
 pub const CAP_BEFORE_HELLO: usize = 4 << 10;
 /// Maximum bytes of the greeting that lists all members.
 pub const CAP_MEMBERS: usize = 64 << 10;
 /// Maximum bytes of a frame from a client.
 pub const CAP_CLIENT: usize = 8 << 20;
-/// Maximum bytes of a frame from a role.
+/// Maximum bytes of a frame from an acceptor, proposer or learner.
 pub const CAP_PEER: usize = 64 << 20;
 
 const CONFIG: Configuration<LittleEndian, Fixint, Limit<CAP_PEER>> =
@@ -38,10 +39,11 @@ pub fn encode_opaque<T: Serialize>(value: &T) -> Bytes {
     bytes.into()
 }
 
-/// Decodes a value from the start of `bytes`, and returns the number of bytes read too.
+/// Decodes a value from the start of `bytes`. Also returns the number of bytes that were read.
 ///
-/// The limit is close to the length of `bytes` (I14): bincode allocates for any length up to its
-/// limit before it checks whether that many bytes follow.
+/// The decoder's limit is lowered to about the length of `bytes`, to keep memory bounded (I14).
+/// bincode allocates for any claimed length up to its limit before it checks whether that many
+/// bytes follow.
 #[inline]
 pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
     let unused = CAP_PEER.saturating_sub(bytes.len() + CAP_BEFORE_HELLO);
@@ -69,8 +71,9 @@ pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option
     (read == bytes.len()).then_some(value)
 }
 
-/// Uses up a part of the limit before it decodes a `T`. bincode's limit is a part of the decoder's
-/// type: several limits would compile every decoder several times.
+/// Lowers the decoder's limit at run time, by claiming the unneeded part of the limit before
+/// decoding a `T`. bincode's limit is part of the decoder's type, so using several limits would
+/// compile every decoder several times.
 struct Bounded<T>(T);
 
 impl<T: DeserializeOwned> Decode<usize> for Bounded<T> {
@@ -81,8 +84,9 @@ impl<T: DeserializeOwned> Decode<usize> for Bounded<T> {
     }
 }
 
-/// Decodes a list in a greeting, which anybody may send. By default, serde would reserve up to
-/// 1 MiB for the length that the list claims (I14).
+/// Decodes a list without reserving memory in advance. Greetings use this because they come from
+/// unauthenticated peers: by default, serde would reserve up to 1 MiB for the length that the list
+/// claims (I14: memory is bounded).
 pub(crate) fn growing_list<'a, D: Deserializer<'a>, T: Deserialize<'a>>(
     input: D,
 ) -> Result<Vec<T>, D::Error> {
@@ -106,7 +110,7 @@ pub(crate) fn growing_list<'a, D: Deserializer<'a>, T: Deserialize<'a>>(
     input.deserialize_seq(List(Vec::new()))
 }
 
-/// xxh3-64 of these parts in order, each with its length.
+/// The xxh3-64 hash of these parts in order, each preceded by its length.
 pub fn checksum_of(parts: &[&[u8]]) -> u64 {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
     for part in parts {
@@ -116,7 +120,8 @@ pub fn checksum_of(parts: &[&[u8]]) -> u64 {
     hash.digest()
 }
 
-/// xxh3-128 of a value's encoding, for fixed parameters and formations.
+/// The xxh3-128 hash of a value's encoding. It identifies a cluster's fixed parameters or a
+/// formation, for example.
 pub fn hash_of<T: Serialize>(value: &T) -> u128 {
     let mut bytes = Vec::new();
     encode(value, &mut bytes);

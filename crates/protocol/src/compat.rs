@@ -1,6 +1,8 @@
-//! The names of release 15f95a26, as re-exports and forwarding methods. No other code uses them.
+//! Backward compatibility: re-exports and forwarding methods that keep the public names of release
+//! 15f95a26 compiling. No other code uses them.
 //!
-//! A module that still has its released path re-exports its old names from the `in_` module here.
+//! If a module has kept its released path, its old names are in an `in_*` module here, which it
+//! re-exports. For example, `command` re-exports `in_command`.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -173,8 +175,9 @@ pub(crate) mod in_role {
     pub use crate::role::TimerCommand as TimerOrder;
     pub use step as turn;
 
-    /// One event-loop step of a bare role: `handle_events`, the end of the batch, and the release.
-    /// It drops control messages and named timers, as [`Effects::release`] does.
+    /// Runs one event-loop step of a role without a daemon: calls `handle_events`, ends the batch,
+    /// and releases the effects. It drops control messages and named timers, as
+    /// [`Effects::release`] does.
     pub fn step<R: Role, P: Persist<R::Record>>(
         role: &mut R,
         disk: &mut P,
@@ -185,8 +188,9 @@ pub(crate) mod in_role {
 }
 
 impl<R, T> Effects<R, T> {
-    /// Like [`Effects::release_all`], but drops control messages and named timers. So no leader
-    /// hands over, no learner relays, and an acceptor forgets the votes that wait for disk space.
+    /// Like [`Effects::release_all`], but drops control messages and named timers. As a result,
+    /// leaders can't transfer leadership, learners can't act as relays, and acceptors don't retry
+    /// the votes that are waiting for disk space.
     pub fn release<P: Persist<R>>(self, persist: &mut P) -> Result<Released<T>, P::Error> {
         self.release_all(persist).map(|(released, _dropped)| released)
     }

@@ -1,11 +1,14 @@
-//! Control messages: the extensible counterpart of [`crate::message`], whose enums are frozen.
+//! Control messages: all messages between processes that aren't in [`crate::message`]. The enums of
+//! that module are released and can't gain variants, so new messages go here.
 //!
 //! To add a message, add a variant at the end of [`Control`], send it with
 //! [`Effects::send_control`](crate::role::Effects::send_control), and handle it in
 //! [`Role::on_control`](crate::role::Role::on_control). A release that doesn't know the variant
-//! skips the message, as if it were lost. A new field goes at the end of its message, and reads as
-//! zeros from a sender that doesn't know it. Control messages are encoded whole, so they are not
-//! for the path of a put or get.
+//! skips the message, as if it were lost. A new field goes at the end of its message, and is
+//! decoded as zeros if the sender doesn't know the field.
+//!
+//! Encoding a control message copies all its contents, so control messages don't belong on the hot
+//! path of a put or get.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -29,8 +32,9 @@ use crate::version::ClusterVersion;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Control {
-    /// The cluster version as far as the sender knows it. It is the first message between two
-    /// daemons, and is sent again when it rises. From an operator, it raises the version.
+    /// The cluster version as far as the sender knows it. This is the first message between two
+    /// daemons, and is sent again when the version rises. An operator sends it to raise the
+    /// version.
     ClusterVersion(Option<ClusterVersion>),
     /// Asks a daemon for its [`Control::Versions`].
     AskVersions,
@@ -38,164 +42,184 @@ pub enum Control {
     Versions(VersionReport),
     /// Asks a learner for its [`Control::Divergence`].
     AskDivergence,
-    /// The operator declares this learner's state right (S7). The answer is
-    /// [`Control::Divergence`].
+    /// An operator resolves a divergence by declaring that this learner's state is correct (S7).
+    /// The reply is [`Control::Divergence`].
     Trust(LearnerId),
-    /// The peers whose state hashes differ from the learner's, each with the lowest such slot
-    /// known.
+    /// The peers whose state hashes differ from the learner's, each with the lowest slot at which
+    /// the hashes are known to differ.
     Divergence(Vec<(LearnerId, Slot)>),
-    /// Asks a learner for the digests of its keys after this one, even if it serves no reads.
+    /// Asks a learner for the digests of the keys after this key. The learner answers even while it
+    /// serves no reads.
     AskDigests(Option<Bytes>),
-    /// Digests in the order of their keys, and the key after which more may follow.
+    /// Digests in key order, and the key after which to continue if more digests may follow.
     Digests(Vec<KeyDigest>, Option<Bytes>),
     /// A learner asks a peer for its [`Control::LeaseAges`]. The request id is echoed in the reply.
     AskLeaseAges(u64),
-    /// The request id, and slots, each with the expiry ticks counted since it was chosen (D24).
+    /// The reply to `AskLeaseAges`: the request id, and a list of slots, each with the number of
+    /// expiry ticks that the sender has counted since that slot was chosen. A lease's age is the
+    /// age of the slot that last renewed it (D24).
     LeaseAges(u64, Vec<(Slot, u64)>),
-    /// Why a learner applies no slots. A stalled learner sends it before its [`Control::Versions`].
-    /// A backup or an archiver gets it when its request has to wait.
+    /// The reason why a learner isn't applying slots. A stalled learner sends this message before
+    /// its [`Control::Versions`]. It also sends it to a backup or an archiver whose request has to
+    /// wait.
     Stall(StallReport),
-    /// A learner has applied this slot, and reports to the leader what one transaction of each of
-    /// these callers costs, in bytes of work (A8).
+    /// A learner reports to the leader its applied slot, and the cost of one transaction of each of
+    /// these callers, in bytes of work. The leader needs the costs for fair scheduling (A8).
     TxnCosts(Slot, Vec<(CallerId, u64)>),
     /// A client without a cluster file asks a daemon for its [`Control::ClientSettings`].
     AskClientSettings,
-    /// What a client needs of the cluster file besides the members.
+    /// The settings from the cluster file that a client needs in addition to the members.
     ClientSettings {
         /// The cluster's name.
         name: String,
-        /// Its limits.
+        /// The cluster's limits.
         limits: Limits,
         /// Milliseconds without any command after which a session expires.
         session_ttl_ms: u64,
     },
-    /// The edits of the placement that the sender knows. Daemons merge them, and pass on news.
+    /// The changes of sites and priorities that the sender knows. A daemon merges them with its
+    /// own, and forwards any that are new.
     Placement(PlacementEdits),
     /// Asks a daemon for its [`Control::Health`].
     AskHealth,
     /// A daemon's recent health, and its placement.
     Health(Box<HealthReport>),
-    /// A note between two proposers. On its way to the acceptor that relays it, it names its
-    /// receiver; from there on, its sender.
+    /// A handover message between two proposers, which an acceptor relays. On the way to the
+    /// acceptor, the id names the receiver. On the way from the acceptor, it names the sender.
     Relay(ProposerId, HandoverNote),
-    /// An operator asks the leader to hand over to this proposer, or to the best one.
+    /// An operator asks the leader to transfer leadership to this proposer, or with `None` to the
+    /// best candidate.
     MoveLeader(Option<ProposerId>),
     /// The reply to [`Control::MoveLeader`].
     LeaderMoved(MoveReply),
-    /// The sender is in the middle of reading what the receiver has sent: a
+    /// The sender is still reading a message from the receiver, so a
     /// [transfer](crate::transport#transfers) is under way.
     Receiving,
-    /// A daemon's replies to a client may be late, because it waits for a transfer between servers.
-    /// A client gets it with a pong. A proposer gets it with an acceptor's reply to a probe, while
-    /// the leader's messages trickle in there.
+    /// A transfer between servers is delaying messages. A daemon sends this to a client with a
+    /// pong, to explain why replies may be late. An acceptor sends it to a proposer with the reply
+    /// to a probe, while the leader's messages are arriving slowly.
     Delayed,
-    /// A learner that hears no leader asks a peer whether it hears one.
+    /// A learner that has lost contact with the leader asks a peer whether the peer still hears the
+    /// leader.
     Follow {
         /// Whether the peer should relay the leader's stream for a while.
         wants_stream: bool,
-        /// The highest slot that the sender's reads wait for, which the leader should settle.
+        /// The highest slot that the sender's reads are waiting for. The leader should fill the log
+        /// up to this slot.
         awaited: Slot,
     },
-    /// The reply to [`Control::Follow`] of a learner that hears the leader.
+    /// The reply to [`Control::Follow`] from a learner that hears the leader.
     HearsLeader,
-    /// Asks a learner for the [`Control::SlotTime`] of a slot that it has applied lately.
+    /// Asks a learner for the [`Control::SlotTime`] of a slot that it has applied recently.
     AskSlotTime(Slot),
-    /// The leader's clock at that slot, in microseconds since 1970, if the learner knows it.
+    /// The leader's timestamp of the requested slot, in microseconds since 1970, if the learner
+    /// knows it.
     SlotTime(Option<u64>),
-    /// Asks an open acceptor for its votes above this slot. It is Phase 1 without the promise:
-    /// nothing changes, and the reply is a [`Promise`](crate::message::Promise) of the ballot that
-    /// is promised already. Unlike a candidate, the caller gets the held votes too.
+    /// Asks an acceptor that belongs to a cluster for its votes above this slot. This is Phase 1
+    /// without the promise: nothing changes, and the reply is a
+    /// [`Promise`](crate::message::Promise) for the ballot that is already promised. Unlike a
+    /// candidate, the sender also gets the votes within the held prefix.
     AskVotes(Slot),
     /// Asks a learner for its [`Control::Freshness`].
     AskFreshness,
-    /// How new a learner's state is.
+    /// How up to date a learner's state is.
     Freshness(Freshness),
-    /// A gateway's connection asks that its stale reads wait until the learner has caught up after
-    /// a crash, as etcd's serializable reads do. From then on it also gets receipts.
+    /// A gateway asks that the stale reads on this connection wait until the learner has caught up
+    /// after a crash, as etcd's serializable reads do. From then on, the connection also gets a
+    /// `Receipt` for the writes that need one.
     SerializableReads,
-    /// What a gateway's write has found when it was applied. It precedes the write's reply.
+    /// Additional results of a gateway's write. This message precedes the write's reply.
     #[doc(hidden)]
     Receipt(Receipt),
-    /// The history before this revision is compacted at every learner, so a client needn't ask the
-    /// others for it. It precedes a reply that misses the history, and a page from before it.
+    /// The history before this revision is compacted at every learner, so a client needn't try the
+    /// other learners. This message precedes a reply which says that the requested history is
+    /// missing, and a page that was read at a compacted revision.
     #[doc(hidden)]
     Compacted(Revision),
     /// An archiver asks a learner for its replicated state without the keys.
     AskKeylessState,
-    /// A chunk of that state, and whether more follow. An empty one says that the learner can't
-    /// send its state at the moment.
+    /// A chunk of the state that `AskKeylessState` requested, and whether more chunks follow. An
+    /// empty chunk means that the learner can't send its state at the moment.
     KeylessState(Bytes, bool),
     /// Asks a daemon for its [`Control::ControlTrace`].
     #[doc(hidden)]
     AskControlTrace,
-    /// The control messages that a daemon has sent and received lately, oldest first.
+    /// The control messages that a daemon has sent and received recently, oldest first.
     #[doc(hidden)]
     ControlTrace(Vec<ControlEvent>),
-    /// A learner tells the proposers the handicap of a leader that had no other learner. It does so
-    /// when that changes, and on a new connection unless there is none.
+    /// A learner reports to the proposers the handicap that a leader would have if this were its
+    /// only learner. It sends the report whenever the handicap changes, and on each new connection
+    /// while there is a handicap.
     #[doc(hidden)]
     Handicap(Handicap),
-    /// The reads of a learner that hears no leader wait for this slot. An acceptor passes it on to
-    /// the leader.
+    /// A learner that has lost contact with the leader has reads that are waiting for this slot.
+    /// The learner sends the message to an acceptor, which forwards it to the leader.
     #[doc(hidden)]
     Settle(Slot),
-    /// A proposer measures its link to an acceptor: the number of the measurement, and padding.
+    /// A proposer measures its link to an acceptor. The fields are the number of the measurement,
+    /// and padding.
     #[doc(hidden)]
     LinkProbe(u64, Bytes),
-    /// The reply to [`Control::LinkProbe`]: its number, and the length of its padding.
+    /// The reply to [`Control::LinkProbe`]: the number of the measurement, and the length of the
+    /// padding that arrived.
     #[doc(hidden)]
     LinkProbed(u64, u64),
-    /// A daemon tells its clients that a reconfiguration has put these members in force.
+    /// A daemon notifies its clients of the members after a reconfiguration.
     #[doc(hidden)]
     Members(Box<Members>),
-    /// An operator says that this member may be at this address, which no quorum can record yet.
+    /// An operator's hint that this member may be at this address. It is needed when there is no
+    /// quorum yet that could record the new address.
     #[doc(hidden)]
     AlsoAt(NodeId, String),
-    /// A learner whose quorum read of this round gets no quorum asks a peer to make one. It adds
-    /// the number of its roster.
+    /// A learner that can't reach a quorum of acceptors asks a peer to perform a quorum read. The
+    /// fields are the sender's round of quorum reads, and the number of its roster.
     #[doc(hidden)]
     AskReadSlot(u64, u64),
-    /// That round, and the slot that the peer's own, later round has found (S10). The rosters come
-    /// too if they are newer, as from an acceptor.
+    /// The reply to `AskReadSlot`: the round from the request, and the slot that the reads must
+    /// wait for. The peer's own quorum read began after the request arrived, so the reads see every
+    /// acknowledged write (S10). As in an acceptor's reply, the rosters are included if they are
+    /// newer than the requester's.
     #[doc(hidden)]
     ReadSlot(u64, Slot, Option<Box<Rosters>>),
-    /// An acceptor tells proposers and learners how many milliseconds its syncs take, or 0 once
-    /// they are quick again.
+    /// An acceptor reports to proposers and learners how many milliseconds its slow syncs take. It
+    /// sends 0 when its syncs are fast again.
     #[doc(hidden)]
     SyncTime(u64),
-    /// The milliseconds that slow disks add to a write. A client gets it with a pong.
+    /// The milliseconds that slow disks add to a write. A daemon sends this to a client with a
+    /// pong.
     #[doc(hidden)]
     DiskDelay(u64),
-    /// A learner fetches the older history that it lacks.
+    /// A message of a backfill, in which a learner fetches the older history that it lacks.
     #[doc(hidden)]
     Backfill(BackfillNote),
-    /// Asks a learner to give back the disk space of what was overwritten or deleted up to this
-    /// slot. A repetition asks how far that is.
+    /// Asks a learner to reclaim the disk space of the records that were overwritten or deleted up
+    /// to this slot. Repeating the request polls the progress.
     #[doc(hidden)]
     Defragment(Slot),
     /// The reply to [`Control::Defragment`].
     #[doc(hidden)]
     Defragmentation(Defragmentation),
-    /// The leader of this ballot tells the learners that the votes for the slot after this one are
-    /// overdue, so that no lease can be renewed (D24).
+    /// The leader of this ballot reports to the learners that writes are stalled: the log is chosen
+    /// up to this slot, and the votes for the next slot are overdue. No lease can be renewed during
+    /// that time, so it must not count towards expiry (D24).
     #[doc(hidden)]
     WritesStalled(Ballot, Slot),
     /// Asks an acceptor or learner to scrub its files now. The reply is [`Control::Health`].
     #[doc(hidden)]
     Scrub,
     /// An acceptor asks the leader to truncate the log up to this slot as soon as that is safe, so
-    /// that it can drop a corrupt segment.
+    /// that the acceptor can drop a corrupt segment.
     #[doc(hidden)]
     AskTruncation(Slot),
     /// Whether the watch requests that follow on this connection want old values.
     #[doc(hidden)]
     OldValues(OldValues),
-    /// The range query with this id follows, and needs only these records of its page. The page's
-    /// count still includes the others.
+    /// Precedes the range query with this id, and selects the records of its page that the client
+    /// needs. The page's count still includes the other records.
     #[doc(hidden)]
     Select(u64, Box<Selection>),
-    /// A busy learner tells a client that its range queries with these ids wait only for their
-    /// turn, so the client should neither resend them nor fail over.
+    /// A busy learner notifies a client that the range queries with these ids are only waiting for
+    /// their turn, so the client should neither resend them nor fail over.
     #[doc(hidden)]
     Queued(Vec<u64>),
     /// A client reports a slow write to its learner, for the slow request log.
@@ -203,17 +227,18 @@ pub enum Control {
     SlowWrite(Box<crate::request_log::SlowWrite>),
 }
 
-/// How far a learner is with giving back disk space.
+/// A learner's progress in reclaiming disk space.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Defragmentation {
-    /// It hasn't begun, since it has no state of that slot that it may save.
+    /// The learner hasn't begun, because it hasn't applied the requested slot, or because its state
+    /// is corrupt or suspected of divergence.
     Behind,
-    /// It is at work.
+    /// The defragmentation is in progress.
     Running,
-    /// Nothing more is to be gained.
+    /// There is no more space to reclaim.
     Done,
-    /// Its disk lacks the room for a copy of the live records.
+    /// The disk has too little free space for a copy of the live records.
     NoRoom,
 }
 
@@ -223,21 +248,25 @@ pub enum Defragmentation {
 pub struct ControlEvent {
     /// The other process.
     pub peer: NodeId,
-    /// Whether the daemon sent it, and didn't receive it.
+    /// True if the daemon sent the message, false if it received the message.
     pub is_sent: bool,
-    /// Its [`Control::summary`]. As a text, a monitor can show kinds that its release doesn't know.
+    /// The message's [`Control::summary`]. It is text, so that a monitor can show kinds of messages
+    /// that its own release doesn't know.
     pub summary: String,
     /// The number of messages in the run.
     pub count: u64,
     /// Microseconds since the first message of the run.
     pub first_ago_us: u64,
-    /// Microseconds since the last one.
+    /// Microseconds since the last message of the run.
     pub last_ago_us: u64,
 }
 
 impl Control {
-    /// What a trace says of it, without keys or values. `None` for queries that change nothing and
-    /// their replies, with which monitors would fill the trace, and for parts of other replies.
+    /// A description of the message for the trace, without keys or values.
+    ///
+    /// Returns `None` for messages that aren't traced. These are read-only queries and their
+    /// replies, with which monitors would flood the trace, and messages that only accompany another
+    /// request or reply.
     #[doc(hidden)]
     pub fn summary(&self) -> Option<&'static str> {
         Some(match self {
@@ -311,7 +340,7 @@ impl Control {
         })
     }
 
-    /// Whether a client with a user's certificate may send it.
+    /// Whether a client that has only an ordinary user's certificate may send this message.
     pub fn is_for_any_user(&self) -> bool {
         matches!(
             self,
@@ -330,24 +359,26 @@ impl Control {
     }
 }
 
-/// What etcd's response to a write needs beside the frozen [`Outcome`](crate::command::Outcome).
-/// Puts and transactions have none, since their outcomes and results say it all.
+/// The details that etcd's response to a write needs, and that the released
+/// [`Outcome`](crate::command::Outcome) has no fields for. Puts and transactions have no receipt,
+/// because their outcomes and results are complete.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Receipt {
     /// The write's session.
     pub session: SessionId,
-    /// Its sequence number.
+    /// The write's sequence number.
     pub sequence: u64,
-    /// The store's revision just after it.
+    /// The store's revision just after the write.
     pub revision: Revision,
-    /// Whether it is a compaction at or below an earlier one.
+    /// Whether the write was a compaction at or below a revision that was already compacted.
     pub was_compacted: bool,
-    /// For a renewal, each lease's time to live in milliseconds, or `None` if it has ended.
+    /// For a renewal, each lease's time to live in milliseconds, or `None` for a lease that has
+    /// ended.
     pub ttls_ms: Vec<Option<u64>>,
 }
 
-/// How new a learner's state is.
+/// How up to date a learner's state is, and where that state came from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Freshness {
@@ -359,26 +390,27 @@ pub struct Freshness {
     pub revision: Revision,
     /// The time of that slot, in microseconds since 1970; 0 if unknown.
     pub time_us: u64,
-    /// How far the state is. Release 0.1.1 doesn't say.
+    /// The state's stage with respect to a restore. Release 0.1.1 doesn't report it.
     pub stage: Option<Stage>,
-    /// What the state is loaded from, if it records that.
+    /// The source from which the state was restored or recovered, if the state records one.
     pub lineage: Option<Lineage>,
-    /// How far back its history reaches. Release 0.1.3 doesn't say.
+    /// How far back the learner's history reaches. Release 0.1.3 doesn't report it.
     #[doc(hidden)]
     pub history: Option<HistoryExtent>,
 }
 
-/// What a daemon reports of its release and its cluster version.
+/// A daemon's report of its release and its cluster version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct VersionReport {
-    /// Its release and commit, such as `0.1.1 (1a2b3c4d)`.
+    /// The daemon's release and commit, such as `0.1.1 (1a2b3c4d)`.
     pub release: String,
-    /// The newest cluster version that it supports.
+    /// The newest cluster version that the daemon supports.
     pub supported: ClusterVersion,
-    /// The cluster version, if it has learned one.
+    /// The current cluster version, if the daemon has learned it.
     pub known: Option<ClusterVersion>,
-    /// Whether its data directory records that version, or it has no directory.
+    /// Whether the daemon has recorded `known` in its data directory. Also true if the daemon has
+    /// no data directory.
     pub is_durable: bool,
 }
 
@@ -389,13 +421,14 @@ impl VersionReport {
     }
 }
 
-/// Why a learner's apply loop is stalled. It is text, so that any release can show a new reason.
+/// The reason why a learner's apply loop is stalled. The fields are text, so that an older release
+/// can show a new reason.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StallReport {
     /// A stable name for programs, such as `storage_full`.
     pub name: String,
-    /// The reason as a phrase for people.
+    /// The reason as a human-readable phrase.
     pub reason: String,
 }
 
@@ -412,11 +445,11 @@ impl StallReport {
 pub struct KeyDigest {
     /// The key.
     pub key: Bytes,
-    /// Its revisions and version.
+    /// The key's revisions and version.
     pub stamp: KeyMetadata,
-    /// The length of its value.
+    /// The length of the value.
     pub value_bytes: u64,
-    /// The hash of its value.
+    /// The hash of the value.
     pub value_hash: u64,
 }
 

@@ -1,12 +1,14 @@
-//! Fair scheduling between callers, used by leaders, learners and gateways (A8).
+//! Fair scheduling among callers (tenants), so that no user can take all of a process's time or
+//! memory (A8). Leaders, learners and gateways use it.
 //!
 //! [`RoundRobin`] is deficit round robin (Shreedhar and Varghese, "Efficient Fair Queuing using
-//! Deficit Round Robin", 1995). Work is charged after it is done, because the size of a reply isn't
-//! known before. All work is measured in bytes. In each *round*, a flow may work until it has used
-//! a *quantum*, and its other requests wait for the next round.
+//! Deficit Round Robin", 1995). All work is measured in bytes. It is charged after it is done,
+//! because the size of a reply isn't known in advance. In each *round*, a flow (one queue of
+//! requests) is served until it has used a *quantum*. Its remaining requests wait for the next
+//! round.
 //!
-//! The accounting decides the order of requests, never their rate. There is no clock: the owner
-//! begins the next round as soon as it can take more work.
+//! The accounting determines the order of requests, never their rate. There is no clock: the
+//! scheduler's owner begins the next round as soon as it has capacity for more work.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -28,14 +30,15 @@ pub fn quantum_bytes(tuning: &Tuning) -> u64 {
     tuning.batch_bytes.saturating_mul(16)
 }
 
-/// The unit of fair scheduling. No replicated state depends on it.
+/// Identifies a caller (tenant), which is the unit of fair scheduling. No replicated state depends
+/// on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum CallerId {
-    /// Callers that can't be distinguished here. Their gateway schedules them.
+    /// Several callers that this process can't distinguish. Their gateway schedules among them.
     Several,
     /// A user, as a hash of the name.
     User(u128),
-    /// All clients at an address that act for no user.
+    /// All unauthenticated clients at one network address.
     Address(u128),
 }
 
@@ -57,8 +60,8 @@ impl CallerId {
     }
 }
 
-/// The requests that share one queue: those of a caller, or those of one connection whose callers
-/// can't be distinguished.
+/// Identifies one queue of the scheduler. Each caller has its own queue. Callers that can't be
+/// distinguished share one queue per connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Flow(CallerId, Option<NodeId>);
 
@@ -75,12 +78,12 @@ impl Flow {
     }
 }
 
-/// A caller's usage of a learner, as learners of protocol 14 and before report it.
+/// A caller's usage of a learner. Learners of protocol version 14 and earlier report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CallerUsage {
-    /// Bytes of its reads.
+    /// Bytes of the caller's reads.
     pub read_bytes: u64,
-    /// Bytes of its transactions' work.
+    /// Bytes of work that the caller's transactions caused.
     pub work_bytes: u64,
 }
 
@@ -89,22 +92,26 @@ pub fn is_keepalive(operation: Operation<&[u8]>) -> bool {
     matches!(operation, Operation::KeepAlive | Operation::Renew { .. })
 }
 
-/// Per-user quota: whether a user who has `own` entries of a table may add one, while `all` of
-/// `max` are in use. A sixteenth is reserved for operators. A user gets three quarters of what the
-/// others leave free. Replicated commands depend on this rule.
+/// Checks a per-user quota. Returns whether a user who has `own` entries in a table may add
+/// another, when `all` of the table's `max` entries are in use. Replicated commands depend on this
+/// rule.
+///
+/// A sixteenth of the table is reserved for operators. A user may have three quarters of the
+/// entries that the other users leave free. For example, if `max` is 1,600, then 100 entries are
+/// reserved, and a single user may have 1,125 of the other 1,500.
 pub fn within_quota(own: u64, all: u64, max: u64) -> bool {
     let reserve = max.saturating_sub(1).div_ceil(16);
     own < (max - reserve).saturating_sub(all).saturating_mul(3)
 }
 
-/// What one flow has used, and what it waits for.
+/// One flow's usage and waiting requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Account<T> {
-    /// Bytes of its work in this round, including what it has overdrawn in earlier ones.
+    /// Bytes of work charged in this round, including any excess carried over from earlier rounds.
     used_bytes: u64,
-    /// Its waiting requests, each with the bytes of memory that it takes.
+    /// The waiting requests, each with the bytes of memory that it takes.
     backlog: VecDeque<(T, u64)>,
-    /// The sum of those bytes.
+    /// The total bytes of memory that `backlog` takes.
     queued_bytes: u64,
 }
 
@@ -112,7 +119,8 @@ struct Account<T> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RoundRobin<K, T> {
     accounts: BTreeMap<K, Account<T>>,
-    /// The flows with a backlog whose turn in this round isn't over. The first is being served.
+    /// The flows with a backlog whose turn in this round isn't over. The first flow is being
+    /// served.
     turns: VecDeque<K>,
     /// Bytes of memory that all waiting requests take.
     queued_bytes: u64,
@@ -131,8 +139,8 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
         self.accounts.entry(flow).or_insert_with(new)
     }
 
-    /// Bytes that a new request of `flow` may use without waiting: the rest of its quantum, or
-    /// nothing if earlier requests wait.
+    /// Bytes that a new request of `flow` may use without waiting: the rest of the flow's quantum,
+    /// or 0 if earlier requests of the flow are waiting.
     pub fn credit(&self, flow: K) -> u64 {
         match self.accounts.get(&flow) {
             None => self.quantum_bytes,
@@ -154,12 +162,12 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
         account.used_bytes = account.used_bytes.saturating_add(bytes);
     }
 
-    /// Queues a request that takes `bytes` of memory, behind the others of its flow.
+    /// Adds a request that takes `bytes` of memory to the back of its flow's queue.
     pub fn push_back(&mut self, flow: K, request: T, bytes: u64) {
         self.reserve(flow, bytes).push_back((request, bytes));
     }
 
-    /// Queues a request that takes `bytes` of memory, before the others of its flow.
+    /// Adds a request that takes `bytes` of memory to the front of its flow's queue.
     pub fn push_front(&mut self, flow: K, request: T, bytes: u64) {
         self.reserve(flow, bytes).push_front((request, bytes));
     }
@@ -171,8 +179,8 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
         &mut account.backlog
     }
 
-    /// The next request of this round, or `None` if the round is over. Charge its work before the
-    /// next call.
+    /// Removes and returns the next request of this round, or `None` if the round is over. Charge
+    /// the request's work before calling `pop` again.
     pub fn pop(&mut self) -> Option<(K, T)> {
         loop {
             let flow = *self.turns.front()?;
@@ -194,7 +202,8 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
     }
 
     /// Begins a round, and returns the number of flows that have a backlog. Rounds in which none of
-    /// them could work are skipped, so an overdraft delays a flow only in favour of others.
+    /// these flows could be served are skipped, so a flow that exceeded its quantum is delayed only
+    /// if that benefits another flow.
     pub fn next_round(&mut self) -> usize {
         let waiting = self.accounts.values().filter(|account| !account.backlog.is_empty());
         let min_used = waiting.map(|account| account.used_bytes).min().unwrap_or(u64::MAX);
@@ -208,7 +217,7 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
         self.turns.len()
     }
 
-    /// The request of `flow` that is next, and the bytes of memory of its whole backlog.
+    /// The next request of `flow`, and the bytes of memory that the flow's whole backlog takes.
     pub fn backlog(&self, flow: K) -> Option<(&T, u64)> {
         let account = self.accounts.get(&flow)?;
         account.backlog.front().map(|(first, _)| (first, account.queued_bytes))
@@ -227,7 +236,7 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
         self.accounts.is_empty()
     }
 
-    /// Drops the waiting requests that don't match.
+    /// Drops the waiting requests for which `is_kept` returns false.
     pub fn retain(&mut self, is_kept: impl Fn(&T) -> bool) {
         for account in self.accounts.values_mut() {
             account.backlog.retain(|(request, _)| is_kept(request));

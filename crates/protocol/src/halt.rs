@@ -1,53 +1,57 @@
-//! Why a role has stopped by itself. Programs branch on the cause; the fact is only for people.
+//! The fatal errors with which a role stops itself. Code branches on the typed cause; the text is
+//! only for people.
 
 use crate::advice::{Deployment, Remedy, with_remedy};
 
-/// The end of a role that nobody has asked to stop.
+/// The reason why a role stopped although it wasn't asked to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Halt {
-    /// What kind of end it is.
+    /// The kind of failure.
     pub cause: HaltCause,
-    /// What has happened, without advice that depends on the deployment.
+    /// A description of what happened, without advice that depends on the deployment.
     pub fact: String,
 }
 
 /// The kinds of [`Halt`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HaltCause {
-    /// Its configuration is wrong.
+    /// The role's configuration is wrong.
     Misconfigured,
-    /// A write, a sync or another system call has failed (S3).
+    /// A write, a sync or another system call failed. A failed sync is never retried (S3).
     Failed,
-    /// Its data directory was removed or renamed while it ran.
+    /// The data directory was removed or renamed while the role was running.
     DirectoryLost,
-    /// Its disk is rolled back, and lacks votes that others have counted (S12).
+    /// The acceptor's disk was rolled back, and lacks votes that other processes have counted
+    /// (S12).
     LostVotes,
-    /// Its journal is corrupt, so this disk will never vote again.
+    /// The acceptor's journal is corrupt, so this disk will never vote again.
     Damaged,
-    /// The other learners have outvoted its state (S7).
+    /// The learner's state differs from the state of the other learners, which have outvoted it
+    /// (S7).
     Diverged,
-    /// It is no member any more (M10).
+    /// The role was removed from the cluster (M10).
     Removed,
-    /// Its cluster gives way to another (S13).
+    /// Another cluster, such as a successor, has taken the place of the role's cluster (S13).
     Displaced,
-    /// Its data can't be used for another reason.
+    /// The role's data can't be used for another reason.
     Unusable,
 }
 
 impl HaltCause {
-    /// A halt with this cause.
+    /// Creates a halt with this cause and description.
     pub fn because(self, fact: impl Into<String>) -> Halt {
         Halt { cause: self, fact: fact.into() }
     }
 
-    /// Whether the trouble lies in the role's data, so that the rest of its process is sound.
+    /// Whether the problem is in the role's own data, so that the rest of its process is
+    /// unaffected.
     pub fn is_of_data(self) -> bool {
         !matches!(self, HaltCause::Misconfigured | HaltCause::Failed | HaltCause::DirectoryLost)
     }
 }
 
 impl Halt {
-    /// The fact, and what mends it in this deployment.
+    /// The error message: the description, followed by any remedy for this deployment.
     #[cold]
     pub fn worded(&self, deployment: Deployment) -> String {
         let remedy = match self.cause {

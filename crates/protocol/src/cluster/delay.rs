@@ -1,10 +1,10 @@
-//! Durations in settings and flags, in Go's syntax as etcd has them.
+//! Parses the durations in settings and flags. They use Go's syntax, such as `1m30s`, as in etcd.
 
 use std::time::Duration;
 
 use serde::de::{Deserialize, Deserializer, Error};
 
-/// Parses a duration in Go's syntax, or nanoseconds.
+/// Parses a duration in Go's syntax. A number without a unit means nanoseconds.
 ///
 /// # Errors
 /// If the text is in neither form.
@@ -27,7 +27,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Parses the delay of an optional action: `off`, a duration, or a number of seconds.
 ///
 /// # Errors
-/// If the text is none of these. A plain 0 is refused, because it could mean "at once" or "never".
+/// If the text is in none of these forms. A plain 0 is refused, because it could mean "immediately"
+/// or "never".
 pub fn parse_delay(text: &str) -> Result<Option<Duration>, String> {
     let text = text.trim();
     if ["", "off"].contains(&text) {

@@ -1,5 +1,5 @@
-//! The table `[settings]` of the cluster file: the extensible counterpart of
-//! [`Cluster`](super::Cluster) and [`Tuning`], whose fields are frozen.
+//! The `[settings]` table of the cluster file. New settings go here, because
+//! [`Cluster`](super::Cluster) and [`Tuning`] are released structs that can't gain fields.
 //!
 //! To add a setting, add a field to [`Settings`] with its default, and its range to
 //! [`Settings::check`]. Daemons find the values in `Setup::settings`.
@@ -14,51 +14,54 @@ use crate::membership::placement::Placement;
 use crate::tuning::{RETIRED, Tuning};
 use crate::version::ClusterVersion;
 
-/// A smaller `memory_bytes` is a mistake, such as a number of megabytes.
+/// A smaller `memory_bytes` is refused as a mistake, such as a value given in megabytes.
 const MIN_MEMORY_BYTES: u64 = 16 << 20;
-/// So is a smaller `scrub_bytes_per_s`.
+/// A smaller `scrub_bytes_per_s` is refused as a mistake.
 const MIN_SCRUB_BYTES_PER_S: u64 = 64 << 10;
 
-/// The values of `[settings]`. Missing ones have their defaults.
+/// The values of `[settings]`. Missing keys have their default values.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct Settings {
     /// The cluster version at which `synod admin form` starts a new cluster.
     pub initial_cluster_version: ClusterVersion,
-    /// Bytes of memory that a process may use, in place of the limit that the system shows. Flags
-    /// and environment set it as they do a tuning key.
+    /// Bytes of memory that a process may use, instead of the limit that the system reports. Like a
+    /// tuning key, it can also be set by a flag or an environment variable.
     pub memory_bytes: Option<u64>,
-    /// If this is set, a server replaces its own acceptor: a corrupt one at once, and an empty one
-    /// after this delay. Flags and environment set it as they do a tuning key.
+    /// If this is set, a server automatically replaces its own acceptor's disk: immediately if the
+    /// disk is corrupt, and after this delay if it is empty. Like a tuning key, it can also be set
+    /// by a flag or an environment variable.
     #[serde(deserialize_with = "super::delay::deserialize_delay")]
     pub heal_after: Option<Duration>,
-    /// Seconds between two scrubs of a data directory. With 0, it is scrubbed only on request.
+    /// Seconds between two scrubs of a data directory. With 0, the directory is scrubbed only on
+    /// request.
     pub scrub_interval_s: u64,
     /// Bytes per second at which a scrub reads a data directory.
     pub scrub_bytes_per_s: u64,
-    /// Milliseconds after which a request is logged as slow. With 0, none is logged.
+    /// Milliseconds after which a request is logged as slow. 0 disables the slow request log.
     pub slow_request_ms: u64,
     /// Whether the slow request log includes keys.
     pub slow_request_keys: bool,
     /// Whether learners log every write.
     pub audit_log: bool,
-    /// Seconds for which a learner retains its history even beyond `history_bytes`: ten minutes, or
-    /// 0 if `history_bytes` is given. It has no key of its own.
+    /// Seconds for which a learner retains its history even beyond `history_bytes`: 600, or 0 if
+    /// `history_bytes` is set explicitly. This field is derived, and is not a key of the file.
     #[serde(skip)]
     pub history_s: u64,
-    /// Whether `join_bytes_per_s` is given, and so holds in a quiet cluster too.
+    /// Whether `join_bytes_per_s` is set explicitly. The limit then applies even while the cluster
+    /// isn't busy.
     #[doc(hidden)]
     #[serde(skip)]
     pub has_join_rate: bool,
-    /// The keys `site` and `priority` in the tables of the members.
+    /// The `site` and `priority` keys from the members' tables.
     #[serde(skip)]
     pub placement: Placement,
-    /// The keys of `[tuning]` whose values are outside their effective ranges, each as
-    /// `key = value` with the value that counts. It has no key of its own.
+    /// The keys of `[tuning]` whose values were clamped to their effective ranges, each as
+    /// `key = value` with the clamped value. This field is derived, and is not a key of the file.
     #[serde(skip)]
     pub clamped_tuning: Vec<String>,
-    /// The keys of `[tuning]` that the file or an override gives.
+    /// The keys of `[tuning]` that the file or an override sets explicitly.
     #[serde(skip)]
     given_tuning: BTreeSet<String>,
 }
@@ -84,17 +87,18 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// A key of `[settings]` that an [`Override`] may have.
+    /// The key of the memory limit. An [`Override`] may set it, although it belongs to
+    /// `[settings]`.
     #[doc(hidden)]
     pub const MEMORY_KEY: &'static str = "memory_bytes";
-    /// Another one.
+    /// The key of the automatic disk replacement, which an override may also set.
     #[doc(hidden)]
     pub const HEAL_KEY: &'static str = "heal_after";
-    /// The others, which configure the slow request log and the audit log.
+    /// The keys of the slow request log and the audit log, which an override may also set.
     #[doc(hidden)]
     pub const LOG_KEYS: [&'static str; 3] = ["slow_request_ms", "slow_request_keys", "audit_log"];
 
-    /// Sets one of [`Settings::LOG_KEYS`]. The error says what kind of value it needs.
+    /// Sets one of [`Settings::LOG_KEYS`]. The error names the kind of value that the key needs.
     pub(super) fn set_log_key(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         let switch = match value {
             "true" | "1" => Ok(true),
@@ -114,7 +118,7 @@ impl Settings {
         Settings::parse_with(text, &[])
     }
 
-    /// Like [`Settings::parse`], for a process that has these overrides of `[tuning]`.
+    /// Like [`Settings::parse`], but also applies a process's overrides of `[tuning]`.
     pub fn parse_with(text: &str, overrides: &[Override]) -> Result<Settings, ClusterError> {
         let file: File = toml::from_str(text)?;
         let placement = file.placement()?;
@@ -133,14 +137,15 @@ impl Settings {
         settings.check().map(|()| settings)
     }
 
-    /// Shrinks the caches and buffers whose sizes aren't given, so that they fit `memory_bytes`
-    /// together. From 4 GiB on, all keep their defaults.
+    /// Shrinks the caches and buffers whose sizes aren't set explicitly, so that together they fit
+    /// into `memory_bytes`. With 4 GiB or more, they all keep their default sizes.
     #[doc(hidden)]
     pub fn fit_tuning(&self, tuning: &mut Tuning, memory_bytes: u64) {
-        // Each gets a part of the memory, but some MiB in any case: the largest messages must pass,
-        // and so must the windows of peers that have more memory.
+        // Each buffer gets a fraction of the memory, but at least `least_mib`. It must still hold
+        // the largest messages, and the windows of peers that have more memory.
         for (key, size, divisor, least_mib) in [
-            // Callers notice this quota, so it shrinks only where they couldn't use it anyway.
+            // Clients notice this quota, so it shrinks only if there is too little memory for them
+            // to use it anyway.
             ("held_bytes", &mut tuning.held_bytes, 2, 64),
             ("engine_cache_bytes", &mut tuning.engine_cache_bytes, 16, 8),
             ("retained_bytes", &mut tuning.retained_bytes, 16, 16),

@@ -1,12 +1,16 @@
-//! Administrative commands: the extensible counterpart of [`Operation`], which is frozen.
+//! Administrative commands that are replicated through the log. New commands go here, because
+//! [`Operation`] is a released enum that can't gain variants.
 //!
-//! They travel inside [`Operation::Rights`], behind a prefix that no change of rights has. So they
-//! need an operator's rights, take effect at most once (S9), and pass through every release's
-//! clients and proposers. Below its cluster version a command is refused as
-//! [`Unsound`](super::Refusal::Unsound), as a release that doesn't know it refuses it (S7).
+//! A command is encoded inside [`Operation::Rights`], after a prefix that no change of permissions
+//! has. It therefore needs an operator's permissions, takes effect at most once (S9), and passes
+//! through the clients and proposers of every release.
 //!
-//! To add one, add a variant at the end of [`AdminCommand`], its arm in [`AdminCommand::since`],
-//! and its arm in the store's `command/admin.rs`.
+//! Below the cluster version that introduced it, a command is refused as
+//! [`Unsound`](super::Refusal::Unsound). A release that doesn't know the command refuses it in the
+//! same way, so all learners keep the same state (S7).
+//!
+//! To add a command, add a variant at the end of [`AdminCommand`], its arm in
+//! [`AdminCommand::since`], and its arm in the store's `command/admin.rs`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,63 +23,66 @@ use crate::rights::EtcdPassword;
 use crate::txn::Action;
 use crate::version::ClusterVersion;
 
-/// A replicated command of an operator.
+/// An operator's command that is replicated through the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AdminCommand {
-    /// Changes nothing, and succeeds only in a slot of this cluster version or a newer one.
+    /// Changes nothing, and succeeds only if its slot is applied at this cluster version or later.
     ConfirmVersion(ClusterVersion),
-    /// Begins or resumes a restore, and records what the cluster is loaded from.
+    /// Begins or resumes a restore, and records the source from which the cluster is loaded.
     BeginLoad(Lineage),
-    /// Begins an import's first copy, or begins it anew: removes some of the keys and leases that
-    /// an earlier attempt has loaded. Its number is that of the removed ones, so it is repeated
-    /// until that is 0.
+    /// Begins or restarts the initial copy of an import. It removes some of the keys and leases
+    /// that an earlier attempt loaded, and returns the number removed. The importer repeats the
+    /// command until that number is 0.
     #[doc(hidden)]
     BeginImport(Lineage),
-    /// Copies revisions of another store, in order, until one is refused. Its number is that of the
-    /// steps that have taken effect.
+    /// Replays revisions of another store, in order, until a step is refused. Returns the number of
+    /// steps that took effect.
     #[doc(hidden)]
     Follow {
         /// If the store isn't at this revision, the command is refused as `NotEmpty`.
         after: Option<Revision>,
-        /// Each takes one revision, unless it changes no key.
+        /// The steps to apply. Each step creates one revision, unless it changes no key.
         steps: Vec<FollowStep>,
     },
-    /// Renews up to 64 leases without hiding other renewals. Each comes with the
-    /// [mark](prolonged_at) of its last prolongation. The bits of its number say which of them have
-    /// been renewed since then, or have ended.
+    /// Renews up to 64 leases for an importer, in a way that keeps renewals by other clients
+    /// detectable. Each lease comes with the [renewal slot](prolonged_at) that its last `Prolong`
+    /// recorded. Bit `i` of the returned number is set if lease `i` has been renewed since then, or
+    /// has ended.
     #[doc(hidden)]
     Prolong(Vec<(LeaseId, Slot)>),
-    /// Skips to this revision, unless the store has reached it. Older revisions are compacted.
+    /// Advances the store to this revision and compacts all older revisions. It has no effect if
+    /// the store has already reached the revision.
     #[doc(hidden)]
     SkipTo(Revision),
-    /// Keeps those of these hashes whose passwords users still have.
+    /// Stores these bcrypt hashes for snapshots in etcd's format. A hash is dropped if its password
+    /// has changed in the meantime.
     #[doc(hidden)]
     KeepEtcdPasswords(Vec<EtcdPassword>),
-    /// Lets values have so many bytes, unless they may already. Its number is the limit in force
-    /// afterwards.
+    /// Raises the maximum size of a value to this many bytes, unless the limit is already that
+    /// high. Returns the limit that is in effect afterwards.
     #[doc(hidden)]
     RaiseValueLimit(u64),
 }
 
-/// One revision of the store that is [followed](AdminCommand::Follow).
+/// One revision of the source store, which [`Follow`](AdminCommand::Follow) replays.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FollowStep {
     /// Puts and deletes.
     Change(Vec<Action<Bytes>>),
-    /// Ends a lease with its keys.
+    /// Ends a lease, and deletes its keys.
     End {
         /// The lease.
         lease: LeaseId,
-        /// If it has been renewed since this [mark](prolonged_at), the step is refused as
-        /// `LeaseExists`.
+        /// If the lease has been renewed since this [renewal slot](prolonged_at), the step is
+        /// refused as `LeaseExists`.
         unless_renewed_since: Option<Slot>,
     },
 }
 
-/// What a lease that is [prolonged](AdminCommand::Prolong) in `slot` records as its last renewal.
-/// It is the slot before, so that a later renewal in the same slot differs from it.
+/// The renewal slot that a lease records when it is [prolonged](AdminCommand::Prolong) in `slot`.
+/// This is the previous slot, so that a later ordinary renewal in `slot` records a different value.
 #[doc(hidden)]
 pub fn prolonged_at(slot: Slot) -> Slot {
     Slot(slot.0.saturating_sub(1))
@@ -96,13 +103,14 @@ impl AdminCommand {
         }
     }
 
-    /// The operation that carries this command. Its outcome on success is
-    /// [`RightsChanged`](super::Outcome::RightsChanged), or a number if it has one.
+    /// The operation that carries this command. On success, its outcome is
+    /// [`RightsChanged`](super::Outcome::RightsChanged), or a number if the command returns one.
     pub fn operation(&self) -> Operation<Bytes> {
         Operation::Rights { change: [&ADMIN_PREFIX[..], &codec::encode_opaque(self)].concat().into() }
     }
 
-    /// The command in the bytes of an [`Operation::Rights`], if `version` has it.
+    /// Decodes the command in the bytes of an [`Operation::Rights`]. Returns `None` if the bytes
+    /// aren't an administrative command that exists at `version`.
     pub fn decode(bytes: &[u8], version: ClusterVersion) -> Option<AdminCommand> {
         let command: AdminCommand = codec::decode(bytes.strip_prefix(&ADMIN_PREFIX)?)?;
         (command.since() <= version).then_some(command)

@@ -1,5 +1,6 @@
-//! The first slot of a cluster that was formed to be loaded, from cluster version 4 on. It begins
-//! the loading stage, so that no client's write comes before the restore.
+//! The value that the leader proposes for slot 1 of a cluster that was formed for a restore or
+//! recovery, from cluster version 4 on. The value puts the cluster into the loading state, so that
+//! no client can write before the restore.
 
 use bytes::BytesMut;
 
@@ -7,10 +8,11 @@ use super::{BatchBuilder, BatchHeader, BatchVersion, Command, SessionId};
 use crate::ids::Slot;
 use crate::value::Value;
 
-/// The session whose expiry in the first slot begins the loading stage. No log opens it.
+/// A reserved session id. A command in the first slot that expires this session begins the loading
+/// state. No real session has this id.
 pub const LOAD_SESSION: SessionId = SessionId { slot: Slot::ZERO, position: u32::MAX };
 
-/// The value of that slot. It is the same from every leader.
+/// The value of the first slot. Every leader proposes exactly the same bytes.
 pub fn first_value() -> Value {
     let mut batch = BatchBuilder::default();
     batch.push(&Command::Expire { session: LOAD_SESSION, renewed: Slot::ZERO });

@@ -1,19 +1,19 @@
-//! The batch header: when the leader assigned a batch its slot, and the cluster version at that
-//! time.
+//! The header of a batch of commands. It records the time at which the leader assigned the batch to
+//! its slot, and the cluster version at that time.
 //!
 //! The header is the first entry of the batch. It doesn't decode as a command, so every release
-//! skips it in the same way (S7).
+//! skips it in the same way, and all learners keep the same state (S7).
 //!
 //! Up to cluster version 2, each slot is applied at the version in its own header. From version 3
-//! on, the highest version in any header so far is replicated state, and every later slot is
-//! applied at that one. See [`ClusterVersion`](crate::ClusterVersion).
+//! on, the highest version in any header so far is part of the replicated state, and every later
+//! slot is applied at that version. See [`ClusterVersion`](crate::ClusterVersion).
 
 use bytes::{BufMut, BytesMut};
 
 use crate::value::Value;
 use crate::version::BatchVersion;
 
-/// The entry's length, and a variant tag that no command has.
+/// The start of every header: the entry's length, and a variant tag that no command has.
 const PREFIX: [u8; 8] = [16, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];
 /// Bytes of the whole entry.
 const HEADER_BYTES: usize = 20;
@@ -38,13 +38,15 @@ impl BatchHeader {
         Some(BatchHeader { time_us: u64::from_le_bytes(*time_us), rules })
     }
 
-    /// Joins `batches` into one that begins with this header. Takes the memory from `buffer`.
+    /// Concatenates `batches` into one batch that begins with this header. The result is allocated
+    /// from `buffer`.
     #[inline]
     pub fn prepend_to(self, batches: &[Value], buffer: &mut BytesMut) -> Value {
         let bytes = HEADER_BYTES + batches.iter().map(Value::len).sum::<usize>();
         if buffer.capacity() < bytes {
             *buffer = BytesMut::with_capacity(if bytes < BUFFER_BYTES / 8 { BUFFER_BYTES } else { bytes });
         }
+
         buffer.put_slice(&PREFIX);
         buffer.put_u64_le(self.time_us);
         buffer.put_u32_le(self.rules.0);

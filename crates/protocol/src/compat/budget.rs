@@ -1,6 +1,11 @@
-//! The released path of [`crate::fair_scheduling`], and [`Budget`], a token bucket per caller that
-//! limits rates while several callers are active. Synod's own processes use
-//! [`RoundRobin`](crate::fair_scheduling::RoundRobin).
+//! Backward compatibility: the released path of [`crate::fair_scheduling`], and the released rate
+//! limiter [`Budget`]. Synod's own processes use [`RoundRobin`](crate::fair_scheduling::RoundRobin)
+//! instead.
+//!
+//! `Budget` is a token bucket for each caller (tenant), and limits rates only while several callers
+//! are active. Work is measured in bytes, and adds to the caller's debt. Each tick pays off some of
+//! the debt. A caller is throttled while its debt exceeds its credit and another caller is waiting.
+//! Limits are given in *quanta*, which the released names call turns.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +17,23 @@ use crate::tuning::Tuning;
 
 /// Milliseconds between two ticks.
 pub const TICK_MS: u64 = 2;
-/// Ticks after a request for which its caller counts as waiting: it will probably send another.
+/// A caller counts as waiting for this many ticks after a request, because it will probably send
+/// another request.
 pub const WAITING_TICKS: u64 = 25;
-/// Maximum size of a quantum: about the work that a lone put causes in all processes.
+/// Maximum size of a quantum: about the work that a single put causes in all processes together.
 const QUANTUM_BYTES: u64 = 24 << 10;
-/// Cost of a new session, in quanta: its client has connected to many processes.
+/// Cost of a new session, in quanta. It is high because a new client has connected to many
+/// processes.
 pub const OPEN_TURNS: u64 = 16;
 /// A caller's credit: the burst that it may use without being throttled, in quanta.
 const CREDIT_QUANTA: u64 = 128;
 /// Maximum debt of a caller, in quanta.
 const MAX_DEBT_QUANTA: u64 = 2_000;
-/// Maximum ticks that a caller's debt adds to its retry delay: the others may have left by then.
+/// Maximum ticks that a caller's debt adds to its retry delay. After that time, the other callers
+/// may have become idle.
 const MAX_RETRY_TICKS: u64 = 125;
-/// Many deferred requests are spread over up to this many further ticks: refusing them is work too.
+/// The retries of many deferred requests are spread over up to this many additional ticks, because
+/// refusing a request also costs work.
 const SPREAD_TICKS: u64 = 1_000;
 /// Every caller may use this multiple of the lightest caller's usage.
 const USAGE_FACTOR: u64 = 4;
@@ -36,11 +45,11 @@ struct Account {
     debt: u64,
     /// Usage in about the last eight ticks: an exponentially decaying sum.
     recent_usage: u64,
-    /// Deferred requests whose retry time hasn't come.
+    /// The size of the deferred requests whose retry isn't due yet.
     deferred: u64,
-    /// Quanta advanced since the last tick.
+    /// The debt that `advance` has paid off since the last tick.
     advanced: u64,
-    /// Ticks for which it still counts as waiting.
+    /// The remaining ticks for which the caller counts as waiting.
     waiting_ticks: u64,
 }
 
@@ -52,36 +61,42 @@ pub struct Budget<K> {
 }
 
 impl<K: Copy + Ord> Budget<K> {
-    /// A scheduler without accounts. A quantum leaves at least half of a batch to other callers.
+    /// Creates a rate limiter without accounts. The quantum is at most half of a batch, which
+    /// leaves the other half to other callers.
     pub fn new(tuning: &Tuning) -> Budget<K> {
         Budget { accounts: BTreeMap::new(), quantum_bytes: (tuning.batch_bytes / 2).clamp(64, QUANTUM_BYTES) }
     }
 
-    /// The size of a quantum.
+    /// The size of a quantum, in bytes.
     pub fn turn_bytes(&self) -> u64 {
         self.quantum_bytes
     }
 
-    /// Whether there are several callers. Only then is work counted, and are ticks needed.
+    /// Whether several callers are active. Work is counted, and ticks are needed, only in that
+    /// case.
     pub fn is_shared(&self) -> bool {
         self.accounts.len() > 1
     }
 
-    /// Charges `caller` for a request whose reply it waits for.
+    /// Charges `caller` for a request, and marks the caller as waiting.
     pub fn call(&mut self, caller: K, bytes: u64) {
         self.take(caller, bytes, bytes).waiting_ticks = WAITING_TICKS;
     }
 
-    /// Marks `caller` as waiting and counts its usage, but adds no debt: another process does.
+    /// Marks `caller` as waiting and counts its usage, but adds no debt, because another process
+    /// charges for this work.
     pub fn meet(&mut self, caller: K, bytes: u64) {
         self.take(caller, bytes, 0).waiting_ticks = WAITING_TICKS;
     }
 
-    /// Charges `caller` for work that should throttle no other caller, such as a renewal.
+    /// Charges `caller` without marking it as waiting. This is for work that should throttle no
+    /// other caller, such as a renewal.
     pub fn charge(&mut self, caller: K, bytes: u64) {
         self.take(caller, bytes, bytes);
     }
 
+    /// Returns the account of `caller`. If several callers are active, first adds `bytes` to its
+    /// usage and `debt` to its debt.
     fn take(&mut self, caller: K, bytes: u64, debt: u64) -> &mut Account {
         let is_shared = self.is_shared();
         let account = self.accounts.entry(caller).or_default();
@@ -92,12 +107,12 @@ impl<K: Copy + Ord> Budget<K> {
         account
     }
 
-    /// Whether `caller` must wait.
+    /// Whether `caller` is throttled: its debt exceeds its credit, and another caller is waiting.
     pub fn is_beyond(&self, caller: K) -> bool {
         self.is_beyond_with(caller, 0)
     }
 
-    /// Whether `caller` would have to wait after `bytes` more of work.
+    /// Whether `caller` would be throttled after `bytes` of additional work.
     pub fn is_beyond_with(&self, caller: K, bytes: u64) -> bool {
         self.accounts.get(&caller).is_some_and(|own| own.debt + bytes > CREDIT_QUANTA * self.quantum_bytes)
             && self.accounts.iter().any(|(other, account)| *other != caller && account.waiting_ticks > 0)
@@ -115,8 +130,8 @@ impl<K: Copy + Ord> Budget<K> {
         )
     }
 
-    /// Grants `caller` a quantum ahead of the tick, if that brings its debt within its credit. The
-    /// next tick grants that much less.
+    /// Pays off one quantum of `caller`'s debt ahead of the next tick, if the debt is then within
+    /// its credit. The next tick pays off that much less.
     pub fn advance(&mut self, caller: K) {
         let quantum = self.quantum_bytes;
         if let Some(own) =
@@ -127,21 +142,25 @@ impl<K: Copy + Ord> Budget<K> {
         }
     }
 
-    /// Pays off a share of every debt. Call this every [`TICK_MS`] while the scheduler is
-    /// contended.
+    /// Pays off a share of every debt. Call this every [`TICK_MS`] while several callers are
+    /// active.
     pub fn tick(&mut self) {
         let quantum = self.quantum_bytes;
         let waiting = || self.accounts.values().filter(|account| account.waiting_ticks > 0);
         let within_credit = waiting().filter(|account| account.debt <= CREDIT_QUANTA * quantum);
-        // The first ticks grant one quantum each: the last request may still be in progress.
+
+        // The first ticks after a request allow only one quantum each, because the request may
+        // still be in progress.
         let allowance = |account: &Account| {
             (account.recent_usage / 8 * USAGE_FACTOR)
                 .max((WAITING_TICKS - account.waiting_ticks).saturating_sub(1).max(1) * quantum)
         };
-        // If all waiting callers are over their credit, throttling them helps nobody.
+        // If all waiting callers have exceeded their credit, throttling them has no benefit, so the
+        // smallest debt is paid off completely.
         let share =
             within_credit.map(allowance).min().or_else(|| waiting().map(|account| account.debt).min());
         let share = share.unwrap_or(u64::MAX);
+
         self.accounts.retain(|_, account| {
             account.debt =
                 account.debt.saturating_sub(share.saturating_sub(std::mem::take(&mut account.advanced)));
@@ -150,6 +169,7 @@ impl<K: Copy + Ord> Budget<K> {
             account.waiting_ticks = account.waiting_ticks.saturating_sub(1);
             account.debt > 0 || account.waiting_ticks > 0
         });
+
         if !self.is_shared() {
             self.clear();
         }
