@@ -1,8 +1,10 @@
-//! Authentication: a client presents its password once, and then sends a token with each call.
+//! Password authentication at the gateway: a client logs in once, and then sends a token with each
+//! request.
 //!
-//! [`identity`] decides who makes a call, [`token`] defines what a token is bound to, and
-//! [`password`] hashes and verifies passwords. This file has the [`TokenPolicy`], by which tokens
-//! expire.
+//! [`identity`] determines which user a request comes from, [`token`] defines the format and
+//! signature of tokens, and [`password`] hashes and verifies passwords. This file holds the
+//! authentication state that all threads share, and expires tokens according to the
+//! [`TokenPolicy`].
 
 pub(crate) mod bcrypt_cache;
 pub(crate) mod identity;
@@ -22,18 +24,19 @@ use crate::membership::signing_keys::SigningKey;
 use crate::origin::DenialLog;
 use crate::util::{lock, unix_seconds};
 
-/// The number of tracked tokens at which the expired ones are pruned.
+/// Once this many tokens are tracked, the expired tokens are pruned before another is added.
 const PRUNE_THRESHOLD: Cap<usize> = Cap::size(1_024, 1..=2);
 
-/// What etcd's `--auth-token` says of a gateway's tokens.
+/// How tokens expire and whether this gateway issues them, as set by etcd's `--auth-token` flag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum TokenPolicy {
     /// `simple`: each use restarts a token's time to live.
     #[default]
     Sliding,
-    /// `jwt`: that time counts from the login.
+    /// `jwt`: a token's time to live counts from the login, and using the token doesn't extend it.
     Fixed,
-    /// `jwt` with only a public key: the same, but only other members issue tokens.
+    /// `jwt` with only a public key: tokens expire as with `Fixed`, but only other members issue
+    /// them.
     VerifyOnly,
 }
 
@@ -41,11 +44,12 @@ pub(crate) enum TokenPolicy {
 #[derive(Default)]
 pub(crate) struct TokenConfig {
     pub(crate) policy: TokenPolicy,
-    /// The key from the operator's file, with which tokens outlive a restart of all members.
+    /// The signing key derived from the key file in `--auth-token jwt`. Tokens signed with this key
+    /// survive a restart of all members.
     pub(crate) lasting_key: Option<SigningKey>,
 }
 
-/// The login state that all threads of a gateway share.
+/// The authentication state that all threads of a gateway share.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
     policy: TokenPolicy,
@@ -77,7 +81,8 @@ impl Logins {
         &self.denials
     }
 
-    /// Whether a token has reached an end that no use postpones.
+    /// Whether a token has passed a fixed expiry time. That is the time in the token if there is
+    /// one. Otherwise it is `ttl_s` seconds after the login, unless expiry is sliding.
     fn is_past_fixed_end(&self, lifetime: Lifetime, ttl_s: u64) -> bool {
         match lifetime.end {
             Some(end) => unix_seconds() >= end,
@@ -97,7 +102,10 @@ impl Logins {
             *last = Instant::now();
             return true;
         }
-        // The clocks of two gateways may differ a little.
+
+        // The token has no recent use at this gateway, so its time to live counts from the login.
+        // The login may seem to be in the future, because the clocks of two gateways can differ
+        // slightly.
         let is_fresh = unix_seconds().abs_diff(lifetime.issued) <= ttl_s;
         if is_fresh {
             if last_used.len() >= PRUNE_THRESHOLD.get() {

@@ -1,5 +1,5 @@
-//! A minimal gRPC client for etcd, as far as an import needs one. Tests call the gateway with it
-//! too.
+//! A minimal gRPC client for etcd, with just the features that a live migration (`import`) needs.
+//! Tests also use this client to send requests to the gateway.
 
 mod options;
 
@@ -27,18 +27,19 @@ use crate::api::etcdserverpb::{
 use crate::util::lock;
 pub use options::ConnectOptions;
 
-/// A connection to an etcd. It reconnects when it breaks, to the next endpoint if it has several.
+/// A connection to an etcd cluster. It reconnects after a failure, and fails over to the next
+/// endpoint if it has several.
 #[derive(Clone, Debug)]
 pub struct EtcdClient {
     channels: Arc<[Channel]>,
-    /// The index of the channel in use. Clones share it.
+    /// The index of the channel in use, shared by all clones of this client.
     current: Arc<AtomicUsize>,
-    /// The cluster id at the endpoint that has answered first.
+    /// The cluster ID in the first response that `check_cluster` has checked.
     cluster_id: Arc<OnceLock<u64>>,
     max_response_bytes: usize,
     /// The user name and the password.
     login: Option<(String, Secret)>,
-    /// Clones share it.
+    /// The token from the last login, shared by all clones of this client.
     token: Arc<Mutex<Option<Secret>>>,
 }
 
@@ -50,7 +51,8 @@ pub struct WatchStream {
 }
 
 impl EtcdClient {
-    /// Connects to `HOST:PORT` or to a URL, or to the first that answers in a list with commas.
+    /// Connects to `endpoint`, which is `HOST:PORT`, a URL, or a comma-separated list of these.
+    /// From a list, the first endpoint that accepts the connection is used.
     ///
     /// # Errors
     /// If `endpoint` is malformed or unreachable.
@@ -58,7 +60,7 @@ impl EtcdClient {
         EtcdClient::connect_with(endpoint, &ConnectOptions::default()).await
     }
 
-    /// Connects with TLS, or as a user.
+    /// Like `connect`, but with the TLS settings and the user credentials in `options`.
     ///
     /// # Errors
     /// As [`EtcdClient::connect`], and if the credentials can't be read or are refused.
@@ -66,6 +68,8 @@ impl EtcdClient {
         let mut channels = Vec::new();
         let mut first = Err(anyhow::anyhow!("no endpoint of etcd was named"));
         for one in endpoint.split(',').map(str::trim).filter(|one| !one.is_empty()) {
+            // Every endpoint gets a lazy channel for failover. Endpoints are dialled right away
+            // only until one has accepted the connection.
             let mut channel = options.channel(one, true).await?;
             if first.is_err() {
                 first = options.channel(one, false).await.map(|connected| {
@@ -88,12 +92,14 @@ impl EtcdClient {
         Ok(etcd)
     }
 
-    /// The same connection, on which a longer response fails its call.
+    /// Returns a client that shares this connection, but fails any request whose response is larger
+    /// than `bytes`.
     pub(crate) fn with_max_response(&self, bytes: usize) -> EtcdClient {
         EtcdClient { max_response_bytes: bytes, ..self.clone() }
     }
 
-    /// Authenticates again, if there is a password: a token ends when its etcd restarts.
+    /// Logs in and stores the new token, if a user and password were given. This must be repeated
+    /// after etcd restarts, because a restart invalidates its tokens.
     pub(crate) async fn log_in(&self) -> Result<()> {
         let Some((name, Secret(password))) = self.login.clone() else { return Ok(()) };
         let anonymous = EtcdClient { token: Arc::default(), ..self.clone() };
@@ -123,10 +129,10 @@ impl EtcdClient {
         Ok((grpc, request))
     }
 
-    /// Makes a streaming call.
+    /// Starts a streaming RPC to the gRPC method at `path`.
     ///
     /// # Errors
-    /// If etcd refuses the call, or is unreachable.
+    /// If etcd rejects the request, or is unreachable.
     pub async fn stream<Q, A>(
         &self,
         path: &'static str,
@@ -141,10 +147,10 @@ impl EtcdClient {
         Ok(responses.context("etcd refuses")?.into_inner())
     }
 
-    /// Makes a call with one request and one response.
+    /// Sends one request to the gRPC method at `path`, and returns its response.
     ///
     /// # Errors
-    /// If etcd refuses the call, or is unreachable.
+    /// If etcd rejects the request, or is unreachable.
     pub async fn unary<Q, A>(&self, path: &'static str, message: Q) -> Result<A>
     where
         Q: Message + 'static,
@@ -156,13 +162,14 @@ impl EtcdClient {
         Ok(response.context("etcd refuses")?.into_inner())
     }
 
-    /// Like [`EtcdClient::unary`], for a call that may be repeated. It tries each endpoint once.
+    /// Like [`EtcdClient::unary`], but fails over while endpoints are down, and tries each endpoint
+    /// once. The request must be safe to repeat.
     async fn at_any_endpoint<Q, A>(&self, path: &'static str, message: Q) -> Result<A>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        // An error of the transport has a source, and one that etcd has sent doesn't.
+        // A transport error has a `source`, whereas a status that etcd has sent doesn't.
         let is_down = |status: &Status| {
             status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
         };
@@ -171,7 +178,7 @@ impl EtcdClient {
             match self.unary(path, message.clone()).await {
                 Err(error) if error.downcast_ref().is_some_and(is_down) => {
                     let next = (index + 1) % self.channels.len();
-                    // Another call may have moved on already.
+                    // A concurrent request may have switched the endpoint already.
                     let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
                 }
                 response => return response,
@@ -180,7 +187,8 @@ impl EtcdClient {
         self.unary(path, message).await
     }
 
-    /// Fails if several endpoints answer for different clusters.
+    /// Fails if this client has several endpoints, and `header` comes from a different cluster than
+    /// the earlier responses.
     pub(crate) fn check_cluster(&self, header: Option<&ResponseHeader>) -> Result<()> {
         let is_same = header
             .is_none_or(|header| *self.cluster_id.get_or_init(|| header.cluster_id) == header.cluster_id);
@@ -191,7 +199,8 @@ impl EtcdClient {
         Ok(())
     }
 
-    /// Like [`EtcdClient::unary`], at any endpoint. It logs in again if the token has ended.
+    /// Like [`EtcdClient::unary`], but fails over to other endpoints, and logs in again if the
+    /// token has become invalid.
     pub(crate) async fn read<Q, A>(&self, path: &'static str, message: Q) -> Result<A>
     where
         Q: Message + Clone + 'static,
@@ -215,10 +224,10 @@ impl EtcdClient {
         self.check_cluster(response.header.as_ref()).map(|()| response)
     }
 
-    /// Watches keys.
+    /// Opens a stream with a single watch, which `create` describes.
     ///
     /// # Errors
-    /// If etcd refuses the call, or is unreachable.
+    /// If etcd rejects the request, or is unreachable.
     pub async fn watch(&self, create: WatchCreateRequest) -> Result<WatchStream> {
         let (sender, mut receiver) = mpsc::channel(1);
         sender.send(RequestUnion::CreateRequest(create)).await.context("nobody hears")?;
@@ -246,14 +255,15 @@ impl WatchStream {
         Ok(Some(response))
     }
 
-    /// Asks etcd for a progress notification.
+    /// Requests a progress notification from etcd.
     pub fn request_progress(&self) {
-        // If the previous request is still queued, that one will do.
+        // If the queue is full, the previous request hasn't been sent yet, and a second one is
+        // unnecessary.
         let _busy = self.requests.try_send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 }
 
-/// A key range as the `key` and `range_end` of etcd's requests.
+/// Converts a key range into the `key` and `range_end` fields of etcd's requests.
 pub(crate) fn etcd_key_range(keys: &KeyRange) -> (Bytes, Bytes) {
     let zero = || Bytes::from_static(&[0]);
     let first = if keys.first.is_empty() { zero() } else { keys.first.clone() };

@@ -1,10 +1,12 @@
-//! Per-caller limits, so that a noisy neighbour can't starve other callers (A8). A caller is a
-//! user, or else a network address.
+//! Per-tenant limits on the gateway's time and memory, so that a noisy neighbour can't starve other
+//! tenants (rule A8). A tenant is a user, or a network address if the client isn't authenticated.
+//! The code calls a tenant a `Caller`.
 //!
-//! Each caller has one [`CallerLimiter`] for all its connections and threads. [`fair_scheduling`]
-//! divides the gateway's time, and [`memory_quota`] its memory. [`request_size`] bounds single
-//! requests, and [`login_rate_limit`] slows password guessing. The [`response_budget`] bounds the
-//! responses of all callers together.
+//! Each tenant has one [`CallerLimiter`] for all its connections and threads. [`fair_scheduling`]
+//! divides the gateway's time among the tenants, and [`memory_quota`] limits each tenant's memory.
+//! [`request_size`] limits the size of a single request, and [`login_rate_limit`] slows down
+//! password guessing. The [`response_budget`] limits the memory for the responses of all tenants
+//! together.
 
 mod fair_scheduling;
 pub(crate) mod login_rate_limit;
@@ -27,73 +29,78 @@ use tokio::time::Instant;
 use crate::util::lock;
 use response_budget::{CallerUsage, ResponseBudget};
 
-/// How long a caller's authorization for large requests is cached.
+/// How long a tenant's authorization to send large requests is cached.
 const AUTHORIZATION_TTL: Duration = Duration::from_secs(10);
-/// Maximum number of one caller's responses that may exceed its memory quota at once.
+/// Maximum number of one tenant's responses that may exceed its memory quota at once. Such an
+/// exception to the quota is called an overdraft.
 const MAX_OVERDRAFTS: usize = 4;
-/// A caller may fetch one batch of the history at once for each so many bytes of its quota. A batch
-/// has about a quarter of them.
+/// A tenant may run one concurrent fetch from the history per this many bytes of its memory quota,
+/// and at least two. A fetched batch is about a quarter of this size.
 const QUOTA_BYTES_PER_FETCH: usize = 8 << 20;
-/// For each so many bytes of memory, a process runs one history fetch and one offloaded job at
-/// once.
+/// A process runs one concurrent fetch from the history, and one offloaded job, per this many bytes
+/// of its memory limit. It can always run two of each.
 const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
 
-/// The unit of fair scheduling and of the memory quota.
+/// A tenant: the unit of fair scheduling and of the memory quota.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Caller {
     User(String),
     Address(IpAddr),
 }
 
-/// The limiters of all callers, and the state that they share.
+/// The limiters of all tenants, and the state that they share.
 #[derive(Debug)]
 pub(crate) struct Limiters {
-    /// The work that a caller may do in one round of fair scheduling.
+    /// The work that a tenant may do in one round of fair scheduling.
     quantum_bytes: u64,
     callers: Mutex<HashMap<Caller, Weak<CallerLimiter>>>,
-    /// The memory quota of each caller: the tuning key `held_bytes`.
+    /// The memory quota of each tenant, from the setting `held_bytes`.
     quota_bytes: usize,
     responses: ResponseBudget,
-    /// Permits to fetch a batch of the history, for all callers together.
+    /// Permits to fetch a batch of the history, shared by all tenants.
     history_fetches: Semaphore,
-    /// Permits for jobs on other threads, each of which has a stack and a copy of its message.
+    /// Permits for jobs on blocking threads. Each job takes memory for a stack and for a copy of
+    /// its message.
     offloaded_jobs: Arc<Semaphore>,
 }
 
-/// The limits of one caller, across all its connections.
+/// The limits of one tenant, across all its connections.
 #[derive(Debug)]
 pub(crate) struct CallerLimiter {
     caller: Caller,
     shared: Arc<Limiters>,
-    /// The caller's key in the scheduler.
+    /// The tenant's key in each thread's round-robin scheduler.
     account: u64,
-    /// One permit for each byte of the lists that the caller may be fetching.
+    /// Limits the bytes of lists (range reads) that the tenant is fetching at once. One permit is
+    /// one byte.
     list_window: Semaphore,
-    /// The estimated size of the caller's next list.
+    /// The estimated size of the tenant's next list.
     list_bytes: AtomicUsize,
-    /// The caller's memory in use.
+    /// The memory that currently counts against the tenant's quota.
     reserved_bytes: AtomicUsize,
     responses: CallerUsage,
     /// Permits for responses that exceed the memory quota.
     overdrafts: Arc<Semaphore>,
     /// Permits for watch events that exceed the memory quota.
     watch_overdrafts: Arc<Semaphore>,
-    /// Permits to fetch a batch of the history, which can be charged only once it has arrived.
+    /// Permits to fetch a batch of the history. The memory quota alone can't limit these fetches,
+    /// because a batch can only be charged after it has arrived.
     history_fetches: Semaphore,
     /// The permit for one transaction whose results exceed the memory quota.
     txn_overdraft: Arc<Semaphore>,
-    /// The permit for one download to take one of the overdrafts.
+    /// The permit that a snapshot download needs before it takes one of the `overdrafts`, so that
+    /// all downloads together hold at most one.
     download_overdraft: Arc<Semaphore>,
     /// Permits for jobs: see [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].
     jobs: Arc<Semaphore>,
-    /// At most two password checks per caller at once, so one caller can't starve other logins.
+    /// Allows two concurrent password checks, so that one tenant can't starve the logins of others.
     password_checks: Semaphore,
-    /// When the cluster last confirmed that the caller has some rights.
+    /// When the cluster last confirmed that the tenant has permission for at least one key.
     authorized_at: Mutex<Option<Instant>>,
 }
 
 impl Limiters {
-    /// The limiters of a process with this memory limit.
+    /// Creates the limiters for a process whose memory limit is `memory_bytes`.
     pub(crate) fn new(tuning: &Tuning, memory_bytes: u64) -> Arc<Limiters> {
         let quota_bytes = usize::try_from(tuning.held_bytes).unwrap_or(usize::MAX);
         let max_jobs = (memory_bytes / MEMORY_BYTES_PER_JOB).clamp(2, 1 << 20) as usize;
@@ -107,7 +114,8 @@ impl Limiters {
         })
     }
 
-    /// The limiter of a caller. It lives for as long as a context or a reservation refers to it.
+    /// Returns a tenant's limiter, and creates it if necessary. The limiter lives for as long as a
+    /// context or a reservation refers to it.
     pub(crate) fn of(self: &Arc<Self>, caller: Caller) -> Arc<CallerLimiter> {
         let mut callers = lock(&self.callers);
         if let Some(limiter) = callers.get(&caller).and_then(Weak::upgrade) {
@@ -142,8 +150,8 @@ impl Limiters {
 }
 
 impl CallerLimiter {
-    /// Whether the cluster has confirmed within [`AUTHORIZATION_TTL`] that the caller has some
-    /// rights.
+    /// Whether the cluster has confirmed within the last [`AUTHORIZATION_TTL`] that the tenant has
+    /// permission for at least one key.
     pub(crate) fn is_recently_authorized(&self) -> bool {
         lock(&self.authorized_at).is_some_and(|since| since.elapsed() < AUTHORIZATION_TTL)
     }

@@ -1,7 +1,7 @@
 //! The gateway's Prometheus metrics, under the names that etcd's dashboards and alerts use.
 //!
-//! An etcd member has a log and a disk of its own. A gateway has neither, so it reports those of
-//! the processes behind it: see [`processes`].
+//! An etcd member has its own log and its own disk. A gateway has neither, so it reports the log
+//! and the disks of the cluster's processes instead: see [`processes`].
 
 pub(crate) mod activity;
 mod calls;
@@ -24,11 +24,12 @@ use crate::version::{CLUSTER_VERSION, VERSION};
 pub(crate) use calls::{RpcRecorder, client_timeout, short_calls};
 use processes::Processes;
 
-/// Answers scrapes. All threads share it.
+/// Answers Prometheus scrapes. All threads share one exporter.
 pub(crate) struct Exporter {
     membership: Arc<Membership>,
     started: Instant,
-    /// Locked during a poll, so that any number of scrapes cause one poll at a time.
+    /// Locked while the processes are polled, so that concurrent scrapes cause only one poll at a
+    /// time.
     processes: Mutex<Processes>,
 }
 
@@ -36,6 +37,8 @@ impl Exporter {
     pub(crate) fn new(membership: Arc<Membership>) -> Arc<Exporter> {
         let exporter =
             Arc::new(Exporter { membership, started: Instant::now(), processes: Mutex::default() });
+
+        // Inside a `synod-server`, the gateway's metrics become part of the server's metrics page.
         if let Some(probes) = exporter.membership.probes() {
             let weak = Arc::downgrade(&exporter);
             probes.include_gateway(Box::new(move || {
@@ -46,11 +49,13 @@ impl Exporter {
         exporter
     }
 
-    /// The text of `/metrics`.
+    /// Returns the body of `/metrics`. Inside a `synod-server`, it includes the metrics of the
+    /// server's roles.
     pub(crate) async fn render(&self) -> String {
         if let Some(probes) = self.membership.probes() {
             return probes.metrics().await.expect("a server reports the roles that don't answer");
         }
+
         let mut page = MetricsPage::default();
         page.process(self.started.elapsed());
         synod_console::request_log::add_metrics(&mut page);
@@ -62,11 +67,12 @@ impl Exporter {
         page.encode()
     }
 
-    /// The gateway's part of it.
+    /// Collects the gateway's part of `/metrics`.
     async fn page(&self) -> MetricsPage {
         let asked_at = Instant::now();
         let mut processes = self.processes.lock().await;
         processes.poll_unless_since(asked_at, self.membership.cluster(), self.membership.poller()).await;
+
         let mut page = MetricsPage::default();
         self.render_own(&mut page);
         processes.render(&mut page);

@@ -1,8 +1,9 @@
-//! A cache of bcrypt hashes, for the users in etcd's snapshot file.
+//! Computes and caches bcrypt hashes of passwords, for snapshots in etcd's format.
 //!
-//! The cluster stores passwords as Argon2 hashes, and etcd reads only bcrypt. So a gateway computes
-//! a bcrypt hash when a password is set or presented there. From cluster version 5 on it stores
-//! that in the cluster, and before that only here.
+//! The cluster stores passwords as Argon2 hashes, but an etcd that restores a snapshot can only
+//! verify bcrypt hashes. A gateway therefore computes a bcrypt hash whenever it sees a plaintext
+//! password: when the password is set, and at a login. From cluster version 5 on, the gateway
+//! stores that hash in the cluster. At lower versions, the hash exists only in this cache.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -13,14 +14,17 @@ use synod_client::rights::{EtcdPassword, Secret};
 use synod_client::{CallError, Client, Consistency};
 use synod_protocol::command::AdminCommand;
 
-/// How long a login waits for its hash to be stored. It must work without a leader.
+/// How long a login waits for each request to the cluster that stores its bcrypt hash. The timeout
+/// is short because logins must also work while there is no leader.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// For each user whose password this gateway has seen: the cluster's hash, and the bcrypt hash.
+/// Maps a user name to two hashes of the user's password: the hash that the cluster stores, and the
+/// bcrypt hash that this gateway computed.
 #[derive(Debug, Default)]
 pub(crate) struct BcryptCache(Mutex<BTreeMap<String, (Secret, Secret)>>);
 
 impl BcryptCache {
+    /// Returns the bcrypt hash of the password that the cluster stores as `cluster_hash`, if known.
     pub(crate) fn get(&self, user: &str, cluster_hash: &Secret) -> Option<Secret> {
         if is_bcrypt(cluster_hash) {
             return Some(cluster_hash.clone());
@@ -32,7 +36,9 @@ impl BcryptCache {
             .map(|(_, bcrypt_hash)| bcrypt_hash.clone())
     }
 
-    /// Keeps the bcrypt hash of `password`, whose hash in the cluster is `cluster_hash`.
+    /// Computes and stores the bcrypt hash of `password`, which the cluster stores as
+    /// `cluster_hash`. Does nothing if there is no `cluster_hash`, or if it is a bcrypt hash
+    /// already.
     pub(crate) async fn record(
         &self,
         admin: &Client,
@@ -41,7 +47,8 @@ impl BcryptCache {
         password: String,
     ) {
         if let Some(first) = cluster_hash.filter(|hash| !is_bcrypt(hash)) {
-            // After a failure the next login tries again, and a snapshot logs what it lacks.
+            // The error can be ignored: the next login tries again, and a snapshot logs the users
+            // who have no bcrypt hash.
             let _ = self.store(&admin.with_deadline(STORE_TIMEOUT), user, first, password).await;
         }
     }
@@ -68,7 +75,8 @@ impl BcryptCache {
                 .insert(user.into(), (first.clone(), Secret(hash)));
         }
 
-        // An older cluster has replied with the first hash, and can store no second one.
+        // A cluster below version 5 replies with the Argon2 hash instead of `None`, and can't store
+        // a bcrypt hash beside it.
         let (None, Some(hash)) = (stored, self.get(user, &first)) else { return Ok(()) };
         admin
             .administer(&AdminCommand::KeepEtcdPasswords(vec![EtcdPassword {

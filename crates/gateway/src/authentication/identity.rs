@@ -1,22 +1,27 @@
-//! Identifies the caller. [`Authenticator::identify`] does so for every route, in gRPC and in JSON
-//! (A7).
+//! Determines which user a request comes from, based on its token and the client's certificate.
+//! [`Authenticator::identify`] does this for every gRPC and JSON method. It upholds rule A7: an
+//! invalid token stays invalid, and never allows more than having no token.
 //!
-//! | token | logins on | logins off |
+//! | token | authentication enabled | authentication disabled |
 //! |---|---|---|
-//! | none | the certificate's user, or nobody | the same |
-//! | valid | the token's user | as without a token |
-//! | invalid | refused | as without a token |
+//! | none | the certificate's user, or anonymous | the certificate's user, or anonymous |
+//! | valid | the token's user | the token is ignored |
+//! | invalid | rejected | the token is ignored |
 //!
-//! Whom a certificate names is a [`ClientIdentity`]. A foreign one is never taken for nobody, who
-//! may do everything while logins are off: its calls need a valid token.
+//! A [`ClientIdentity`] is the identity in the client's certificate. A foreign certificate is one
+//! that the cluster's CA issued for a Synod process or for another cluster. Its holder needs a
+//! valid token, and is never treated as anonymous, because anonymous clients have full access while
+//! authentication is disabled.
 //!
-//! Tokens are checked against a cached [`AuthView`] of the users. A stale view does no harm within
-//! one history of one cluster, since the cluster checks [`Actor::Login`] again with each operation.
-//! A wipe or a rollback breaks the connections to the learners, and that discards the view.
+//! Tokens are checked against an [`AuthView`], a cached copy of the cluster's users. A stale view
+//! is normally harmless, because the cluster checks an [`Actor::Login`] again for each operation.
+//! That isn't enough if the cluster was wiped or rolled back. Both events break the connections to
+//! the learners, which invalidates the view.
 //!
-//! The cluster lets an [`Actor::Login`] do everything once logins are off, which the holder of a
-//! user's certificate must not gain. So such a caller acts as an [`Actor::User`], and its token is
-//! checked against a fresh view of that one user each time.
+//! The cluster gives an [`Actor::Login`] full access once authentication is disabled. A client with
+//! a user's certificate or a foreign certificate must not gain that access. Such a client therefore
+//! acts as an [`Actor::User`], and its token is checked against a fresh read of that one user every
+//! time.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -39,19 +44,21 @@ use crate::membership::signing_keys::SigningKey;
 use crate::settings::REQUEST_TIMEOUT;
 use crate::util::lock;
 
-/// The headers that carry a token: in gRPC, and in JSON.
+/// The headers that can carry a token: `token` in gRPC, and `Authorization` in JSON.
 static TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
-/// How long the check of a formerly valid token waits for a quorum before it uses the cached view.
+/// How long to wait for a quorum when rechecking a token that is valid in an outdated view. After
+/// this time, the outdated view is used.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of tokens that a view remembers as verified.
+/// Maximum number of verified tokens that a view caches.
 const MAX_VERIFIED: usize = 1_024;
 
-/// The state that tokens are checked against.
+/// A copy of the users, the cluster ID and the signing keys, against which tokens are checked.
 struct AuthView {
     rights: Rights,
     cluster: ClusterId,
     keys: Vec<SigningKey>,
-    /// The poller's epoch before the read.
+    /// The cluster poller's epoch just before the read. The view is outdated once the epoch
+    /// changes, which happens whenever the cluster may have been replaced or rolled back.
     epoch: u64,
     /// When the read began.
     read_at: Instant,
@@ -59,30 +66,32 @@ struct AuthView {
     verified: Mutex<HashMap<Box<str>, (Actor, Lifetime)>>,
 }
 
-/// Identifies the callers of one thread.
+/// Authenticates the requests of one worker thread.
 pub(crate) struct Authenticator {
-    /// May read all users.
+    /// A client with permission to read all users.
     admin_client: Client,
     membership: Arc<Membership>,
     logins: Arc<Logins>,
     view: Mutex<Option<Arc<AuthView>>>,
-    /// Locked during a read, so that the calls that wait for it share the next read.
+    /// Held while the view is read, so that all requests that wait meanwhile share the next read.
     read_lock: tokio::sync::Mutex<()>,
 }
 
-/// The token with which a call began. A long-lived call [confirms](Login::confirm) it repeatedly.
+/// The token with which an RPC was authenticated. A long-lived RPC, such as a watch,
+/// [confirms](Login::confirm) the token repeatedly.
 #[derive(Clone)]
 pub(crate) struct Login {
     authenticator: Arc<Authenticator>,
     header: HeaderValue,
     lifetime: Lifetime,
-    /// Whether the connection's certificate restricts it even while logins are off.
+    /// Whether the connection has a user's certificate or a foreign certificate. Such a client
+    /// stays restricted even while authentication is disabled.
     is_certified: bool,
     /// The epoch of the view in which the token was last valid.
     epoch: u64,
 }
 
-/// The token in a header, without the scheme that some clients put before it.
+/// Returns the token in a header, without the `Bearer` prefix that some clients add.
 fn token(header: &HeaderValue) -> &str {
     let text = header.to_str().unwrap_or_default();
     match text.split_once(' ') {
@@ -91,7 +100,7 @@ fn token(header: &HeaderValue) -> &str {
     }
 }
 
-/// The actor of a call that has no token, or one that doesn't count.
+/// Returns the actor of a request that has no token, or whose token is ignored.
 fn without_token(identity: &ClientIdentity) -> Result<Actor, EtcdError> {
     match identity {
         ClientIdentity::NoCertificate | ClientIdentity::Operator | ClientIdentity::Subject(None) => {
@@ -103,14 +112,15 @@ fn without_token(identity: &ClientIdentity) -> Result<Actor, EtcdError> {
     }
 }
 
-/// The name of the user that a call claims to come from, for the log. It is empty for none.
+/// Returns the unverified user name in a request's token or certificate, for the log. The name is
+/// empty if neither has one.
 pub(crate) fn claimed_user(identity: &ClientIdentity, headers: &HeaderMap) -> String {
     let in_token = token_header(headers).and_then(|header| Token::claimed_user(token(header)));
     let in_certificate = || Some(without_token(identity).ok()?.borrowed().name().into());
     in_token.or_else(in_certificate).unwrap_or_default()
 }
 
-/// Whether a header begins as our tokens do, valid or not.
+/// Whether the header's value begins like a Synod token. The token may still be invalid.
 pub(crate) fn looks_like_token(header: &HeaderValue) -> bool {
     Token::claimed_user(token(header)).is_some()
 }
@@ -134,7 +144,8 @@ impl Authenticator {
         })
     }
 
-    /// The actor of a call, and the login if a token determined it.
+    /// Returns the actor on whose behalf a request runs. Also returns a `Login` if the actor was
+    /// determined by a token.
     pub(crate) async fn identify(
         self: &Arc<Self>,
         identity: &ClientIdentity,
@@ -155,7 +166,8 @@ impl Authenticator {
                 let (authenticator, header) = (Arc::clone(self), header.clone());
                 Ok((actor, Some(Login { authenticator, header, lifetime, is_certified, epoch: view.epoch })))
             }
-            // The view may be the cached one if the token has only expired.
+            // The token has expired, which is an error only while authentication is enabled. `view`
+            // may come from the cache, so read that setting from the cluster.
             Some(_) if self.admin_client.rights_of("", Consistency::Linearizable).await?.login => {
                 Err(EtcdError::BadToken)
             }
@@ -164,14 +176,16 @@ impl Authenticator {
         }
     }
 
-    /// What the cached view has found for this token before, if that view still counts.
+    /// Looks up a token that was verified earlier. Returns `None` if the cached view is outdated or
+    /// hasn't verified this token.
     fn verified(&self, text: &str) -> Option<(Arc<AuthView>, (Actor, Lifetime))> {
         let view = lock(&self.view).clone().filter(|view| view.epoch == self.membership.poller().epoch())?;
         let valid = lock(&view.verified).get(text).cloned()?;
         Some((view, valid))
     }
 
-    /// A token's actor and lifetime, if it is valid. Only a fresh view finds a token invalid.
+    /// Verifies a token. Returns the view that was used and, if the token is valid, its actor and
+    /// lifetime. The cached view can accept a token, but only a freshly read view can reject one.
     async fn verify(
         &self,
         text: &str,
@@ -180,8 +194,9 @@ impl Authenticator {
         let poller = self.membership.poller();
         let check = |view: &AuthView, keys: &[SigningKey]| {
             let token = Token::parse(text, &view.rights).filter(|_| view.rights.login || !is_certified)?;
-            // A running gateway without signing keys accepts unsigned tokens anyway, and its
-            // clients may call any gateway.
+            // Unsigned tokens are accepted while a gateway of a release without signing keys is
+            // running. That gateway accepts them anyway, and its clients may connect to any
+            // gateway.
             let is_signed = token.is_signed(view.cluster, keys);
             let is_valid = is_signed.unwrap_or_else(|| poller.accepts_unsigned(token.lifetime.issued));
             let Token { user, since, lifetime, .. } = token;
@@ -201,9 +216,12 @@ impl Authenticator {
         let cached = if is_certified { None } else { lock(&self.view).clone() };
         let view = match cached.and_then(|view| Some((check(&view, &view.keys)?, view))) {
             Some((valid, view)) if view.epoch == poller.epoch() => return Ok((view, Some(valid))),
+
+            // The token is valid in an outdated view, so try to read a fresh view.
             Some((valid, view)) => match self.read_view(QUORUM_TIMEOUT).await {
                 Ok(fresh) => fresh,
-                // Serializable reads go on without a quorum.
+                // Serializable reads must keep working without a quorum. Keep trusting the outdated
+                // view if it belongs to the same cluster.
                 Err(_) if poller.cluster().await? == view.cluster => return Ok((view, Some(valid))),
                 Err(_) => self.read_view(REQUEST_TIMEOUT).await?,
             },
@@ -213,7 +231,8 @@ impl Authenticator {
             }
             None => match poller.while_has_leader(self.read_view(REQUEST_TIMEOUT)).await {
                 Ok(fresh) => fresh,
-                // Each thread has its own view, and this one may never have needed any.
+                // Each thread has its own view, and this thread hasn't read one yet. Fall back to a
+                // stale read, which needs no quorum.
                 Err(error) if lock(&self.view).is_none() => {
                     let view = Arc::new(self.read(self.admin_client.rights_with(Consistency::Stale)).await?);
                     return check(&view, &view.keys).map(|valid| (view, Some(valid))).ok_or(error);
@@ -225,14 +244,16 @@ impl Authenticator {
 
         let mut valid = check(&view, &view.keys);
         if valid.is_none() && view.rights.login && Token::parse(text, &view.rights).is_some() {
-            // The token may come from a gateway whose card hasn't arrived yet.
+            // The token may have been signed by a gateway whose key hasn't arrived here yet.
+            // Gateways exchange their keys through the learners, so poll the learners and check
+            // again.
             poller.refresh().await;
             valid = check(&view, &poller.accepted_keys());
         }
         Ok((view, valid))
     }
 
-    /// The view of the users that `rights` reads.
+    /// Awaits the read `rights`, and builds a view from the users that it returns.
     async fn read(
         &self,
         rights: impl Future<Output = Result<Rights, CallError>>,
@@ -252,7 +273,8 @@ impl Authenticator {
         })
     }
 
-    /// A view with every change that was acknowledged before this call.
+    /// Returns a view that reflects every change acknowledged before this function was called.
+    /// Fails with `NoLeader` if that takes longer than `limit`.
     async fn read_view(&self, limit: Duration) -> Result<Arc<AuthView>, EtcdError> {
         let requested_at = Instant::now();
         let poller = self.membership.poller();
@@ -275,14 +297,17 @@ impl Authenticator {
 }
 
 impl Login {
-    /// Whether the token may begin nothing more, not even on its open stream.
+    /// Whether the token has passed its fixed expiry time. It then can't create watches, even on a
+    /// stream that is already open. Returns false if authentication is known to be disabled.
     pub(crate) async fn has_expired(&self) -> bool {
         let Authenticator { admin_client, membership, logins, .. } = &*self.authenticator;
         logins.is_past_fixed_end(self.lifetime, membership.settings().auth_token_ttl)
             && !admin_client.rights_of("", Consistency::Stale).await.is_ok_and(|rights| !rights.login)
     }
 
-    /// Fails if the token has become invalid in a way that the cluster would not notice by itself.
+    /// Verifies the token again in the two cases that the cluster's own check doesn't cover: the
+    /// client is restricted by its certificate, or the poller's epoch has changed. Fails if the
+    /// token has become invalid.
     pub(crate) async fn confirm(&mut self) -> Result<(), EtcdError> {
         if self.is_certified || self.epoch != self.authenticator.membership.poller().epoch() {
             let (view, valid) =

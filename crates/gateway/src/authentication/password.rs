@@ -1,7 +1,7 @@
-//! Passwords: the requests that set them, and their hashes, which are computed on other threads.
+//! Hashes and verifies passwords on blocking threads, and defines the requests that set a password.
 //!
-//! A password is stored as an Argon2 hash. A request may bring a bcrypt hash instead, which is
-//! stored as it is.
+//! A password is stored as an Argon2 hash. A request may contain a bcrypt hash instead of the
+//! password, and that hash is stored unchanged.
 
 use std::ops::RangeInclusive;
 
@@ -16,12 +16,14 @@ use tokio::sync::Semaphore;
 use crate::api::authpb::UserAddOptions;
 use crate::error::EtcdError;
 
-/// Limits concurrent hashing: each hash takes 19 MiB.
+/// Limits how many hashes are computed at once, because each takes 19 MiB of memory.
 static HASHING: Semaphore = Semaphore::const_new(2);
-/// Costs of bcrypt that are accepted. At 14 a login takes about a second; each step doubles that.
+/// The accepted bcrypt costs. At cost 14, a login takes about a second, and each further step would
+/// double that time.
 const COSTS: RangeInclusive<u32> = 4..=14;
 
-/// All of `AuthUserAddRequest`. The public type lacks the last field: see `build.rs`.
+/// etcd's complete `AuthUserAddRequest`. The public generated type lacks `hashedPassword`, because
+/// `build.rs` removes that field.
 #[derive(Message)]
 pub(crate) struct UserAdd {
     #[prost(string, tag = "1")]
@@ -34,7 +36,7 @@ pub(crate) struct UserAdd {
     pub(crate) hashed_password: String,
 }
 
-/// All of `AuthUserChangePasswordRequest`, for the same reason.
+/// etcd's complete `AuthUserChangePasswordRequest`, whose public type also lacks `hashedPassword`.
 #[derive(Message)]
 pub(crate) struct UserChangePassword {
     #[prost(string, tag = "1")]
@@ -45,12 +47,13 @@ pub(crate) struct UserChangePassword {
     pub(crate) hashed_password: String,
 }
 
-/// The hash to store for a password.
+/// Computes the Argon2 hash to store for a password.
 pub(crate) async fn hash(password: String) -> Result<Secret, EtcdError> {
     run_blocking(|| Password::new(password).hash()).await
 }
 
-/// Whether `stored` is the hash of this password. It takes time even if nothing is stored.
+/// Whether `stored` is the hash of this password. A hash is computed even if `stored` is `None`, so
+/// that the timing doesn't reveal which users exist.
 pub(crate) async fn verify(password: String, stored: Option<Secret>) -> Result<bool, EtcdError> {
     run_blocking(move || match stored {
         Some(stored) if is_bcrypt(&stored) => bcrypt::verify(password, &stored.0).unwrap_or(false),
@@ -59,7 +62,7 @@ pub(crate) async fn verify(password: String, stored: Option<Secret>) -> Result<b
     .await
 }
 
-/// The hash to store for a request's `hashedPassword`.
+/// Decodes and validates a request's `hashedPassword` field. Returns the hash to store.
 pub(crate) fn from_hashed(base64: &str) -> Result<Secret, EtcdError> {
     let text = BASE64_STANDARD.decode(base64).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     text.map(Secret).filter(is_bcrypt).ok_or_else(|| {
@@ -68,21 +71,24 @@ pub(crate) fn from_hashed(base64: &str) -> Result<Secret, EtcdError> {
     })
 }
 
+/// Whether this is a well-formed bcrypt hash with an accepted cost.
 pub(crate) fn is_bcrypt(Secret(hash): &Secret) -> bool {
     hash.is_ascii() && hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| COSTS.contains(&parts.get_cost()))
 }
 
-/// Runs a hash on a blocking thread, within the limit of [`HASHING`].
+/// Runs a hash computation on a blocking thread, within the concurrency limit of [`HASHING`].
 pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, EtcdError> {
     if host::is_virtual() {
-        // Waiting for the tests on other threads would let the paused clock run on.
+        // Tests in virtual time hash inline. Their paused clock would advance while this task
+        // waited for a permit that a test on another thread holds.
         return Ok(work());
     }
+
     let permit = HASHING.acquire().await;
     let task = host::spawn_blocking(move || {
-        // The work continues if the call is cancelled, so the thread holds the permit.
+        // The work continues if the request is cancelled, so the blocking thread holds the permit.
         let _permit = permit;
         work()
     });

@@ -1,15 +1,19 @@
-//! Tokens: `USER.SINCE.ISSUED.SIGNATURE.MAC`, with two HMAC-SHA256 values.
+//! Issues, parses and verifies authentication tokens.
 //!
-//! The signature is made with a [key](crate::membership::signing_keys) that is in no backup. It
-//! covers the claims, the cluster id, the cluster's seal and the user's salted password hash. The
-//! last three are random, so a token fits no other cluster and no other password, even if the
-//! counter `SINCE` repeats.
+//! A token has the form `USER.SINCE.ISSUED.SIGNATURE.MAC`. The first three parts are its claims:
+//! the user name in hex, the number of the change that created the user or set the password, and
+//! the time of the login. The last two parts are HMAC-SHA256 values.
 //!
-//! The MAC covers the text before it, and is made with the seal alone. Gateways of the previous
-//! release check only the MAC, and their own tokens have no signature.
+//! The signature is made with a [key](crate::membership::signing_keys) that no backup contains. It
+//! covers the claims, the cluster ID, the user's salted password hash and the cluster's *seal*,
+//! which is a secret stored with the users. The last three are random, so a token is invalid in any
+//! other cluster and for any other password, even if the counter `SINCE` repeats.
 //!
-//! A token with a fixed end has `ISSUED-END` in place of `ISSUED`. Release 0.1.3 can't read that,
-//! so it is issued from cluster version 6 on.
+//! The MAC covers all the text before it, and its key is the seal. Gateways of releases without
+//! signing keys check only the MAC, and issue tokens without a signature.
+//!
+//! A token with a fixed expiry time has `ISSUED-END` in place of `ISSUED`. Release 0.1.3 can't
+//! parse that form, so it is issued only from cluster version 6 on.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -23,7 +27,7 @@ use crate::util::unix_seconds;
 #[derive(Clone, Copy)]
 pub(super) struct Lifetime {
     pub(super) issued: u64,
-    /// Without it, each gateway applies its own time to live.
+    /// The fixed expiry time. If it is `None`, each gateway applies its own time to live.
     pub(super) end: Option<u64>,
 }
 
@@ -37,21 +41,23 @@ impl Lifetime {
     }
 }
 
-/// A token whose MAC is right, and whose user has not changed since it was issued.
+/// A token whose MAC is valid, and whose user hasn't been recreated or given a new password since
+/// the token was issued. Its signature isn't verified yet.
 pub(super) struct Token<'a> {
     pub(super) user: String,
-    /// The change of rights that created the user or set the password. The cluster checks it at
-    /// each call.
+    /// The number of the change that created the user or set the password. The cluster checks this
+    /// number for each request.
     pub(super) since: u64,
     pub(super) lifetime: Lifetime,
-    /// The text of the three fields above.
+    /// The `USER.SINCE.ISSUED` part of the token.
     claims: &'a str,
     signature: Option<Vec<u8>>,
     /// The seal and the password hash.
     secrets: [&'a Secret; 2],
 }
 
-/// Issues a token for an authenticated user. Returns `None` for a user without a password.
+/// Issues a token for an authenticated user. With `fixed_ttl_s`, the token carries its expiry time.
+/// Returns `None` for a user without a password.
 pub(crate) fn issue(
     user: &str,
     rights: &Rights,
@@ -70,7 +76,7 @@ pub(crate) fn issue(
 }
 
 impl<'a> Token<'a> {
-    /// The user that a token names, whether it is valid or not.
+    /// Returns the user name in a token, without verifying the token.
     pub(super) fn claimed_user(token: &str) -> Option<String> {
         String::from_utf8(from_hex(token.split_once('.')?.0)?).ok()
     }
@@ -92,7 +98,8 @@ impl<'a> Token<'a> {
         Some(Token { user, since, lifetime, claims, signature, secrets: [seal, password] })
     }
 
-    /// Whether one of these keys signed the token for this cluster. `None` if it has no signature.
+    /// Whether one of `keys` signed the token for this cluster. Returns `None` if the token has no
+    /// signature.
     pub(super) fn is_signed(&self, cluster: ClusterId, keys: &[SigningKey]) -> Option<bool> {
         let presented = self.signature.as_ref()?;
         let is_signer =
@@ -120,7 +127,8 @@ fn hex(bytes: &[u8]) -> String {
     halves.map(|half| char::from(DIGITS[usize::from(half)])).collect()
 }
 
-/// Takes only what [`hex`] writes, so that a token has one spelling.
+/// Accepts only the lowercase digits that [`hex`] writes, so that each token has exactly one valid
+/// spelling.
 fn from_hex(text: &str) -> Option<Vec<u8>> {
     let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
     let half = |digit: u8| match digit {

@@ -1,4 +1,5 @@
-//! The credentials for connecting to an etcd: TLS, a client certificate, a password.
+//! The options for connecting to etcd (TLS, a client certificate and a password), and the code that
+//! opens a gRPC channel with them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub struct ConnectOptions {
 }
 
 impl ConnectOptions {
+    /// Returns the user name and the password, if `--user` was given.
     pub(super) fn login(&self) -> Result<Option<(String, Secret)>> {
         let Some(user) = &self.user else { return Ok(None) };
         let login = self.password.as_deref().map(|password| (&user[..], password)).or(user.split_once(':'));
@@ -47,7 +49,8 @@ impl ConnectOptions {
         Ok(Some((name.into(), Secret(password.into()))))
     }
 
-    /// A channel that `is_lazy` connects only when it is used.
+    /// Opens a channel to one endpoint. If `is_lazy` is true, the channel doesn't connect until its
+    /// first use.
     pub(super) async fn channel(&self, endpoint: &str, is_lazy: bool) -> Result<Channel> {
         let authority = address(endpoint).trim_end_matches('/').to_string();
         let url = format!("{}://{authority}", if self.cacert.is_some() { "https" } else { "http" });
@@ -61,8 +64,10 @@ impl ConnectOptions {
         let target =
             target.connect_timeout(TIMEOUT).http2_keep_alive_interval(TIMEOUT).executor(HostExecutor);
         let connect = |authority: String| async move { Socket::connect(&authority).await?.into_stream() };
-        // h2 closes a connection whose unread small frames exceed a budget, which grows with this
-        // window. The stream's own window keeps a watch's responses within it.
+
+        // h2 closes a connection if its unread small frames exceed a budget that grows with the
+        // connection window. The much smaller stream window keeps a watch's unread responses within
+        // that budget.
         let target = target.initial_stream_window_size(2 << 20).initial_connection_window_size(256 << 20);
 
         // Without the boxes, Rust 1.90 fails to prove that this future is `Send`.

@@ -1,5 +1,6 @@
-//! Decompresses gzip requests in slices, so that limits apply to the output while it grows, and the
-//! thread serves other calls in between (A8).
+//! Decompresses gzip requests incrementally. Size and memory limits apply to the output while it
+//! grows, and the thread serves other requests between slices of the work (rule A8: no user can
+//! take all time or memory).
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -12,14 +13,18 @@ use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::Reservation;
 use crate::limits::request_size::{LARGE_MESSAGE_BYTES, check_length};
 
-/// Maximum compressed bytes in one step. The decoder outputs at most 32 KiB for them.
+/// Maximum number of compressed bytes that are fed to the decoder in one step. The decoder outputs
+/// at most 32 KiB per step.
 const STEP_BYTES: usize = 1 << 10;
-/// The work after which the task yields. Each step counts, since it may output nothing.
+/// The amount of work, in bytes, after which the task yields. Each step counts as `STEP_BYTES` plus
+/// its output, because a step may output nothing.
 const SLICE_BYTES: usize = 16 << 10;
 
-/// Decompresses at most `max_bytes`, which are charged to the caller until the [`Reservation`] is
-/// dropped. `authorizer` refuses a caller without rights as soon as the request turns out to be
-/// large.
+/// Decompresses a request, and fails if the output exceeds `max_bytes`. The output counts against
+/// the tenant's memory quota until the [`Reservation`] is dropped.
+///
+/// As soon as the request turns out to be large, `authorizer` is used to reject a client that has
+/// no permission for any key.
 pub(crate) async fn decompress(
     mut compressed: &[u8],
     max_bytes: usize,

@@ -1,12 +1,16 @@
-//! Fair scheduling of a worker thread among its callers (A8).
+//! Shares a worker thread's time fairly among tenants (rule A8: no user can take all the time). A
+//! tenant, or `Caller`, is a user or the address of an anonymous client.
 //!
-//! Calls wait in two places that the gateway controls: in the thread's queue of runnable tasks, and
-//! in the connection to a learner that the thread's anonymous callers share.
+//! Requests queue in two places that the gateway controls:
 //!
-//! One pass through the runnable tasks is a round of deficit round robin. A caller that has used
-//! its quantum waits for the next pass, which follows without a pause. The connection is kept short
-//! by a window on each caller's lists, whose sizes are estimated from its earlier ones. Neither
-//! applies to a caller that has the thread to itself.
+//! - In the thread's queue of runnable tasks. One pass through those tasks is one round of deficit
+//!   round robin. A tenant that has used its quantum waits for the next pass, which follows without
+//!   a pause.
+//! - On the connection to a learner, which the thread's anonymous clients share. To keep that queue
+//!   short, a window limits the bytes of lists (range reads) that each tenant is fetching. The size
+//!   of a list is estimated from the tenant's earlier lists.
+//!
+//! Neither limit applies to a tenant that has the thread to itself.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -20,11 +24,13 @@ use super::CallerLimiter;
 use crate::error::EtcdError;
 use crate::limits::request_size::LARGE_MESSAGE_BYTES;
 
-/// The fixed cost of a call, in bytes. HTTP makes a call more expensive here than in a learner.
+/// The fixed cost of a request, in bytes. HTTP makes a request more expensive in a gateway than in
+/// a learner.
 const CALL_BYTES: u64 = 8 * fair_scheduling::CALL_BYTES;
-/// A caller has the thread to itself after this many calls in a row.
+/// A tenant counts as having the thread to itself after this many consecutive requests.
 const ALONE_CALLS: u64 = 1 << 14;
-/// Bytes of lists that one caller may be fetching at once. It may always fetch two lists.
+/// Maximum estimated bytes of the lists that one tenant is fetching at once. An estimate is capped
+/// at half of this window, so two lists always fit.
 pub(super) const LIST_WINDOW_BYTES: usize = 4 << 20;
 
 thread_local! {
@@ -33,14 +39,14 @@ thread_local! {
 
 /// The scheduler of one worker thread.
 struct Worker {
-    /// Each caller's waiting calls: their cost, and how they are woken.
+    /// Each tenant's waiting requests, as the request's cost and the channel that wakes it.
     queue: RoundRobin<u64, (u64, oneshot::Sender<()>)>,
-    /// The number of calls so far.
+    /// The number of requests that this thread has scheduled so far.
     calls: u64,
     last_caller: u64,
-    /// The number of the call from which `last_caller` has the thread to itself.
+    /// The value of `calls` from which `last_caller` counts as having the thread to itself.
     alone_from: u64,
-    /// Whether the task of [`run_rounds`] exists.
+    /// Whether a task is running [`run_rounds`].
     has_rounds: bool,
 }
 
@@ -49,7 +55,8 @@ impl Worker {
         self.calls < self.alone_from
     }
 
-    /// Counts a call of `caller`. Returns whether the thread has other callers too.
+    /// Counts a request of the tenant `caller`. Returns whether another tenant has used the thread
+    /// recently.
     fn on_call(&mut self, caller: u64) -> bool {
         self.calls += 1;
         if std::mem::replace(&mut self.last_caller, caller) != caller {
@@ -58,7 +65,8 @@ impl Worker {
         self.is_contended()
     }
 
-    /// Charges a call, or queues it and returns what it must wait for.
+    /// Charges a request if its tenant has credit left in this round. Otherwise queues the request,
+    /// and returns the channel that signals its turn.
     fn charge_or_queue(&mut self, caller: u64, cost: u64) -> Option<oneshot::Receiver<()>> {
         let turn = if self.queue.credit(caller) > 0 {
             self.queue.charge(caller, cost);
@@ -68,7 +76,9 @@ impl Worker {
             self.queue.push_back(caller, (cost, wake), 0);
             Some(turn)
         };
-        // A round also forgets the accounts of callers that have left (I14).
+
+        // Run a round now and then even if no request waits, because a round also drops the
+        // accounts of idle tenants (rule I14: memory stays bounded).
         let needs_round = turn.is_some() || self.calls.is_multiple_of(ALONE_CALLS);
         if needs_round && !std::mem::replace(&mut self.has_rounds, true) {
             tokio::spawn(run_rounds());
@@ -76,11 +86,12 @@ impl Worker {
         turn
     }
 
-    /// Wakes the calls of the next round. Returns false if none has waited.
+    /// Starts the next round, and wakes the requests whose turn it is. Returns false if no request
+    /// was waiting.
     fn next_round(&mut self) -> bool {
         self.has_rounds = self.queue.next_round() > 0;
         while let Some((caller, (cost, wake))) = self.queue.pop() {
-            // A call that was cancelled costs nothing.
+            // A cancelled request costs nothing.
             if wake.send(()).is_ok() {
                 self.queue.charge(caller, cost);
             }
@@ -89,7 +100,8 @@ impl Worker {
     }
 }
 
-/// Begins a round whenever the thread has polled its sockets and its other tasks, while calls wait.
+/// Runs rounds for as long as requests are waiting. Yields before each round, so that the thread
+/// polls its sockets and its other tasks first.
 async fn run_rounds() {
     tokio::task::yield_now().await;
     while WORKER.with_borrow_mut(|worker| worker.as_mut().is_some_and(Worker::next_round)) {
@@ -97,7 +109,8 @@ async fn run_rounds() {
     }
 }
 
-/// A list's place in its caller's window. When it is dropped, it corrects the caller's estimate.
+/// The part of a tenant's window that one list occupies. Dropping the permit updates the tenant's
+/// size estimate with the bytes that the list actually fetched.
 pub(crate) struct ListPermit<'a> {
     limiter: &'a CallerLimiter,
     _window: Option<SemaphorePermit<'a>>,
@@ -132,7 +145,8 @@ impl CallerLimiter {
         })
     }
 
-    /// Waits for the caller's turn, and charges a call, or the next part of one, of `bytes`.
+    /// Waits for the tenant's turn, and charges it the fixed cost of a request plus `bytes`. A
+    /// large response also calls this function for each of its parts.
     pub(crate) async fn take_turn(&self, bytes: usize) {
         let turn = self.with_worker(|worker| {
             if worker.on_call(self.account) {
@@ -147,7 +161,8 @@ impl CallerLimiter {
         }
     }
 
-    /// Charges work that must not wait, or is already done.
+    /// Charges the tenant without waiting for its turn, for work that must not wait or is already
+    /// done.
     pub(crate) fn charge(&self, bytes: usize) {
         self.with_worker(|worker| {
             if worker.is_contended() {
@@ -156,7 +171,7 @@ impl CallerLimiter {
         });
     }
 
-    /// Waits until the caller's window has space for another list.
+    /// Waits until the tenant's window has space for another list.
     pub(crate) async fn begin_list(&self) -> ListPermit<'_> {
         let mut window = None;
         if self.with_worker(|worker| worker.is_contended()) {
@@ -166,14 +181,14 @@ impl CallerLimiter {
         ListPermit { limiter: self, _window: window, fetched_bytes: 0 }
     }
 
-    /// Waits until the caller may begin a job whose memory is known only afterwards, such as a list
-    /// of all leases. It has at most two at once.
+    /// Waits until the tenant may begin a job whose memory use is known only afterwards, such as
+    /// listing all leases. A tenant runs at most two jobs at once.
     pub(crate) async fn begin_job(&self) -> Option<SemaphorePermit<'_>> {
         self.jobs.acquire().await.ok()
     }
 
-    /// Runs work whose duration grows with `bytes`. Large work runs on another thread, so that this
-    /// thread keeps serving. A caller has at most two such jobs at once.
+    /// Runs `work`, whose duration grows with `bytes`. Large work runs on a blocking thread, so
+    /// that this thread keeps serving. It then counts as one of the tenant's two concurrent jobs.
     pub(crate) async fn offload<T: Send + 'static>(
         &self,
         bytes: usize,
@@ -182,10 +197,12 @@ impl CallerLimiter {
         if bytes <= LARGE_MESSAGE_BYTES {
             return Ok(work());
         }
+
         let permit = Arc::clone(&self.jobs).acquire_owned().await;
         let shared_permit = Arc::clone(&self.shared.offloaded_jobs).acquire_owned().await;
         let job = host::spawn_blocking(move || {
-            // The job continues if the call is cancelled, so the thread holds the permits.
+            // The job continues if the request is cancelled, so the blocking thread holds the
+            // permits.
             let _permits = [permit, shared_permit];
             work()
         });

@@ -1,12 +1,17 @@
-//! The rate limit on password guessing (A8).
+//! Throttles failed logins, to slow down password guessing.
 //!
-//! Each failed login is logged. After a few, attempts for that address and user take turns, with a
-//! linear backoff, whether their passwords are right or not. Other addresses and other users aren't
-//! affected.
+//! Failures are logged, and counted for each pair of client address and user name. After more than
+//! three consecutive failures, the pair's attempts are checked one at a time with a linear backoff,
+//! whether their passwords are correct or not. For example, the delay is 100 ms after 4 failures,
+//! and reaches its maximum of 2 seconds after 23. Other addresses and other users aren't affected
+//! (rule A8: no user can take all the time).
 //!
-//! Guesses are counted, and not requests. A password that was found wrong is refused again without
-//! a turn, so stale workers lock nobody out. And a password keeps its place in the queue when its
-//! client gives up and retries, so a right one gets its turn among guesses.
+//! The limit counts different passwords rather than requests:
+//!
+//! - A password that is known to be wrong is rejected again without using a turn. Workers that
+//!   still have an old password therefore don't lock out other clients.
+//! - A password keeps its place in the queue when its client times out and retries. The correct
+//!   password therefore gets its turn even while an attacker is guessing.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -21,45 +26,52 @@ use crate::error::EtcdError;
 use crate::limits::{Caller, CallerLimiter};
 use crate::util::lock;
 
-/// Consecutive failures that cause no delay.
+/// The number of consecutive failures that cause no delay.
 const FREE_FAILURES: u32 = 3;
-/// Concurrent checks while there is no delay.
+/// Maximum number of concurrent checks for one address and user while there is no delay.
 const FREE_CHECKS: usize = 2;
 /// Each further failure adds this much delay, up to [`MAX_DELAY`].
 const DELAY_STEP: Duration = Duration::from_millis(100);
-/// Two turns fit into the five seconds for which etcd's clients wait.
+/// The longest delay between two checks. Two delays fit into the five seconds for which etcd's
+/// clients wait.
 const MAX_DELAY: Duration = Duration::from_secs(2);
-/// Failures are forgotten after this long without another.
+/// The failure count resets after this long without a password check.
 const FAILURE_TTL: Duration = Duration::from_secs(900);
 /// Maximum number of tracked pairs of address and user.
 const MAX_ENTRIES: usize = 4_096;
-/// Maximum number of wrong passwords, and of places, that are kept for one pair.
+/// For each pair of address and user, the maximum number of wrong passwords that are remembered,
+/// and of places in the queue.
 const MAX_PASSWORDS: usize = 128;
 /// User names are truncated to this length for tracking and logging.
 const MAX_NAME_CHARS: usize = 128;
 
-/// The failed logins of each caller and user name.
+/// Tracks the failed logins of each pair of client address and user name.
 #[derive(Debug, Default)]
 pub(crate) struct LoginRateLimiter {
     entries: Mutex<HashMap<(Caller, String), Arc<Queue>>>,
-    /// Makes the digests of passwords, with a random key.
+    /// Computes digests of passwords with a random key, so that no password is kept in plaintext.
     hasher: RandomState,
 }
 
+/// The attempts of one address and user. Waiting attempts subscribe to its changes.
 type Queue = watch::Sender<Attempts>;
 
 #[derive(Debug)]
 struct Attempts {
-    /// The number of consecutive failures, and the time of the last check.
+    /// The number of consecutive failures.
     failures: u32,
+    /// When the last password check finished.
     checked_at: Instant,
     /// The digests of the latest wrong passwords.
     wrong: VecDeque<u64>,
-    /// The digests of the latest unchecked passwords, each with its place.
+    /// The most recent passwords that were queued but not checked, as pairs of digest and place. A
+    /// retry with the same password gets its earlier place back.
     places: VecDeque<(u64, u64)>,
+    /// The highest place handed out so far. Lower places go first.
     last_place: u64,
-    /// The place of each attempt that waits, in order.
+    /// The places of the waiting attempts, in ascending order.
     waiting: Vec<u64>,
+    /// The number of password checks in progress.
     running: usize,
 }
 
@@ -79,12 +91,14 @@ impl Attempts {
         (DELAY_STEP * self.failures().saturating_sub(FREE_FAILURES)).min(MAX_DELAY)
     }
 
-    /// When the attempt at this place may begin, if nothing else must happen before.
+    /// Returns the earliest time at which the attempt at `place` may begin. Returns `None` if the
+    /// attempt isn't first in the queue, or too many checks are running.
     fn turn_of(&self, place: u64) -> Option<Instant> {
         let max_running = if self.delay().is_zero() { FREE_CHECKS } else { 1 };
         (self.running < max_running && self.waiting[0] == place).then(|| self.checked_at + self.delay())
     }
 
+    /// Queues an attempt, and returns its place. Reuses the earlier place of the same password.
     fn enqueue(&mut self, digest: u64) -> u64 {
         self.last_place += 1;
         let earlier = self.places.iter().position(|(known, _)| *known == digest);
@@ -108,15 +122,16 @@ impl Attempts {
     }
 }
 
-/// One attempt. Dropping it lets the next one begin.
+/// One login attempt that is waiting or running. Dropping it lets the next attempt begin.
 struct Attempt<'a> {
     queue: &'a Queue,
-    /// Absent once it runs.
+    /// The attempt's place in the queue, or `None` once it is running.
     place: Option<u64>,
 }
 
 impl<'a> Attempt<'a> {
-    /// Waits for the turn of a password. Returns `None` if it is known to be wrong.
+    /// Waits until the password with this digest may be checked. Returns `None` if the password is
+    /// known to be wrong.
     async fn begin(queue: &'a Queue, digest: u64) -> Option<Attempt<'a>> {
         let mut place = 0;
         queue.send_if_modified(|attempts| {
@@ -143,7 +158,7 @@ impl<'a> Attempt<'a> {
                 attempt.place = None;
                 return Some(attempt);
             }
-            // Either way, it looks again.
+            // Check again when the turn is due or the queue changes, whichever comes first.
             let _ = timeout_at(turn.unwrap_or_else(|| Instant::now() + FAILURE_TTL), changes.changed()).await;
         }
         None
@@ -160,8 +175,8 @@ impl Drop for Attempt<'_> {
 }
 
 impl LoginRateLimiter {
-    /// Runs the password check `verify` in its turn, and records its result. `compared` is the
-    /// password together with the stored hash.
+    /// Waits for the attempt's turn, runs the password check `verify`, and records the result.
+    /// `compared` identifies the attempt, and consists of the password and the stored hash.
     pub(crate) async fn check_password(
         &self,
         limiter: &CallerLimiter,
@@ -173,7 +188,8 @@ impl LoginRateLimiter {
         let user: String = user.chars().take(MAX_NAME_CHARS).collect();
         let queue = self.queue((limiter.caller.clone(), user.clone()));
         let Some(_attempt) = Attempt::begin(&queue, digest).await else {
-            // Some clients retry without a pause.
+            // The password is known to be wrong. Delay the response, because some clients retry
+            // without a pause.
             sleep(DELAY_STEP).await;
             return Ok(false);
         };

@@ -1,8 +1,11 @@
-//! The memory quota for a caller's requests, watches and responses: `held_bytes` (A8, I14).
+//! Enforces each tenant's memory quota, `held_bytes`, which covers its requests, watches and
+//! responses. A tenant, or `Caller`, is a user or the address of an anonymous client. The quota
+//! upholds rules A8 (no user can take all memory) and I14 (memory stays within its limits).
 //!
-//! Requests and watches are refused at the quota. Responses that can be read again may use only
-//! half of it. Beyond that, a response needs one of a few overdraft permits. Without one, it is
-//! dropped, and read again once a permit is free.
+//! Requests and watches are rejected at the quota. A response whose data can be read again may only
+//! use half of the quota. Beyond that, the response needs one of a few *overdraft* permits, which
+//! allow it to exceed the limit. If no permit is free, the response is dropped, and its data is
+//! read again once there is a permit.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,27 +23,30 @@ use super::CallerLimiter;
 use super::response_budget::Share;
 use crate::error::EtcdError;
 
-/// The memory charged for each call and each watch. Messages up to this size aren't charged
-/// separately.
+/// The memory that is charged for each request and each watch. Messages up to this size aren't
+/// charged separately.
 pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
-/// How long a response waits for an overdraft permit. The client may never read the responses that
-/// hold them.
+/// How long a response waits for an overdraft permit. The wait needs a limit because the client may
+/// never read the responses that hold the permits.
 const OVERDRAFT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Memory that is charged to a caller until this is dropped.
+/// Memory that counts against a tenant's quota until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     limiter: Arc<CallerLimiter>,
     bytes: usize,
     overdraft: Option<OwnedSemaphorePermit>,
-    /// A large response also counts against the budget of the process.
+    /// A large response's share of the response budget, which all tenants have in common.
     share: Option<Box<Share>>,
 }
 
-/// The memory of one transaction's read results. They count twice, since the response is a second
-/// copy, and may take half of the quota that way. The results of a committed transaction can't be
-/// refused without harm, so one transaction of a caller at a time may go on beside the quota, until
-/// its response alone would take three quarters.
+/// The memory for one transaction's read results.
+///
+/// The results count twice, because the encoded response is a second copy. Results up to a quarter
+/// of the quota are charged in this way. Rejecting the results of a committed transaction is
+/// harmful, so one transaction per tenant at a time may continue with an overdraft, until its
+/// results reach three quarters of the quota. For example, with a quota of 64 MiB, results above 16
+/// MiB need the overdraft, and results above 48 MiB fail.
 pub(crate) struct TxnReservation {
     reservation: Reservation,
     /// The bytes of the results so far.
@@ -66,15 +72,16 @@ impl TxnReservation {
     }
 }
 
-/// The memory of a download. It may stall for long, so a caller's downloads share one overdraft,
-/// and leave the others to its reads.
+/// The memory for a snapshot download. A download may stall for a long time, so all downloads of a
+/// tenant share one overdraft permit, and leave the other permits to the tenant's reads.
 pub(crate) struct DownloadReservation {
     reservation: Reservation,
     turn: Option<OwnedSemaphorePermit>,
 }
 
 impl DownloadReservation {
-    /// Reserves more memory, or waits for the overdraft.
+    /// Reserves more memory. If that fails, waits for the overdraft permit that the downloads
+    /// share.
     pub(crate) async fn grow(&mut self, bytes: usize) -> Result<(), EtcdError> {
         if self.turn.is_some() || self.reservation.grow_refetchable(bytes) {
             return Ok(());
@@ -85,7 +92,7 @@ impl DownloadReservation {
     }
 }
 
-/// Bytes whose reservation lasts for as long as any slice of them is in use.
+/// Bytes that keep a reservation alive for as long as any slice of them is in use.
 struct ReservedBytes<H> {
     bytes: Bytes,
     _reservation: H,
@@ -97,7 +104,7 @@ impl<H> AsRef<[u8]> for ReservedBytes<H> {
     }
 }
 
-/// Keeps `reservation` until these bytes are dropped.
+/// Returns the same bytes, which keep `reservation` alive until they are dropped.
 pub(crate) fn keep_with(bytes: Bytes, reservation: impl Send + 'static) -> Bytes {
     Bytes::from_owner(ReservedBytes { bytes, _reservation: reservation })
 }
@@ -120,7 +127,8 @@ impl CallerLimiter {
         &self.watch_overdrafts
     }
 
-    /// Waits until a watcher that lags may fetch its next events.
+    /// Waits until a lagging watcher may fetch its next events from the history. Returns the
+    /// tenant's permit and the process-wide permit.
     pub(crate) async fn begin_history_fetch(&self) -> Option<[SemaphorePermit<'_>; 2]> {
         Some([self.history_fetches.acquire().await.ok()?, self.shared.history_fetches.acquire().await.ok()?])
     }
@@ -156,25 +164,30 @@ impl Reservation {
         Ok(())
     }
 
-    /// Reserves memory for a watch. Watches leave an eighth of the quota, so that their caller can
-    /// still make calls.
+    /// Reserves memory for a watch. Watches leave an eighth of the quota free, so that their tenant
+    /// can still send requests.
     pub(crate) fn grow_for_watch(&mut self, bytes: usize) -> bool {
         self.grow_within(bytes, self.limiter.shared.quota_bytes / 8 * 7)
     }
 
-    /// Reserves memory for data that can be read again. A large response leaves space for small
-    /// ones.
+    /// Reserves memory for data that can be read again, and returns whether the data fits. Data up
+    /// to `SMALL_MESSAGE_BYTES` always fits, and isn't charged.
     pub(crate) fn grow_refetchable(&mut self, bytes: usize) -> bool {
         bytes <= SMALL_MESSAGE_BYTES || self.grow_for_response(bytes)
     }
 
-    /// Like [`Reservation::grow_refetchable`], for one of many responses: a small one counts too.
+    /// Like [`Reservation::grow_refetchable`], but also charges small data, for an RPC that has
+    /// many responses.
+    ///
+    /// The tenant must stay within half of its quota, and leave as much of that half free as this
+    /// reservation holds. A large response thus leaves space for small responses. For example, with
+    /// a quota of 64 MiB, one response can reserve at most 16 MiB.
     pub(crate) fn grow_for_response(&mut self, bytes: usize) -> bool {
         self.grow_within(bytes, (self.limiter.shared.quota_bytes / 2).saturating_sub(self.bytes + bytes))
     }
 
-    /// Reserves memory for a response, or takes an overdraft permit. If both fail, drop the
-    /// response and [wait](Reservation::wait_for_overdraft).
+    /// Reserves memory for a response, or else acquires an overdraft permit. If this returns false,
+    /// drop the response and [wait](Reservation::wait_for_overdraft) for a permit.
     pub(crate) fn grow_or_overdraw(&mut self, bytes: usize) -> bool {
         self.grow_refetchable(bytes) || {
             self.overdraft = self
@@ -200,7 +213,8 @@ impl Reservation {
         Ok(())
     }
 
-    /// Keeps what is needed of `share` for as long as this reservation.
+    /// Keeps `share` for as long as this reservation, after returning its unneeded part to the
+    /// response budget.
     pub(crate) fn with_share(mut self, mut share: Share) -> Reservation {
         share.trim();
         self.share = Some(Box::new(share));
@@ -223,7 +237,8 @@ impl Reservation {
         })
     }
 
-    /// Keeps the reservation until the response is written. Its large frames take turns.
+    /// Keeps the reservation until the whole response is written. Each large frame of the response
+    /// waits for the tenant's turn in fair scheduling.
     pub(crate) fn attach_to_response(self, response: Response<Body>) -> Response<Body> {
         let reservation = Arc::new(self);
         response.map(|body| {

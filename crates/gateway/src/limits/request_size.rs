@@ -1,7 +1,8 @@
 //! Limits on the size of requests. They are checked before a request is decoded, so that a small
-//! request can't make the gateway allocate much memory (A8).
+//! request can't make the gateway allocate a lot of memory (rule A8: no user can take all memory).
 //!
-//! The cluster decides about each key later. Here only those are kept out who may do nothing.
+//! Before it buffers a large request, the gateway only rejects clients that have no permission for
+//! any key. The cluster checks the permissions for the individual keys later.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use synod_client::txn::{MAX_TXN_DEPTH, MAX_TXN_OPS};
@@ -11,15 +12,17 @@ use crate::error::{EtcdError, too_large};
 
 /// The default of etcd's `--max-request-bytes`.
 const DEFAULT_REQUEST_BYTES: usize = 3 << 19;
-/// A request that exceeds the limit by more than this is refused without being read.
+/// The allowance on top of the value size limit. A request that exceeds the limit by more than this
+/// is rejected without being read.
 const GRPC_OVERHEAD_BYTES: usize = 1 << 19;
-/// A request above this size is worth a round trip to the cluster to authorize its caller.
+/// Above this size, a request is worth a round trip to the cluster to check that its client has any
+/// permissions.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// Memory that a condition or operation takes while its transaction runs.
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// The memory that an encoded transaction will take. Refuses one that exceeds every cluster's
-/// limits.
+/// Estimates the memory that an encoded transaction will take while it runs. Rejects a transaction
+/// that has more operations or deeper nesting than any cluster allows.
 pub(crate) fn txn_memory_bytes(txn: &[u8]) -> Result<usize, EtcdError> {
     let mut entries = 0;
     let is_within_limits = count_entries(txn, MAX_TXN_DEPTH, &mut entries);
@@ -41,8 +44,8 @@ fn count_entries(txn: &[u8], depth: u8, entries: &mut usize) -> bool {
     })
 }
 
-/// The length-delimited fields of a message, up to the first malformed one. Decoding stops there
-/// too.
+/// Iterates over the length-delimited fields of a protobuf message, as pairs of field number and
+/// contents. Stops at the first malformed field, where decoding would stop too.
 fn fields(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !rest.is_empty() {
@@ -57,12 +60,13 @@ fn fields(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     })
 }
 
-/// The size of the largest message that is read, under this limit of a value.
+/// The size of the largest request message that the gateway reads, if the maximum size of a value
+/// is `value_limit`.
 pub(crate) fn max_message_bytes(value_limit: u64) -> usize {
     DEFAULT_REQUEST_BYTES.max(value_limit as usize) + GRPC_OVERHEAD_BYTES
 }
 
-/// Refuses a message above `max_bytes`, with the error that gRPC servers give.
+/// Rejects a message larger than `max_bytes`, with the error that other gRPC servers return.
 pub(crate) fn check_length(bytes: usize, max_bytes: usize) -> Result<(), Status> {
     if bytes <= max_bytes {
         return Ok(());

@@ -1,10 +1,13 @@
-//! One memory budget for all responses in flight, whoever their callers are (I14).
+//! The response budget: one memory limit for the responses in flight of all tenants together (rule
+//! I14: memory stays within its limits). A tenant, or `Caller`, is a user or the address of an
+//! anonymous client.
 //!
-//! A response's size is known only as its data arrives. A request whose data doesn't fit drops it,
-//! waits for that much memory, and reads again. So waiting requests don't block each other.
+//! A response's size becomes known only as its data arrives. If the data doesn't fit into the
+//! budget, the request drops the data, waits for that much memory, and reads again. Because waiting
+//! requests have released that memory, they don't block each other.
 //!
-//! Each caller must leave memory free in proportion to what it holds, so that it can't starve the
-//! others (A8). These are the dynamic thresholds of Choudhury and Hahne (1998).
+//! Each tenant must leave memory free in proportion to the memory that it holds, so that it can't
+//! starve the others (rule A8). These are the dynamic thresholds of Choudhury and Hahne (1998).
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,24 +21,27 @@ use super::CallerLimiter;
 use crate::error::EtcdError;
 use crate::util::lock;
 
-/// A response up to this size takes no lock and never waits. Only its caller's quota counts it.
+/// A response up to this size is exempt from the budget, so it takes no lock and never waits. It
+/// only counts against its tenant's memory quota.
 const EXEMPT_BYTES: usize = 4 << 10;
-/// A share grows by this much more than it needs, so that a list doesn't take the lock for each
-/// key.
+/// A share grows by this much more than it needs, so that a range read doesn't lock the budget for
+/// each key.
 const SLACK_BYTES: usize = 16 << 10;
-/// How long a request waits for memory. Its holders may read very slowly.
+/// How long a request waits for memory. The clients whose responses hold the memory may read very
+/// slowly.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct ResponseBudget {
     total_bytes: usize,
     free_bytes: Mutex<usize>,
-    /// Signals that memory was freed. Each waiting request has a clone.
+    /// Signals that memory was freed. The first waiting request of each tenant holds a clone, so
+    /// the reference count shows whether any request is waiting.
     freed: Arc<Notify>,
 }
 
 impl ResponseBudget {
-    /// The budget of a process with this memory limit.
+    /// Creates the budget for a process whose memory limit is `memory_bytes`.
     pub(super) fn new(memory_bytes: u64) -> ResponseBudget {
         let total_bytes = synod_daemon::response_budget_bytes(memory_bytes);
         let total_bytes = usize::try_from(total_bytes).unwrap_or(usize::MAX);
@@ -43,30 +49,34 @@ impl ResponseBudget {
     }
 }
 
-/// The largest new share of a caller that holds `caller_bytes` already. It leaves free a quarter of
-/// what the caller then holds, and another eighth of itself for the caller's smaller responses.
+/// Returns the largest new share for a tenant that already holds `caller_bytes`.
+///
+/// The memory that remains free must be at least a quarter of the tenant's new total. It must also
+/// include an eighth of the new share, for the tenant's smaller responses. For example, if 110 MiB
+/// are free, a tenant that holds nothing can take 80 MiB, which leaves 20 + 10 MiB.
 fn threshold(free_bytes: usize, caller_bytes: usize) -> usize {
     free_bytes.saturating_sub(caller_bytes / 4) / 11 * 8
 }
 
-/// One caller's use of the budget.
+/// One tenant's use of the budget.
 #[derive(Debug, Default)]
 pub(super) struct CallerUsage {
-    /// The sum of its shares. It changes only under the budget's lock.
+    /// The sum of the tenant's shares. It changes only while the budget's `free_bytes` is locked.
     bytes: AtomicUsize,
-    /// Its waiting requests queue here, so freed memory wakes only one of them.
+    /// The tenant's waiting requests queue on this lock, so that freed memory wakes only the first
+    /// of them.
     queue: tokio::sync::Mutex<()>,
 }
 
-/// The part of the budget that one response holds until this is dropped.
+/// The part of the budget that one response holds. Dropping the share returns it to the budget.
 #[derive(Debug)]
 pub(crate) struct Share {
     limiter: Arc<CallerLimiter>,
-    /// Data that must be in memory at once, such as the results of a transaction.
+    /// Bytes of data that must all be in memory at once, such as the results of a transaction.
     result_bytes: usize,
-    /// Data that passes through, such as the pages of a list.
+    /// Bytes of data that is only buffered on its way to the client, such as the pages of a range.
     buffer_bytes: usize,
-    /// What it has taken from the budget.
+    /// The bytes that this share has taken from the budget.
     granted_bytes: usize,
 }
 
@@ -76,8 +86,9 @@ impl Share {
         Share { limiter: Arc::clone(limiter), result_bytes: 0, buffer_bytes: 0, granted_bytes: 0 }
     }
 
-    /// Waits for the buffers of a stream. A stream is never too large, and must not need the budget
-    /// to be empty, so it counts as at most half of the largest share.
+    /// Waits for a share of `bytes` for the buffers of a stream. A stream must never be rejected as
+    /// too large, or have to wait until the whole budget is free. It therefore counts as at most
+    /// half of the largest possible share.
     pub(crate) async fn for_stream(limiter: &Arc<CallerLimiter>, bytes: usize) -> Result<Share, EtcdError> {
         let mut share = Share::new(limiter);
         let bytes = bytes.min(share.max_bytes() / 2);
@@ -87,18 +98,19 @@ impl Share {
         Ok(share)
     }
 
-    /// Whether this caller holds any part of the budget.
+    /// Whether this tenant holds any part of the budget.
     #[inline]
     pub(crate) fn is_held_by(limiter: &CallerLimiter) -> bool {
         limiter.responses.bytes.load(Relaxed) > 0
     }
 
-    /// Whether this caller holds memory while some request waits for it.
+    /// Whether this tenant holds part of the budget while any request is waiting for memory.
     pub(crate) fn is_contested(limiter: &CallerLimiter) -> bool {
         Share::is_held_by(limiter) && Arc::strong_count(&limiter.shared.responses.freed) > 1
     }
 
-    /// Counts results. After [`EtcdError::OverBudget`], drop them and [wait](Share::wait_to_retry).
+    /// Adds `bytes` of results to the share. After [`EtcdError::OverBudget`], drop the results and
+    /// [wait](Share::wait_to_retry) for memory.
     pub(crate) fn add_result(&mut self, bytes: usize) -> Result<(), EtcdError> {
         self.result_bytes += bytes;
         if self.result_bytes > self.max_bytes() {
@@ -107,13 +119,14 @@ impl Share {
         self.cover()
     }
 
-    /// The same for buffers, which are never too large.
+    /// Like `add_result`, but for buffered data, which never fails with `ResponseTooLarge`.
     pub(crate) fn add_buffer(&mut self, bytes: usize) -> Result<(), EtcdError> {
         self.buffer_bytes += bytes;
         self.cover()
     }
 
-    /// Counts a buffer that only saves time, if three quarters of the budget are free.
+    /// Adds a buffer that is only an optimization, provided that three quarters of the budget are
+    /// free. Returns whether the buffer may be used.
     pub(crate) fn add_optional_buffer(&mut self, bytes: usize) -> bool {
         let budget = &self.limiter.shared.responses;
         let has_plenty = *lock(&budget.free_bytes) >= budget.total_bytes / 4 * 3;
@@ -124,20 +137,20 @@ impl Share {
         self.result_bytes
     }
 
-    /// Everything but so many bytes of results has been dropped. The grant stays, for the next
-    /// read.
+    /// Records that all buffers were dropped, and that only `result_bytes` of results remain. The
+    /// share keeps its granted memory for the next read.
     pub(crate) fn rewind(&mut self, result_bytes: usize) {
         self.result_bytes = result_bytes;
         self.buffer_bytes = 0;
     }
 
-    /// Gives back the part of the grant that isn't needed.
+    /// Returns the granted memory that the share doesn't need to the budget.
     pub(crate) fn trim(&mut self) {
         self.shrink_to(self.needed_bytes());
     }
 
-    /// [Rewinds](Share::rewind), and waits for the memory that the failed attempt needed. It takes
-    /// up to twice as much, since that attempt may not have seen all the data.
+    /// [Rewinds](Share::rewind) the share, and waits for the memory that the failed read needed.
+    /// Takes up to twice that amount, because the failed read may not have seen all the data.
     pub(crate) async fn wait_to_retry(&mut self, result_bytes: usize) -> Result<(), EtcdError> {
         let needed = self.needed_bytes();
         self.rewind(result_bytes);
@@ -153,6 +166,7 @@ impl Share {
         (self.result_bytes + self.buffer_bytes).min(self.max_bytes())
     }
 
+    /// Takes enough memory from the budget for the bytes added so far, or fails without waiting.
     #[inline]
     fn cover(&mut self) -> Result<(), EtcdError> {
         let needed = self.needed_bytes();
@@ -179,7 +193,9 @@ impl Share {
         timeout(WAIT_TIMEOUT, granted).await.map_err(|_| EtcdError::OverBudget)
     }
 
-    /// Raises the grant towards `most`, if it can reach `least`.
+    /// Tries to raise the granted memory to at least `least` bytes, and as far as the tenant's
+    /// threshold allows up to `most`. Returns false, and changes nothing, if `least` is above the
+    /// threshold.
     fn try_grant(&mut self, least: usize, most: usize) -> bool {
         let mut free_bytes = lock(&self.limiter.shared.responses.free_bytes);
         let caller_bytes = &self.limiter.responses.bytes;

@@ -1,7 +1,9 @@
-//! What the clients of this gateway have done, under the names of etcd's store, leases and probes.
+//! Metrics about the activity of this gateway's clients, under the names of etcd's metrics for its
+//! store, its leases and its health checks.
 //!
-//! Most figures follow from the [counters of calls](super::calls), so a put or get counts nothing
-//! twice. Each member of etcd counts the writes of all; here, the sum over the gateways does.
+//! Most values are derived from the [per-method RPC counters](super::calls), so a put or get needs
+//! no second counter. In etcd, each member counts the writes of the whole cluster. In Synod, each
+//! gateway counts only its own clients' requests, so the total is the sum over all gateways.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,18 +15,18 @@ use super::calls::{MILLISECOND_US, SECOND_US, counters_of};
 use crate::api::etcdserverpb::TxnResponse;
 use crate::api::etcdserverpb::response_op::Response;
 
-/// The time after which etcd calls a read index slow, in microseconds.
+/// The duration above which etcd counts a read index as slow, in microseconds.
 const SLOW_READ_US: u64 = 500_000;
 
 pub(crate) static OPEN_WATCHES: Count = Count::new();
-/// The watches that are fetching events which they are behind with.
+/// The watches that lag behind, and are fetching the events that they missed.
 pub(crate) static SLOW_WATCHES: Count = Count::new();
 pub(crate) static SENT_EVENTS: Count = Count::new();
 pub(crate) static RENEWALS: Count = Count::new();
-/// The answers of `/health`.
+/// The numbers of successful and failed responses of `/health`.
 pub(crate) static HEALTHY: Count = Count::new();
 pub(crate) static UNHEALTHY: Count = Count::new();
-/// The operations that transactions have run.
+/// The puts, deletes and range reads that were executed inside transactions.
 static TXN_PUTS: Count = Count::new();
 static TXN_DELETES: Count = Count::new();
 static TXN_RANGES: Count = Count::new();
@@ -32,7 +34,7 @@ static TXN_RANGES: Count = Count::new();
 /// A counter or gauge of this process.
 pub(crate) struct Count(AtomicU64);
 
-/// Counts as one until it is dropped.
+/// A guard that adds 1 to a gauge for as long as the guard lives.
 pub(crate) struct Counted(&'static Count);
 
 impl Count {
@@ -60,7 +62,7 @@ impl Drop for Counted {
     }
 }
 
-/// Counts the operations that a call of Txn has run.
+/// Counts the operations that a transaction has executed, including those of nested transactions.
 pub(crate) fn count_operations(txn: &TxnResponse) {
     for response in txn.responses.iter().filter_map(|operation| operation.response.as_ref()) {
         match response {
@@ -80,7 +82,7 @@ pub(super) fn render(page: &mut MetricsPage) {
         ("range", done("KV/Range") + done("KV/RangeStream") + TXN_RANGES.get()),
         ("txn", done("KV/Txn")),
     ] {
-        // Dashboards for etcd 3.3 have the second name.
+        // Dashboards for etcd 3.3 use the prefix `etcd_debugging_mvcc`.
         for prefix in ["etcd_mvcc", "etcd_debugging_mvcc"] {
             page.counter(&format!("{prefix}_{name}_total"), "Such operations of this gateway's clients.")
                 .value(count as f64);

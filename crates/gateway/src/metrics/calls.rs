@@ -1,4 +1,5 @@
-//! Counts and times the calls of each gRPC method, as etcd's gRPC middleware does.
+//! Counts and times the RPCs of each gRPC method, and exports the same Prometheus metrics as etcd's
+//! gRPC middleware.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -20,12 +21,12 @@ use crate::grpc::STATUS;
 /// The upper bounds of etcd's latency buckets, in microseconds.
 const BOUNDS_US: [u64; 11] =
     [5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000];
-/// The methods of the KV and Lease services that write. etcd counts their calls as proposals.
+/// The methods of the KV and Lease services that write. etcd counts their RPCs as proposals.
 const WRITES: [&str; 6] = ["Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke"];
 /// The methods that wait for another client.
 const WAITS: [&str; 2] = ["Lock", "Campaign"];
-/// The other methods that take long in a sound cluster: they go through all keys, change the
-/// members or the leader, or hash a password.
+/// The other methods that are slow even in a healthy cluster. They scan all keys, change the
+/// membership or the leader, or hash a password.
 const SLOW_BY_DESIGN: [&str; 11] = [
     "Defragment",
     "Hash",
@@ -42,7 +43,7 @@ const SLOW_BY_DESIGN: [&str; 11] = [
 /// The units of histograms, in microseconds.
 pub(super) const SECOND_US: f64 = 1e6;
 pub(super) const MILLISECOND_US: f64 = 1e3;
-/// The header with a call's deadline.
+/// The header that contains an RPC's timeout.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// The counters of one gRPC method.
@@ -52,15 +53,16 @@ pub(super) struct MethodCounters {
     labels: [String; 3],
     is_stream: bool,
     started: AtomicU64,
-    /// Finished calls, indexed by their gRPC code.
+    /// The numbers of finished RPCs, indexed by gRPC status code.
     handled: [AtomicU64; Code::Unauthenticated as usize + 1],
-    /// Finished calls, by the first of [`BOUNDS_US`] that they kept. The last counts the others.
+    /// A histogram of the finished RPCs. Each is counted under the first of [`BOUNDS_US`] that it
+    /// didn't exceed, and the last bucket counts those that exceeded all bounds.
     latencies: [AtomicU64; BOUNDS_US.len() + 1],
     latency_sum_us: AtomicU64,
 }
 
-/// The counters by `SERVICE/METHOD`. Unknown methods aren't counted, since callers could invent any
-/// number of them.
+/// The counters of all methods, keyed by `SERVICE/METHOD`. Unknown methods aren't counted, because
+/// clients could invent any number of them.
 static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
     let mut methods = BTreeMap::new();
     for service in DESCRIPTORS.services() {
@@ -82,28 +84,28 @@ static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
     methods
 });
 
-/// The counters of `SERVICE/METHOD` in etcd's main package.
+/// Returns the counters of a method in the package `etcdserverpb`, such as `KV/Put`.
 pub(super) fn counters_of(method: &str) -> &'static MethodCounters {
     &METHODS[&format!("etcdserverpb.{method}")]
 }
 
-/// Counts one call. The call is counted as finished when this is dropped.
+/// Records one RPC in the metrics. The RPC counts as finished when the recorder is dropped.
 pub(crate) struct RpcRecorder {
     method: Option<&'static MethodCounters>,
     began: Instant,
-    /// How long the client waits.
+    /// The client's timeout, from the `grpc-timeout` header.
     timeout: Option<Duration>,
-    /// `None` until the call has its response.
+    /// The RPC's status code. It stays `None` if the client abandons the RPC.
     code: Option<Code>,
 }
 
-/// How long the client of a call waits.
+/// Returns the client's timeout, from the `grpc-timeout` header of its request.
 #[inline]
 pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     headers.get(&TIMEOUT).and_then(|timeout| parse_timeout(timeout.to_str().ok()?))
 }
 
-/// The value of `grpc-timeout`: a number, and a unit.
+/// Parses the value of `grpc-timeout`, which is a number followed by a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit_ns: u64 = match unit {
@@ -118,8 +120,9 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     Some(Duration::from_nanos(unit_ns.saturating_mul(number.parse().ok()?)))
 }
 
-/// The code of a call that its client has abandoned. A client cancels a call at its deadline, and
-/// that may arrive a little sooner than the request did.
+/// Chooses the status code for an RPC that its client has abandoned. A client cancels an RPC at its
+/// deadline, but the cancellation may travel faster than the request did. A cancellation in the
+/// last eighth of the timeout therefore counts as `DeadlineExceeded`.
 fn abandoned_code(elapsed: Duration, timeout: Option<Duration>) -> Code {
     if timeout.is_some_and(|timeout| elapsed >= timeout - timeout / 8) {
         Code::DeadlineExceeded
@@ -129,7 +132,7 @@ fn abandoned_code(elapsed: Duration, timeout: Option<Duration>) -> Code {
 }
 
 impl RpcRecorder {
-    /// Begins a call of `SERVICE/METHOD`.
+    /// Starts recording an RPC. `method` has the form `SERVICE/METHOD`.
     pub(crate) fn start(method: &str, headers: &HeaderMap) -> RpcRecorder {
         RpcRecorder {
             method: METHODS.get(method).inspect(|method| _ = method.started.fetch_add(1, Relaxed)),
@@ -152,7 +155,8 @@ impl RpcRecorder {
         self.code = Some(code);
     }
 
-    /// Takes the call's code from a gRPC response, or from the trailers of its stream.
+    /// Records the status code of a gRPC response. For a stream, the code comes from the trailers,
+    /// so the returned response keeps the recorder until the stream ends.
     pub(crate) fn observe(mut self, response: Response<Body>) -> Response<Body> {
         if response.headers().contains_key(STATUS) || !self.method.is_some_and(|method| method.is_stream) {
             self.set_code(response.headers());
@@ -178,9 +182,11 @@ impl Drop for RpcRecorder {
         if let Some(method) = self.method {
             let elapsed = self.began.elapsed();
             let code = self.code.unwrap_or_else(|| {
-                // A client that stops waiting for others has met no failure, so no alert counts it.
+                // It isn't a failure if a client stops waiting for a lock or closes a stream. Use a
+                // code that alerts don't count.
                 if method.is_open_ended() { Code::Cancelled } else { abandoned_code(elapsed, self.timeout) }
             });
+
             let us = elapsed.as_micros() as u64;
             method.latencies[BOUNDS_US.iter().take_while(|bound| us > **bound).count()].fetch_add(1, Relaxed);
             method.latency_sum_us.fetch_add(us, Relaxed);
@@ -194,7 +200,7 @@ impl MethodCounters {
         names.contains(&self.labels[0].as_str())
     }
 
-    /// Whether its calls may last for as long as clients like.
+    /// Whether this method's RPCs may last indefinitely: streams, `Lock` and `Campaign`.
     fn is_open_ended(&self) -> bool {
         self.is_stream || self.is_one_of(&WAITS)
     }
@@ -203,13 +209,13 @@ impl MethodCounters {
         self.handled[code as usize].load(Relaxed)
     }
 
-    /// Calls that took longer than this one of [`BOUNDS_US`].
+    /// The number of RPCs that took longer than `us`, which must be one of [`BOUNDS_US`].
     pub(super) fn slower_than(&self, us: u64) -> u64 {
         let first = BOUNDS_US.partition_point(|bound| *bound <= us);
         self.latencies[first..].iter().map(|calls| calls.load(Relaxed)).sum()
     }
 
-    /// Adds its histogram to the metric that `page` has begun.
+    /// Adds this method's latency histogram to the metric that was last started on `page`.
     pub(super) fn add_latencies(
         &self,
         page: &mut MetricsPage,
@@ -225,7 +231,7 @@ impl MethodCounters {
         page.distribution(labels, buckets, self.latency_sum_us.load(Relaxed) as f64 / unit_us, count);
     }
 
-    /// Calls that have begun and not ended.
+    /// The number of RPCs in progress.
     pub(super) fn open(&self) -> u64 {
         let ended: u64 = self.handled.iter().map(|count| count.load(Relaxed)).sum();
         self.started.load(Relaxed).saturating_sub(ended)
@@ -237,7 +243,7 @@ impl MethodCounters {
     }
 }
 
-/// A gRPC code as Go spells it.
+/// The name of a gRPC status code, as Go's gRPC library spells it.
 fn code_name(code: i32) -> String {
     match Code::from_i32(code) {
         Code::Ok => "OK".into(),
@@ -246,7 +252,8 @@ fn code_name(code: i32) -> String {
     }
 }
 
-/// The calls that end by themselves: no streams, and no waits for a lock or a leadership.
+/// Counts of the RPCs that finish by themselves, which are all except streams, `Lock` and
+/// `Campaign`. A gateway that is shutting down waits for these RPCs.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ShortCalls {
     started: u64,
@@ -261,7 +268,7 @@ pub(crate) fn short_calls() -> ShortCalls {
     }
 }
 
-/// Adds the metrics of this gateway's calls.
+/// Adds the metrics of this gateway's RPCs to `page`.
 pub(super) fn render(page: &mut MetricsPage) {
     let writes = || METHODS.values().filter(|method| method.is_one_of(&WRITES));
     page.gauge("etcd_server_proposals_pending", "Writes at this gateway that wait for their outcome.")
@@ -289,7 +296,8 @@ pub(super) fn render(page: &mut MetricsPage) {
         }
     }
 
-    // etcd's alert takes each unary call over 0.15 s in this histogram for a fault.
+    // etcd's alerting rule treats unary RPCs that take over 0.15 s in this histogram as a fault, so
+    // the methods that are slow by design are left out.
     page.histograms("grpc_server_handling_seconds", "How long calls took, except those that wait by design.");
     for method in METHODS.values().filter(|method| method.started.load(Relaxed) > 0) {
         if !method.is_one_of(&WAITS) && !method.is_one_of(&SLOW_BY_DESIGN) {

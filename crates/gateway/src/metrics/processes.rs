@@ -1,8 +1,10 @@
-//! The metrics of etcd's log, disks and peers, from the processes behind the gateway.
+//! Emulates etcd's metrics for its log, disks and peers, with data from the cluster's acceptors,
+//! proposers and learners.
 //!
-//! A scrape asks each process for its status and its counters, so a gateway that nobody scrapes
-//! asks nothing. An acceptor's journal stands for etcd's write-ahead log, a learner's event-loop
-//! step for a commit to its backend, and a slot for a proposal.
+//! Each scrape requests the status and the counters of every process, so there is no such traffic
+//! unless the gateway is scraped. An acceptor's journal corresponds to etcd's write-ahead log, and
+//! a slot to a proposal. A learner's *step*, which is one iteration of its event loop, corresponds
+//! to a commit to etcd's backend.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,23 +23,26 @@ use crate::membership::poller::ClusterPoller;
 
 /// How long a process may take to accept a connection, and then for each reply.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The bound of a histogram that is nearest to the 100 ms after which etcd calls a step slow.
+/// The duration above which a step counts as slow: about 131 ms. This is the histogram bound that
+/// is closest to etcd's threshold of 100 ms.
 const SLOW_STEP_US: u64 = 1 << 17;
 
-/// What is known of one process.
+/// The metrics of one process, accumulated over all polls.
 #[derive(Default)]
 struct Peer {
-    /// Seconds for which it didn't answer, as far as polls show. etcd counts each lost heartbeat,
-    /// so its alert needs a rate that doesn't fall with that of the scrapes.
+    /// The number of seconds for which the process didn't respond, as far as the polls show. etcd
+    /// counts each lost heartbeat here, and its alert looks at the rate. Counting seconds rather
+    /// than failed polls keeps that rate independent of the scrape interval.
     failures: u64,
     round_trips: DurationHistogram,
-    /// An acceptor's syncs or a learner's steps, as it last reported them.
+    /// The durations of an acceptor's syncs or a learner's steps, as the process last reported
+    /// them.
     commits: DurationHistogram,
-    /// Its slow steps since it started.
+    /// The number of slow steps since the process started.
     slow_steps: u64,
 }
 
-/// One process's answer to a poll.
+/// One process's reply to a poll.
 struct Reply {
     status: Status,
     round_trip: Duration,
@@ -47,16 +52,18 @@ struct Reply {
     expired_leases: Option<u64>,
 }
 
-/// The cluster's expired leases. Each learner counts all of them, but only since its own start.
+/// Counts the cluster's expired leases. Each learner counts all expiries, but starts at 0 when it
+/// restarts.
 #[derive(Default)]
 struct ExpiredLeases {
     total: u64,
-    /// The counts of the last poll that any learner has answered.
+    /// Each learner's count, from the last poll that at least one learner answered.
     counts: BTreeMap<NodeId, u64>,
 }
 
 impl ExpiredLeases {
-    /// Follows the first learner that has kept counting since the last poll.
+    /// Adds the increase of the first learner that has kept counting since the last poll. If there
+    /// is no such learner, adds the highest count.
     fn update(&mut self, counts: BTreeMap<NodeId, u64>) {
         let Some(highest) = counts.values().max() else { return };
         let increase = counts.iter().find_map(|(node, count)| count.checked_sub(*self.counts.get(node)?));
@@ -75,24 +82,30 @@ pub(super) struct Processes {
     peers: BTreeMap<NodeId, Peer>,
     /// Whether any acceptor has ever answered.
     reaches_acceptors: bool,
-    /// The slots, keys and quota that the most advanced learner last reported.
+    /// The highest chosen slot, as the most advanced learner last reported it. `applied` and `keys`
+    /// come from the same learner.
     chosen: u64,
     applied: u64,
     keys: u64,
+    /// The storage quota, or the database size plus the least free space of any process if that is
+    /// less.
     quota_bytes: Option<u64>,
-    /// The first revision that can be read, and how many were dropped since the first poll.
+    /// The oldest revision that can still be read.
     oldest: Option<Revision>,
+    /// The number of revisions that the history has discarded since the first poll.
     dropped_revisions: u64,
-    /// The slow steps of all learners and of all proposers, over their restarts.
+    /// The total number of slow steps of all learners, across their restarts.
     slow_applies: u64,
+    /// The total number of slow steps of all proposers, across their restarts.
     late_heartbeats: u64,
-    /// The learners that are fetching a snapshot.
+    /// The number of learners that are fetching a snapshot.
     transfers: usize,
     expired_leases: ExpiredLeases,
 }
 
 impl Processes {
-    /// Polls all members, unless a poll has begun since `asked_at`. `file` is the cluster file.
+    /// Polls all members, unless another poll has begun after `asked_at`. `file` is the cluster as
+    /// the cluster file describes it.
     pub(super) async fn poll_unless_since(
         &mut self,
         asked_at: Instant,
@@ -119,8 +132,8 @@ impl Processes {
         let interval_s = self.polled_at.replace(began).map_or(0, |last| (began - last).as_secs()).max(1);
         self.peers.retain(|node, _| replies.iter().any(|(member, _)| member == node));
 
-        // A firewall may keep gateways from all acceptors, which is no fault while there is a
-        // leader.
+        // A firewall may separate the gateways from all acceptors. That isn't a fault while there
+        // is a leader, so the loop below omits the acceptors until one of them has replied.
         let is_acceptor = |node: &NodeId| matches!(node, NodeId::Acceptor(_));
         self.reaches_acceptors |= replies.iter().any(|(node, reply)| is_acceptor(node) && reply.is_ok());
 
@@ -143,7 +156,7 @@ impl Processes {
             peer.round_trips.record(reply.round_trip.as_micros() as u64);
             peer.commits = reply.commits;
 
-            // The count of a restarted process begins anew.
+            // A lower count means that the process has restarted, and counts from 0 again.
             let new_slow_steps = reply.slow_steps.checked_sub(peer.slow_steps).unwrap_or(reply.slow_steps);
             peer.slow_steps = reply.slow_steps;
             match reply.status {
@@ -227,6 +240,7 @@ impl Processes {
     }
 }
 
+/// Requests one process's status and counters.
 async fn ask(mut connection: Connection) -> Result<Reply, RpcError> {
     let began = Instant::now();
     let status = connection.status().await?;
