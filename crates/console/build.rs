@@ -1,10 +1,11 @@
-//! Finds the commit that a release is built from, for `synod_console::RELEASE`, and gives static
-//! programs their name services.
+//! Build script. It finds the Git commit that is being built, for `synod_console::RELEASE`. For
+//! statically linked programs, it also compiles `static_nss.c`, which keeps glibc from loading the
+//! host's name service (NSS) modules.
 
 use std::env;
 use std::process::Command;
 
-/// `git archive` replaces this by the commit (see `.gitattributes`).
+/// `git archive` replaces this placeholder with the commit hash (see `.gitattributes`).
 const EXPORTED: &str = "$Format:%H$";
 
 fn git(arguments: &[&str]) -> Option<String> {
@@ -12,15 +13,19 @@ fn git(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_string())
 }
 
+/// The commit hash from `git archive` or from the Git checkout, or `dev` in a debug build.
 fn commit() -> Option<String> {
     if !EXPORTED.starts_with('$') {
         return Some(EXPORTED.into());
     }
-    // Following HEAD would rebuild every program after each commit.
+
+    // A debug build doesn't track HEAD, because every program would be rebuilt after each commit.
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         return Some("dev".into());
     }
-    // A copy of the sources may lie inside another repository.
+
+    // Check that Git tracks this file, because a copy of the sources may be inside an unrelated
+    // repository.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
     for file in ["HEAD", "logs/HEAD"] {
         let path = git(&["rev-parse", "--path-format=absolute", "--git-path", file])?;
@@ -42,9 +47,11 @@ fn has_static_glibc() -> bool {
 fn main() {
     if has_static_glibc() {
         println!("cargo::rerun-if-changed=src/static_nss.c");
-        // Nothing calls the constructor, so the linker would leave it out.
+        // No code references the C file's constructor function, so without `+whole-archive` the
+        // linker would drop it.
         cc::Build::new().file("src/static_nss.c").link_lib_modifier("+whole-archive").compile("static_nss");
     }
+
     println!("cargo::rerun-if-env-changed=SYNOD_BUILD_COMMIT");
     let commit = env::var("SYNOD_BUILD_COMMIT").ok().or_else(commit).unwrap_or_else(|| "unknown".into());
     let commit: String = commit.chars().filter(char::is_ascii_alphanumeric).take(8).collect();

@@ -1,4 +1,4 @@
-//! Formats the events of the audit log as JSON, whatever the style of the other lines is.
+//! Formats the events of the audit log as JSON, even if the other log lines are plain text.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Leaves all other events to the inner format.
+/// A log format that writes audit events as JSON, and passes all other events to the inner format.
 pub(crate) struct WithAudit<F>(pub(crate) F);
 
 impl<S, N, F> FormatEvent<S, N> for WithAudit<F>
@@ -36,11 +36,12 @@ where
     }
 }
 
+/// Appends each field of an event to a JSON object that is already open.
 struct JsonFields<'a>(Writer<'a>);
 
 impl JsonFields<'_> {
     fn add(&mut self, name: &str, json: impl fmt::Display) {
-        // The line is a string, so this can't fail.
+        // The writer appends to a `String`, so the write can't fail.
         let _ = write!(self.0, ",\"{name}\":{json}");
     }
 }
@@ -51,7 +52,8 @@ impl Visit for JsonFields<'_> {
             return self.add(field.name(), number);
         }
 
-        // Slots have no time below cluster version 3.
+        // Below cluster version 3, slots have no timestamp and `time_us` is 0. Use the local clock
+        // instead.
         let time = match Timestamp::from_microsecond(number as i64) {
             Ok(time) if number > 0 => time,
             _ => Timestamp::now(),

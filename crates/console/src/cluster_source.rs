@@ -1,5 +1,6 @@
-//! Which cluster a command means. `synod`, `synod-view` and `synod-supervisor` share this order: a
-//! flag, `SYNOD_ENDPOINTS`, `SYNOD_CLUSTER`, and last the [local cluster](crate::local_cluster).
+//! Selects the cluster that a command connects to. `synod`, `synod-view` and `synod-supervisor` all
+//! use this order of precedence: a flag, `SYNOD_ENDPOINTS`, `SYNOD_CLUSTER`, and finally the [local
+//! cluster](crate::local_cluster).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use synod_protocol::Cluster;
 
-/// What names a cluster.
+/// The way in which the user specified a cluster.
 #[derive(Clone, Debug)]
 pub enum ClusterSource {
     /// A cluster file.
@@ -17,13 +18,14 @@ pub enum ClusterSource {
     Endpoints(String),
 }
 
-/// Both flags were given.
+/// The error for a command line that has both `--cluster` and `--endpoints`.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("--cluster and --endpoints both name a cluster; nothing was done; leave one of them out")]
 pub struct ConflictingFlags;
 
 impl ClusterSource {
-    /// The cluster that these flags name, or else the environment.
+    /// Selects the cluster from the values of `--cluster` and `--endpoints`, or from the
+    /// environment if neither flag is given. Returns `None` if no cluster is specified.
     pub fn named(
         file: Option<PathBuf>,
         endpoints: Option<String>,
@@ -40,7 +42,8 @@ impl ClusterSource {
         })
     }
 
-    /// The addresses, if they name the cluster of a command with `--cluster` and `--endpoints`.
+    /// Returns the member addresses if a command's cluster is selected by `--endpoints` or
+    /// `SYNOD_ENDPOINTS`. The command must define both `--cluster` and `--endpoints`.
     pub fn endpoints(matches: &ArgMatches) -> Result<Option<String>, ConflictingFlags> {
         Ok(match ClusterSource::named(flag(matches, "cluster"), flag(matches, "endpoints"))? {
             Some(ClusterSource::Endpoints(addresses)) => Some(addresses),
@@ -48,8 +51,10 @@ impl ClusterSource {
         })
     }
 
-    /// For a program that is configured by a cluster file, and so can't follow `SYNOD_ENDPOINTS`:
-    /// a warning if that variable would lead the user's other commands elsewhere.
+    /// Returns a warning if `SYNOD_ENDPOINTS` is set and contains no address of `cluster`.
+    ///
+    /// This is for programs that need a cluster file and therefore ignore the variable. The user's
+    /// other commands obey the variable, so they may reach a different cluster.
     pub fn warning_for(cluster: &Cluster, file: &Path) -> Option<String> {
         let Ok(Some(ClusterSource::Endpoints(addresses))) = ClusterSource::named(None, None) else {
             return None;
@@ -78,7 +83,8 @@ impl fmt::Display for ClusterSource {
     }
 }
 
-/// The value of an argument, unless it comes from a variable.
+/// The value of an argument if it was given on the command line, and not by an environment variable
+/// or a default.
 fn flag<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Option<T> {
     if matches.value_source(id)? == ValueSource::CommandLine { matches.get_one(id).cloned() } else { None }
 }

@@ -1,4 +1,5 @@
-//! The names of earlier releases. They keep programs compiling; no code of ours uses them.
+//! Aliases for items that earlier releases exported under other names. They keep external programs
+//! compiling. Synod itself doesn't use them.
 
 use crate::Shutdown;
 use crate::cluster::{ClusterFileError, ClusterFlags};

@@ -1,11 +1,12 @@
-//! Checks the `Host` header of HTTP requests, against DNS rebinding.
+//! Checks the `Host` header of HTTP requests, to protect against DNS rebinding.
 //!
-//! A web page may read a server's responses if its site's name resolves to this host. That foreign
-//! name is then in the request's `Host` header.
+//! If an attacker's domain name resolves to this host, a browser lets the attacker's web page read
+//! this server's responses. Such requests have the attacker's domain in their `Host` header, so the
+//! server can refuse them.
 
 use std::net::IpAddr;
 
-/// The host in a URL or an address, without brackets.
+/// The host part of a URL or of a `host:port` address, without the brackets of an IPv6 address.
 pub fn host(url: &str) -> &str {
     let address = url.split_once("://").map_or(url, |(_, address)| address);
     match address.strip_prefix('[') {
@@ -15,14 +16,14 @@ pub fn host(url: &str) -> &str {
     .unwrap_or_default()
 }
 
-/// This host's name, or an empty text if the system doesn't report one.
+/// This host's name, or an empty string if the system doesn't report a name.
 #[cfg(unix)]
 pub fn own_name() -> String {
     hostname::get().unwrap_or_default().to_string_lossy().into()
 }
 
-/// Whether `requested` can't be a foreign site: it is an IP address, `localhost`, or the host of
-/// one of the `allowed` addresses. `*` stands for all.
+/// Whether the `Host` header `requested` is safe to serve: it names an IP address, `localhost`, or
+/// the host of one of the `allowed` addresses. The entry `*` allows every host.
 pub fn is_allowed<'a>(requested: &str, allowed: impl Iterator<Item = &'a str>) -> bool {
     let name = host(requested).trim_end_matches('.');
     let mut allowed = allowed.map(|allowed| host(allowed.trim()).trim_end_matches('.')).chain(["localhost"]);

@@ -1,18 +1,21 @@
-//! A bounded queue between a program and the thread that writes its messages. A reader that is slow
-//! or gone costs lines, but never stops the program.
+//! A bounded queue between a program and the thread that writes its log lines and messages. If the
+//! process that reads the output is slow or has exited, lines are dropped, but the program keeps
+//! running.
 //!
-//! Lines about requests come at the rate of the clients. They have their own space and a lower
-//! priority, so they neither displace nor delay a warning.
+//! The clients determine the rate of request lines, which belong to the audit log and the slow
+//! request log. These lines therefore have a separate queue with a lower priority, so that they
+//! neither displace nor delay a warning.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Maximum size of a queue, in bytes.
+/// The size limit of the queue of ordinary lines.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
-/// The space for lines about requests, which holds the audit lines of a large transaction.
+/// The size limit of the queue of request lines. The audit lines of a large transaction fit into
+/// it.
 const MAX_REQUEST_BYTES: usize = 8 << 20;
-/// How long a write may take before its reader counts as blocked.
+/// How long `push_in_order` waits for a write before it treats the reader as blocked.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct LineQueue {
@@ -22,14 +25,14 @@ pub(crate) struct LineQueue {
 
 struct State {
     lines: VecDeque<Vec<u8>>,
-    /// Bytes of these lines, and of the one that is being written.
+    /// The total size of `lines`, plus the ordinary line that is being written.
     bytes: usize,
     /// Lines dropped since the last report of dropped lines.
     lost: u64,
-    /// Lines dropped and reported.
+    /// Dropped lines that have already been reported.
     reported: u64,
     request_lines: VecDeque<Vec<u8>>,
-    /// Like `bytes`, for the lines about requests.
+    /// Like `bytes`, but for `request_lines`.
     request_bytes: usize,
 }
 
@@ -60,7 +63,7 @@ impl LineQueue {
         }
     }
 
-    /// The same for a line about a request.
+    /// Queues a request line, or drops it if the queue of request lines is full.
     pub(crate) fn push_request(&self, line: &[u8]) {
         let mut state = self.state();
         if state.request_bytes >= MAX_REQUEST_BYTES {
@@ -82,8 +85,9 @@ impl LineQueue {
         state.reported + state.lost
     }
 
-    /// Also waits for the write unless the reader is behind. This keeps the line in order with
-    /// other output to the same terminal.
+    /// Queues a line and waits briefly until it is written, which keeps the line in order with
+    /// other output to the same terminal. Doesn't wait if earlier ordinary lines are still
+    /// unwritten.
     pub(crate) fn push_in_order(&self, line: &[u8]) {
         let is_behind = self.state().bytes > 0;
         self.push(line);
@@ -100,8 +104,9 @@ impl LineQueue {
         );
     }
 
-    /// Passes each line to `write`, which returns whether it succeeded. Once writes work again,
-    /// `report_loss` gets the number of dropped lines. It never returns.
+    /// Runs the writer's loop, and never returns. Each line is passed to `write`, which returns
+    /// whether it succeeded. After lines were dropped, `report_loss` is called with their number
+    /// once a write succeeds and both queues are less than half full.
     pub(crate) fn drain(&self, mut write: impl FnMut(&[u8]) -> bool, report_loss: impl Fn(u64)) {
         loop {
             let waiting = self

@@ -1,56 +1,61 @@
-//! The user's local clusters: those that `synod-supervisor up` and `synod-server` make when no
-//! cluster file is named.
+//! Locates the user's local clusters, which `synod-supervisor up` and `synod-server` create when
+//! they are started without a cluster file.
 //!
-//! Each is a directory with a cluster file, data and logs. Its supervisor holds a lock on the
-//! directory while it runs. In a clone, `up` starts the example file instead, and locks the
-//! directory of that.
+//! A local cluster is a directory with a cluster file, data and logs. The program that runs the
+//! cluster holds a lock on that directory. In a clone of Synod's repository, `up` runs the example
+//! cluster file instead, and locks the directory that contains the example.
 
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The name of the cluster file in such a directory.
+/// The name of the cluster file in a local cluster's directory.
 pub const FILE: &str = "cluster.toml";
-/// The path of the example cluster file in a clone.
+/// The path of the example cluster file, relative to the root of Synod's repository.
 #[doc(hidden)]
 pub const EXAMPLE: &str = "deploy/local.toml";
 
-/// The directory of the cluster of `up`, or of `up --dev`. None for a user without a home.
+/// The directory of the cluster that `up` creates, or that `up --dev` creates if `is_dev` is set.
+/// Returns `None` if neither `XDG_DATA_HOME` nor a home directory is available.
 pub fn directory(is_dev: bool) -> Option<PathBuf> {
     let named = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let data = named.or_else(|| Some(std::env::home_dir()?.join(".local/share")))?;
     Some(data.join(if is_dev { "synod/dev" } else { "synod" }))
 }
 
-/// The directory of the cluster of `synod-server`.
+/// The directory of the local cluster that `synod-server` creates.
 #[doc(hidden)]
 pub fn server_directory() -> Option<PathBuf> {
     Some(directory(false)?.join("server"))
 }
 
-/// Marks the cluster in `directory` as running, until the result is dropped. None if it runs
-/// already.
+/// Marks the cluster in `directory` as running by locking the directory, until the returned file is
+/// dropped. Returns `None` if the cluster is already running.
 pub fn claim(directory: &Path) -> io::Result<Option<File>> {
     std::fs::create_dir_all(directory)?;
     let directory = File::open(directory)?;
-    // [`find`] in another process holds the lock for a moment.
+
+    // Retry, because [`find`] in another process may hold the lock for a moment.
     let claimed = retry_for_a_second(|| match directory.try_lock() {
         Err(TryLockError::WouldBlock) => None,
-        // Not every file system locks directories. The ports still keep a second start out.
+        // Some file systems can't lock directories. A second instance still fails to start there,
+        // because its ports are in use.
         Ok(()) | Err(TryLockError::Error(_)) => Some(()),
     });
     Ok(claimed.map(|()| directory))
 }
 
-/// The file of the cluster that runs; that of `up --dev` if several do. If none runs, one that
-/// exists. The example of the surrounding clone counts only while a supervisor runs it.
+/// Returns the cluster file of the local cluster that is running, and prefers the `up --dev`
+/// cluster if several are. If none is running, returns the file of a stopped cluster. The example
+/// file of the surrounding repository clone is returned only while a supervisor runs it.
 pub fn find() -> Option<PathBuf> {
     let [dev, regular, server] =
         [directory(true), directory(false), server_directory()].map(|directory| Some(directory?.join(FILE)));
     let example = surrounding_clone().map(|clone| clone.join(EXAMPLE));
 
-    // In `synod-supervisor up & synod put ..`, the second command may be the quicker one.
+    // Retry, because in `synod-supervisor up & synod put ..` the second command may get here before
+    // the supervisor has locked its directory.
     let running = retry_for_a_second(|| {
         let mut files = [&dev, &regular, &server, &example].into_iter().flatten();
         files.find(|file| file.parent().is_some_and(is_running)).filter(|file| file.is_file()).cloned()
@@ -58,14 +63,14 @@ pub fn find() -> Option<PathBuf> {
     running.or_else(|| [regular, dev, server].into_iter().flatten().find(|file| file.is_file()))
 }
 
-/// The top of the clone that contains the working directory.
+/// The root of the clone of Synod's repository that contains the working directory.
 #[doc(hidden)]
 pub fn surrounding_clone() -> Option<PathBuf> {
     let here = std::env::current_dir().ok()?;
     here.ancestors().find(|directory| directory.join(EXAMPLE).is_file()).map(PathBuf::from)
 }
 
-/// Whether somebody has a [`claim`] on the directory.
+/// Whether any process holds a [`claim`] on the directory.
 #[doc(hidden)]
 pub fn is_running(directory: &Path) -> bool {
     File::open(directory).is_ok_and(|open| matches!(open.try_lock_shared(), Err(TryLockError::WouldBlock)))

@@ -1,9 +1,12 @@
-//! How much memory this process may use, and how much of it is taken.
+//! Measures this process's memory limit and memory use.
 //!
-//! Each limit counts something else. The machine and a cgroup count resident pages, `RLIMIT_DATA`
-//! also stacks and what the allocator keeps, and `RLIMIT_AS` every mapping. So the limit is the
-//! least of them, and the use follows from the one that leaves the least room. Servers run only on
-//! Linux; elsewhere nothing is measured.
+//! Several limits apply, and each counts different memory. The machine's RAM and a cgroup limit
+//! count resident pages. `RLIMIT_DATA` also counts stacks and the memory that the allocator
+//! retains, and `RLIMIT_AS` counts every mapping. The reported limit is the smallest of these
+//! limits. The reported use is that limit minus the smallest amount that is still free under any
+//! limit.
+//!
+//! Servers run only on Linux, so nothing is measured on other systems.
 
 #[cfg(target_os = "linux")]
 mod allocator;
@@ -12,13 +15,13 @@ mod linux;
 
 use synod_protocol::cluster::{Override, Settings};
 
-/// The variable of the setting that replaces the system's limits.
+/// The environment variable for the setting `memory_bytes`, which overrides the system's limits.
 const VARIABLE: &str = "SYNOD_MEMORY_BYTES";
 
-/// A limit, and how much of it is taken.
+/// A memory limit, and how much of it is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// `u64::MAX` if there is none.
+    /// The limit, or `u64::MAX` if there is no limit.
     pub limit_bytes: u64,
     pub used_bytes: u64,
 }
@@ -33,7 +36,7 @@ pub struct MemoryGauge {
 }
 
 impl MemoryGauge {
-    /// `given_bytes` replaces the system's limits.
+    /// Creates a gauge. If `given_bytes` is set, it overrides the system's limits.
     pub fn new(given_bytes: Option<u64>) -> MemoryGauge {
         MemoryGauge {
             given_bytes,
@@ -42,12 +45,14 @@ impl MemoryGauge {
         }
     }
 
-    /// For a tool, which takes the setting only from its environment.
+    /// Creates a gauge for a command-line tool, which reads the setting `memory_bytes` only from
+    /// the environment.
     pub fn of_tool() -> MemoryGauge {
         MemoryGauge::new(environment_override().and_then(|it| it.value.trim().parse().ok()))
     }
 
-    /// A gauge that knows nothing but the setting.
+    /// Creates a gauge that doesn't query the system. It reports `given_bytes` as the limit, and a
+    /// use of 0.
     pub fn unmeasured(given_bytes: Option<u64>) -> MemoryGauge {
         MemoryGauge {
             given_bytes,
@@ -56,13 +61,14 @@ impl MemoryGauge {
         }
     }
 
-    /// Reads the limits of machine and cgroup again: a container may be resized while it runs.
+    /// Rereads the machine's RAM and the cgroup limits, because a container may be resized while it
+    /// runs.
     pub fn refresh(&mut self) {
         #[cfg(target_os = "linux")]
         self.system.iter_mut().for_each(linux::System::refresh);
     }
 
-    /// Takes a few system calls.
+    /// Returns the limit and the current use. This costs a few system calls.
     pub fn usage(&self) -> Usage {
         #[cfg(target_os = "linux")]
         if let Some(system) = &self.system {
@@ -72,14 +78,15 @@ impl MemoryGauge {
     }
 }
 
-/// Fits the allocator to the memory. Call it before the program has done anything that can't be
-/// repeated: it may begin again.
+/// Tunes the allocator for the memory limit. This may re-execute the program, so call it before the
+/// program does anything that must not happen twice.
 pub fn fit_allocator() {
     #[cfg(target_os = "linux")]
     allocator::restart_with_settings(MemoryGauge::of_tool().usage().limit_bytes);
 }
 
-/// The setting in the environment, for a program that takes no tuning from there.
+/// Returns `SYNOD_MEMORY_BYTES` as a settings override, for a program that doesn't read the general
+/// tuning settings from the environment.
 pub fn environment_override() -> Option<Override> {
     let value = std::env::var_os(VARIABLE)?.to_string_lossy().into_owned();
     Some(Override { source_name: VARIABLE.into(), key: Settings::MEMORY_KEY.into(), value })

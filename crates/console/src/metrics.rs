@@ -19,12 +19,12 @@ impl MetricsPage {
     /// The `Content-Type` of the encoded page.
     pub const CONTENT_TYPE: &'static str = prometheus::TEXT_FORMAT;
 
-    /// Starts a metric whose value may fall.
+    /// Starts a gauge: a metric whose value can rise and fall.
     pub fn gauge(&mut self, name: &str, help: &str) -> &mut Self {
         self.start(name, help, MetricType::GAUGE)
     }
 
-    /// Starts a metric whose value only rises.
+    /// Starts a counter: a metric whose value only rises.
     pub fn counter(&mut self, name: &str, help: &str) -> &mut Self {
         self.start(name, help, MetricType::COUNTER)
     }
@@ -32,7 +32,7 @@ impl MetricsPage {
     /// Adds a sample without labels.
     ///
     /// # Panics
-    /// Unless the last metric is a gauge or a counter.
+    /// If the metric that was started last is not a gauge or a counter.
     pub fn value(&mut self, value: f64) {
         self.labelled::<&str>([], value);
     }
@@ -40,7 +40,7 @@ impl MetricsPage {
     /// Adds a sample with these label names and values.
     ///
     /// # Panics
-    /// Unless the last metric is a gauge or a counter.
+    /// If the metric that was started last is not a gauge or a counter.
     pub fn labelled<V: ToString>(&mut self, labels: impl IntoIterator<Item = (&'static str, V)>, value: f64) {
         let mut sample = sample(labels);
         match self.families.last().map(MetricFamily::get_field_type) {
@@ -59,8 +59,8 @@ impl MetricsPage {
         self.push(sample);
     }
 
-    /// Adds a whole histogram. Each bucket is an upper bound and the cumulative count up to it. The
-    /// bucket `+Inf` is added, with `count`.
+    /// Adds a complete histogram without labels. Each bucket is an upper bound and the cumulative
+    /// count up to that bound. The `+Inf` bucket is added automatically, with the value `count`.
     pub fn histogram(
         &mut self,
         name: &str,
@@ -72,7 +72,8 @@ impl MetricsPage {
         self.histograms(name, help).distribution::<&str>([], buckets, sum, count);
     }
 
-    /// Starts a metric whose samples are added with [`distribution`](Self::distribution).
+    /// Starts a histogram metric, whose samples are added with
+    /// [`distribution`](Self::distribution).
     pub fn histograms(&mut self, name: &str, help: &str) -> &mut Self {
         self.start(name, help, MetricType::HISTOGRAM)
     }
@@ -95,6 +96,7 @@ impl MetricsPage {
             bucket.set_cumulative_count(cumulative_count);
             bucket
         });
+
         let (mut histogram, mut sample) = (Histogram::default(), sample(labels));
         histogram.set_bucket(buckets.collect());
         histogram.set_sample_sum(sum);
@@ -112,10 +114,11 @@ impl MetricsPage {
         use rustix::process::{Resource, getrlimit};
         use rustix::time::{ClockId, clock_gettime};
 
-        // Computed once, because alerts take any change for a restart.
+        // The start time is computed only once, because alerts treat any change in it as a restart.
         static STARTED: OnceLock<SystemTime> = OnceLock::new();
         let started = STARTED.get_or_init(|| SystemTime::now() - uptime);
         let started = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         let cpu = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
         let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
@@ -123,6 +126,7 @@ impl MetricsPage {
         let resident = resident * rustix::param::page_size() as u64;
         let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         let max_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+
         self.gauge("process_start_time_seconds", "When it started, in seconds since 1970").value(started);
         self.counter("process_cpu_seconds_total", "Processor time that it used").value(cpu);
         self.gauge("process_resident_memory_bytes", "Memory that it uses").value(resident as f64);
@@ -130,7 +134,8 @@ impl MetricsPage {
         self.gauge("process_max_fds", "Files and connections that it may open").value(max_files as f64);
     }
 
-    /// Adds the samples of `other`. With a `node`, they get it as a label, unless they have one.
+    /// Adds all samples of `other` to this page. If `node` is given, it becomes the `node` label of
+    /// each of those samples that doesn't have that label yet.
     #[doc(hidden)]
     pub fn merge(&mut self, other: MetricsPage, node: Option<&str>) {
         for mut family in other.families {
@@ -156,7 +161,8 @@ impl MetricsPage {
     pub fn encode(self) -> String {
         let mut text = String::new();
         for mut family in self.families {
-            // The encoder refuses a metric without samples, so it gets one whose line is cut off.
+            // The encoder rejects a metric without samples. Add a dummy sample, and remove its line
+            // after encoding.
             let is_empty = family.get_metric().is_empty();
             if is_empty && family.get_field_type() == MetricType::HISTOGRAM {
                 continue;

@@ -1,12 +1,14 @@
-//! Notifications for the service manager, as in sd_notify(3): a datagram to `NOTIFY_SOCKET`.
+//! Sends startup notifications to systemd or another service manager. As in sd_notify(3), each
+//! notification is a datagram to `NOTIFY_SOCKET`.
 //!
-//! The crate sd-notify takes every address for a path, so it can't reach an abstract socket.
+//! The `sd-notify` crate isn't used because it treats every address as a path, and so can't reach
+//! an abstract socket.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Tells the service manager that this program is ready.
+/// Notifies the service manager that this program is ready.
 pub fn ready() {
     notify("READY=1\n");
 }
@@ -18,12 +20,14 @@ pub fn still_starting() {
 
 fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    // The program can serve all the same. A manager that waits in vain reports that itself.
+    // Errors are ignored because the program can still serve. If the service manager never gets the
+    // notification, it reports the timeout itself.
     let _ignored =
         address(&socket).and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to));
 }
 
-/// A path, or `@` and a name in Linux's abstract namespace.
+/// Parses `NOTIFY_SOCKET`, which is either a path, or `@` followed by a name in Linux's abstract
+/// namespace.
 fn address(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {

@@ -1,7 +1,8 @@
 //! The slow request log, which the learner and the gateway of a process share.
 //!
-//! During an outage every request is slow, so the lines are rate-limited in fixed windows. Each
-//! client gets only a part of a window's lines, so that a busy one doesn't hide the others.
+//! During an outage every request is slow, so the lines are rate-limited in fixed time windows.
+//! Each client may use only a part of a window's lines, so that a busy client doesn't hide the
+//! others.
 
 use std::net::IpAddr;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -15,8 +16,9 @@ use crate::log;
 use crate::metrics::MetricsPage;
 
 const WINDOW: Duration = Duration::from_secs(10);
-/// Maximum number of lines in a window: in total, and for one operation of one user and address.
+/// Maximum number of lines in a window.
 const MAX_LINES: usize = 100;
+/// Maximum number of lines in a window that have the same operation, user and client address.
 const MAX_SIMILAR_LINES: usize = 5;
 
 static SLOW_LOG: OnceLock<SlowLog> = OnceLock::new();
@@ -29,25 +31,26 @@ pub struct SlowLog {
     limit: Mutex<RateLimit>,
 }
 
-/// A request that has ended.
+/// The details of a finished request, for its line in the slow request log.
 #[derive(Debug)]
 pub struct Finished<'a> {
-    /// What was requested.
+    /// The name of the operation, such as `get`.
     pub operation: &'static str,
-    /// Empty if there is no user.
+    /// The user's name, or an empty string if the request has no user.
     pub user: &'a str,
     /// The client's address.
     pub client: IpAddr,
-    /// Present only if the log [has keys](SlowLog::has_keys).
+    /// The request's key or key range. Present only if the log [has keys](SlowLog::has_keys).
     pub keys: Option<&'a LoggedKeys>,
     /// The size of the response.
     pub response_bytes: u64,
-    /// How long it took.
+    /// How long the request took.
     pub duration: Duration,
 }
 
 impl SlowLog {
-    /// Enables the log if the settings ask for it, and this process has a server's log.
+    /// Enables the log if `slow_request_ms` is above 0 and this process has initialized server
+    /// logging.
     pub fn configure(settings: &Settings) {
         if settings.slow_request_ms > 0 && log::has_begun() {
             SLOW_LOG.get_or_init(|| SlowLog::new(settings));
@@ -102,7 +105,7 @@ impl SlowLog {
     }
 }
 
-/// Adds the counters of the lines that this process hasn't written.
+/// Adds the counters of suppressed slow requests and of dropped log lines to `page`.
 pub fn add_metrics(page: &mut MetricsPage) {
     let suppressed =
         SlowLog::get().map_or(0, |log| log.limit.lock().unwrap_or_else(PoisonError::into_inner).suppressed);
@@ -120,13 +123,15 @@ struct RateLimit {
     window_began: Option<Instant>,
     /// The operation, address and user of each line in this window.
     lines: Vec<(&'static str, IpAddr, String)>,
-    /// All requests that got no line, and how many of them a later line has reported.
+    /// The total number of slow requests that were not logged.
     suppressed: u64,
+    /// How many of the `suppressed` requests have been reported in a later line.
     reported: u64,
 }
 
 impl RateLimit {
-    /// If the request gets a line, returns how many were suppressed since the previous line.
+    /// Returns `None` if the request must be suppressed. Otherwise, returns the number of requests
+    /// that were suppressed since the previous line.
     fn admit(&mut self, now: Instant, request: &Finished<'_>) -> Option<u64> {
         if self.window_began.is_none_or(|began| now >= began + WINDOW) {
             self.window_began = Some(now);

@@ -1,4 +1,5 @@
-//! Graceful shutdown. It is requested by Ctrl-C, SIGTERM, or a closed output pipe.
+//! Graceful shutdown, which is requested by Ctrl-C, SIGTERM, a closed output pipe, or optionally
+//! the end of standard input.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,14 +10,15 @@ use tokio::signal::unix::{Signal as Interrupt, Signal as Terminate, SignalKind, 
 use tokio::signal::windows::{CtrlC as Interrupt, CtrlClose as Terminate, ctrl_c, ctrl_close};
 use tokio::sync::Notify;
 
-/// Whether the program listens to [`Shutdown`].
+/// Whether a [`Shutdown`] exists, which means that the program handles shutdown requests.
 static IS_LISTENING: AtomicBool = AtomicBool::new(false);
-/// Whether a pipe was found closed. It asks to stop only once, since the program may print more
-/// while it cleans up.
+/// Whether a write to standard output has failed, usually because the pipe was closed. Only the
+/// first failure requests a shutdown, because the program may print more while it cleans up.
 static BROKEN_PIPE: AtomicBool = AtomicBool::new(false);
 static REQUESTED: Notify = Notify::const_new();
 
-/// Listens for requests to stop. While it exists, only SIGKILL ends the program from outside.
+/// Listens for shutdown requests. While a `Shutdown` exists, Ctrl-C and SIGTERM don't terminate the
+/// program, but only ask it to stop.
 #[derive(Debug)]
 pub struct Shutdown {
     interrupt: Interrupt,
@@ -24,10 +26,10 @@ pub struct Shutdown {
 }
 
 impl Shutdown {
-    /// Begins to listen. Call it once, inside a tokio runtime.
+    /// Installs the signal handlers. Call this once, inside a tokio runtime.
     ///
     /// # Errors
-    /// If the program can't listen to signals.
+    /// If a signal handler can't be installed.
     pub fn listen() -> io::Result<Shutdown> {
         #[cfg(windows)]
         let stop = Shutdown { interrupt: ctrl_c()?, terminate: ctrl_close()? };
@@ -40,23 +42,23 @@ impl Shutdown {
         Ok(stop)
     }
 
-    /// Treats the end of standard input as a request to stop, so that the program ends with its
-    /// parent.
+    /// Treats the end of standard input as a shutdown request, so that the program exits when its
+    /// parent does.
     pub fn watch_stdin(&self) {
         on_end_of_input(|| REQUESTED.notify_one());
     }
 
-    /// Whether some part of the program listens.
+    /// Whether some part of the program is listening for shutdown requests.
     pub fn is_listening() -> bool {
         IS_LISTENING.load(Ordering::Relaxed)
     }
 
-    /// Completes at the next request to stop.
+    /// Waits for the next shutdown request.
     pub async fn requested(&mut self) {
         self.next_cause().await;
     }
 
-    /// Completes at the next request to stop, and describes it for a log.
+    /// Waits for the next shutdown request, and returns a description of its cause for the log.
     #[doc(hidden)]
     pub async fn next_cause(&mut self) -> &'static str {
         tokio::select! {
@@ -70,7 +72,8 @@ impl Shutdown {
         }
     }
 
-    /// The result of `work`, or nothing if a request to stop comes first.
+    /// Runs `work` and returns its result, or cancels it and returns `None` if a shutdown is
+    /// requested first.
     pub async fn run_until_requested<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             done = work => Some(done),
@@ -85,26 +88,28 @@ impl Drop for Shutdown {
     }
 }
 
-/// Lets a service outlive its terminal. Call it inside a tokio runtime.
+/// Ignores SIGHUP, so that a service outlives its terminal. Call this inside a tokio runtime.
 ///
 /// # Errors
-/// If the program can't listen to signals.
+/// If the signal handler can't be installed.
 #[cfg(unix)]
 pub fn ignore_hangups() -> io::Result<()> {
-    // The handler outlives the stream.
+    // tokio keeps the handler installed after the stream is dropped.
     signal(SignalKind::hangup()).map(drop)
 }
 
 /// Calls `ended` when standard input reaches its end, or can't be read.
 pub fn on_end_of_input(ended: impl FnOnce() + Send + 'static) {
-    // A thread of its own: this read can't be interrupted, and must not delay the program's end.
+    // Use a detached thread, because this read can't be interrupted and must not delay the
+    // program's exit.
     std::thread::spawn(move || {
         let _ended = io::copy(&mut io::stdin().lock(), &mut io::sink());
         ended();
     });
 }
 
-/// Requests a shutdown. Returns whether the program listens for such requests.
+/// Requests a shutdown because a write to standard output has failed. Returns whether the program
+/// listens for shutdown requests.
 pub(crate) fn request() -> bool {
     let listens = Shutdown::is_listening();
     if listens && !BROKEN_PIPE.swap(true, Ordering::Relaxed) {

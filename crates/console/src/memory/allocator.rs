@@ -1,8 +1,9 @@
-//! Fits glibc's allocator to a small memory.
+//! Tunes glibc's allocator for a process with little memory or address space.
 //!
-//! By default each thread's arena keeps up to 64 MiB of freed buffers, which doubles what a small
-//! server needs under large writes. Each also reserves as much address space. Without unsafe code,
-//! the settings of mallopt(3) can only be given in the environment of a start.
+//! By default, each thread's arena retains up to 64 MiB of freed buffers, which doubles the memory
+//! that a small server needs under large writes. Each arena also reserves 64 MiB of address space.
+//! Without unsafe code, the settings of mallopt(3) can only be passed as environment variables at
+//! startup, so the program re-executes itself with those variables.
 
 use std::env;
 use std::ffi::OsStr;
@@ -13,14 +14,17 @@ use std::process::Command;
 
 use rustix::process::{Resource, getrlimit};
 
-/// Up to this limit, memory counts for more than the page faults of large buffers.
+/// Up to this memory limit, freed large buffers are returned to the kernel promptly. Saving the
+/// memory is then worth the extra page faults.
 const SMALL_BYTES: u64 = 1 << 30;
-/// The address space that allows for one arena.
+/// The number of arenas is limited to `RLIMIT_AS` divided by this size, rounded up.
 const ADDRESS_BYTES_PER_ARENA: u64 = 1 << 30;
-/// Marks the second start. The loader removes the settings themselves from a privileged program.
+/// An environment variable that marks the re-executed program, and so prevents an endless loop. The
+/// allocator's variables can't serve as the mark, because the loader removes them from a privileged
+/// program's environment.
 const MARK: &str = "_SYNOD_ALLOCATOR_FITTED";
 
-/// The variables that these limits call for.
+/// The allocator's environment variables for the given limits on memory and address space.
 fn settings(limit_bytes: u64, address_bytes: Option<u64>) -> Vec<(&'static str, u64)> {
     let mut settings = Vec::new();
     if limit_bytes <= SMALL_BYTES {
@@ -41,8 +45,9 @@ pub(super) fn restart_with_settings(limit_bytes: u64) {
         return;
     }
 
-    // The path as it was given keeps the process's name, which may be that of a link. If the first
-    // argument differs, a loader or an emulator runs the program.
+    // Execute the path by which the program was started. This preserves the process's name, which
+    // may be the name of a link. If the first argument has a different file name, a loader or an
+    // emulator is running the program, and it isn't re-executed.
     let program = Path::new(".").join(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
@@ -51,7 +56,7 @@ pub(super) fn restart_with_settings(limit_bytes: u64) {
     }
 
     let variables = settings.into_iter().map(|(name, value)| (name, value.to_string()));
-    // After a failure the program goes on with the defaults.
+    // If `exec` fails, the program continues with the allocator's defaults.
     let _ = Command::new(program).arg0(name).args(arguments).envs(variables).env(MARK, "1").exec();
 }
 

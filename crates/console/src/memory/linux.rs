@@ -1,7 +1,9 @@
-//! Linux's limits on memory: the machine's, those of cgroups v1 and v2, and the rlimits.
+//! Reads the memory limits on Linux: the machine's RAM, the limits of cgroups v1 and v2, and the
+//! rlimits. A limit that can't be read is treated as absent.
 //!
-//! What can't be read is no limit. The crate sysinfo wouldn't do: for our oldest Rust it reads only
-//! the root cgroup, which misses a systemd unit's, and `/proc/meminfo`, which our units hide.
+//! The `sysinfo` crate isn't suitable. The version for our minimum supported Rust reads only the
+//! root cgroup, and so misses the limit of a systemd unit. It also reads `/proc/meminfo`, which
+//! Synod's systemd units hide.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,9 +16,9 @@ use super::Usage;
 
 #[derive(Clone, Debug)]
 pub(super) struct System {
-    /// The mounted hierarchies that can limit memory.
+    /// The mounted cgroup hierarchies that can limit memory.
     mounts: Vec<MountInfo>,
-    /// The least of the machine's memory and the cgroups' limits.
+    /// The minimum of the machine's RAM and the cgroups' limits.
     resident_limit_bytes: u64,
 }
 
@@ -34,19 +36,20 @@ impl System {
         let groups = ProcessCGroups::from_file("/proc/self/cgroup");
         let files = groups.map(|groups| limit_files(&self.mounts, &groups)).unwrap_or_default();
 
-        // Without a limit, v2 writes `max`, and v1 a huge number.
+        // If there is no limit, the file contains `max` in cgroups v2, and a huge number in v1.
         let limits =
             files.iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
         self.resident_limit_bytes = limits.fold(machine, u64::min);
     }
 
     pub(super) fn usage(&self, given_bytes: Option<u64>) -> Usage {
-        // `statm` counts pages, and rustix crashes under valgrind when it looks up their size.
+        // Use `status` instead of `statm`, which counts in pages. rustix crashes under valgrind
+        // when it looks up the page size.
         let status = fs::read("/proc/self/status").unwrap_or_default();
         let status = String::from_utf8_lossy(&status);
         let bytes = |field: &str| field_bytes(&status, field).unwrap_or(0);
 
-        // The kernel drops the pages of files when it needs to.
+        // File-backed pages don't count, because the kernel can evict them when it needs memory.
         let used_bytes = bytes("VmRSS:").saturating_sub(bytes("RssFile:"));
         if let Some(limit_bytes) = given_bytes {
             return Usage { limit_bytes, used_bytes };
@@ -61,13 +64,14 @@ impl System {
     }
 }
 
-/// A size in the text of `/proc/self/status`, which gives it in KiB.
+/// Parses a field of `/proc/self/status`, and converts it from KiB to bytes.
 fn field_bytes(status: &str, field: &str) -> Option<u64> {
     let (_, rest) = status.split_once(field)?;
     Some(rest.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
-/// The least limit, with no more room than any of them leaves.
+/// Combines several limits into one, which has the smallest limit and the smallest free amount. For
+/// example, 30 of 100 and 180 of 200 combine to 80 of 100, because only 20 are free.
 fn tightest(all: &[Usage]) -> Usage {
     let limit_bytes = all.iter().map(|it| it.limit_bytes).fold(u64::MAX, u64::min);
     let free_bytes =
@@ -76,13 +80,13 @@ fn tightest(all: &[Usage]) -> Usage {
 }
 
 fn cgroup_mounts(mountinfo: &str) -> Vec<MountInfo> {
-    // A host of containers has thousands of other mounts.
+    // Filter before parsing, because a host that runs containers has thousands of other mounts.
     let lines = mountinfo.lines().filter(|line| line.contains(" - cgroup"));
     let mounts = lines.filter_map(|line| MountInfo::from_line(line).ok());
     mounts.filter(|mount| mount.fs_type == "cgroup2" || mount.super_options.contains_key("memory")).collect()
 }
 
-/// The files with the limits of these cgroups, and of their visible ancestors.
+/// The files that contain the memory limits of `groups` and of their visible ancestors.
 fn limit_files(mounts: &[MountInfo], groups: &ProcessCGroups) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for mount in mounts {
