@@ -1,9 +1,13 @@
-//! Whether two states of one cluster belong to one history. They may not if a majority was rolled
-//! back, and went on (S12), or if a learner has diverged (S7). Pure.
+//! Checks whether an older state of a cluster is an ancestor of a newer state. This module does no
+//! I/O.
 //!
-//! If the chosen values between the states have survived, the state hash decides. Otherwise the
-//! keys' revisions may show a fork: what the newer state hasn't changed since the older one's
-//! revision must be the same in both.
+//! Two states can belong to different histories in two ways. A majority of the disks may have been
+//! rolled back before the cluster chose more values (S12: a disk that has lost votes must not
+//! count). Or a learner may have diverged (S7: all learners have the same state at a given slot).
+//!
+//! If the chosen values between the two states have survived, they are applied to the older state,
+//! and the state hashes are compared. Otherwise, the keys may still reveal a fork: a key that the
+//! newer state hasn't modified since the older state's revision must be identical in both.
 
 use synod_protocol::ClusterVersion;
 use synod_protocol::command::Record;
@@ -11,22 +15,23 @@ use synod_store::{Cursor, SnapshotReader, StateMachine, Storage};
 
 use crate::votes::{AcceptorVotes, choose};
 
-/// The bytes of records that are compared at a time.
+/// The number of bytes of records that are compared at a time.
 const CHUNK_BYTES: u64 = 256 << 10;
 
 /// Whether an older state is an ancestor of a newer one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ancestry {
-    /// The votes lead from the one to the other.
+    /// Applying the surviving chosen values to the older state yields the newer state.
     Proven,
-    /// No votes link them, and their keys don't contradict each other.
+    /// The surviving votes don't connect the two states, but their keys are consistent.
     Possible,
-    /// They belong to different histories.
+    /// The two states belong to different histories.
     Refuted,
 }
 
-/// Compares two states that learners have had.
+/// Checks whether `older` is an ancestor of `newer`. Both must be exact states of a learner,
+/// including the sessions and the state hash.
 pub fn compare_states<S: Storage, T: Storage>(
     mut older: StateMachine<S>,
     newer: &StateMachine<T>,
@@ -48,12 +53,16 @@ pub fn compare_states<S: Storage, T: Storage>(
     }
 }
 
-/// Compares only the keys, which the end of an archive has too.
+/// Compares only the keys of two states. This also works for the end of an archive, which has no
+/// sessions and no state hash. It can refute ancestry, but never prove it.
 pub(crate) fn compare_keys<S: Storage, T: Storage>(
     older: &StateMachine<S>,
     newer: &StateMachine<T>,
 ) -> Ancestry {
     let revision = older.revision();
+
+    // A key that was created by `revision` must exist in the older state. It must be identical
+    // there if it wasn't modified later, and otherwise have a lower version.
     let fits = |key: &[u8], new: &Record| {
         let is_earlier = |old: Record| match new.stamp.modified <= revision {
             true => old.stamp == new.stamp && old.value == new.value,

@@ -1,7 +1,8 @@
-//! What a recovery concludes about its result, and hands on to a later one.
+//! The conclusion of a recovery: how much of its result is certain, and the report's lines about
+//! that result. It is saved with the result, so that a later recovery can repeat it.
 //!
-//! Texts are only shown: decisions rest on the other fields. These types are saved, so a change
-//! needs a new format in `report_file`.
+//! The texts are only displayed, and all decisions use the other fields. These types are
+//! serialized, so changing them requires a new format number in `report_file`.
 
 use serde::{Deserialize, Serialize};
 use synod_protocol::Slot;
@@ -15,22 +16,23 @@ pub(crate) struct Conclusion {
     pub(crate) result: String,
 }
 
-/// Whole lines of the report.
+/// One or more complete lines of the report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Passage {
     pub(crate) kind: Kind,
     pub(crate) text: String,
 }
 
-/// Whether a later recovery repeats a passage.
+/// Determines whether a later recovery repeats a passage in its own report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
-    /// It always does.
+    /// Always repeated.
     Finding,
-    /// It does unless it gives up a later cluster.
+    /// The statement that no write is missing. It is repeated unless the later recovery discards
+    /// the writes of a newer cluster.
     NothingMissing,
-    /// It doesn't: this is advice, or a list that may be long.
+    /// Never repeated. This is advice, or a list that may be long.
     Detail,
 }
 

@@ -1,4 +1,4 @@
-//! Why a recovery fails.
+//! The errors of a disaster recovery.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use synod_operator::restore::{LoadError, RestoreError};
 use synod_protocol::Slot;
 use synod_protocol::command::Refusal;
 
-/// Why no cluster was recovered. No error changes a survivor.
+/// The reason why a recovery failed. A failed recovery never modifies a survivor.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
@@ -25,12 +25,12 @@ pub enum RecoveryError {
         "{0} and {1} belong to different clusters; nothing was changed; name the survivors of one cluster only"
     )]
     TwoClusters(String, String),
-    /// A survivor was made under other limits.
+    /// A survivor was written with different `[limits]` than those in the cluster file.
     #[error(
         "{0} was made under other [limits] than the cluster file has; nothing was changed; use the old cluster's file"
     )]
     OtherLimits(String),
-    /// Two learners have different states at one slot.
+    /// Two learners have different states at the same slot.
     #[error(
         "{0} and {1} have different states at slot {2}; nothing was changed; find out which one is right, and leave the other out"
     )]
@@ -47,51 +47,54 @@ pub enum RecoveryError {
          was changed; name the survivors of one history only, and use --save on each to compare them"
     )]
     TwoHistories(String, String),
-    /// A backup that may be another cluster's would take the place of this cluster's survivors.
+    /// The best base is a backup that doesn't name its cluster, and nothing links it to the other
+    /// survivors. It may belong to a different cluster.
     #[error(
         "{0} leads further than the other survivors, but doesn't name its cluster, and nothing ties it to them; nothing was changed; \
          leave it out, or, if it is this cluster's, leave out the survivors that are older, and stop those that run"
     )]
     Untied(String),
-    /// The running cluster has lost nothing that it needs.
+    /// The running cluster still has a quorum and a learner that can catch up, so it needs no
+    /// recovery.
     #[error(
         "the running cluster has a quorum of acceptors and a learner with its keys, so it needs no recovery; nothing was changed; \
          `synod status` says what it lacks. To replace it all the same, stop it, and name its data directories"
     )]
     NotLost,
-    /// No survivor has a state to begin with. The text lists what was found.
+    /// No survivor has a state that can serve as the base. The text lists the survivors that were
+    /// found.
     #[error(
         "no survivor has the keys; nothing was changed; name data directories, a backup or an archive\n{0}"
     )]
     NoState(String),
-    /// The old cluster was being restored itself.
+    /// A backup was still being restored into the old cluster, so its keys are incomplete.
     #[error(
         "a backup was being restored into the cluster of these survivors, so its keys are incomplete; nothing was changed. If that is the \
          new cluster, start all its processes and run this again; otherwise restore that backup into a new cluster"
     )]
     Restoring,
-    /// A slot needs a newer release.
+    /// This slot has a cluster version that only a newer release supports.
     #[error(
         "slot {0} has a cluster version that this release doesn't support; nothing was changed; use the cluster's release"
     )]
     Newer(Slot),
-    /// Processes at the new cluster's addresses have data.
+    /// Processes that already have data are running at the new cluster's addresses.
     #[error(
         "{0} run at the new cluster's addresses, but have data; nothing was changed. If their cluster only lacks processes, start those: \
          see `synod status`. If it is lost for good, first rescue what they have with --save FILE, or name other addresses with --into"
     )]
     Occupied(String),
-    /// Survivors that aren't used are newer than the result.
+    /// Some survivors that aren't used are newer than the result.
     #[error("{what}; nothing was changed. {advice} To give up what they have, add --without {names}")]
     PassedOver {
-        /// The survivors, each with the reason.
+        /// The unused survivors, each with the reason why it isn't used.
         what: String,
-        /// How to use them.
+        /// Advice on how to use these survivors.
         advice: &'static str,
-        /// Their names, separated by commas.
+        /// The survivors' names for `--without`, separated by commas.
         names: String,
     },
-    /// A survivor that is to be left out doesn't exist.
+    /// An argument of `--without` is neither a process name nor an existing path.
     #[error(
         "--without {0} names neither a process, such as a1 or l2, nor a path that exists; nothing was changed"
     )]
@@ -104,10 +107,10 @@ pub enum RecoveryError {
         "the new cluster is formed, but the keys weren't restored; run this again with the same survivors"
     )]
     Restore(#[from] RestoreError),
-    /// The new cluster has stopped answering at the very end.
+    /// The keys were restored, but the new cluster then stopped responding.
     #[error("the keys were restored, but the new cluster doesn't answer any more: see `synod status`")]
     Unconfirmed,
-    /// The new cluster has another lineage.
+    /// The new cluster can't be loaded, for example because it already has other data.
     #[error(transparent)]
     Load(LoadError),
 }

@@ -1,5 +1,6 @@
-//! The report for the operator: what was found, up to where everything is certain, what was perhaps
-//! never acknowledged, and what may be missing.
+//! Writes the recovery report for the operator. The report lists the survivors, and states which
+//! writes are certain, which may never have been acknowledged, and which may be missing.
+//! `deploy/docs/recovery.md` explains each line.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use crate::generations::{Generation, REVISION_BUMP, Stranger};
 use crate::survivors::{LEFT_OUT, PassedOver, Survivors};
 use crate::votes::{Choice, known_positions};
 
-/// The lines of a list of commands that are shown unless all are wanted.
+/// The maximum number of commands in each list of the short report.
 const SHOWN_COMMANDS: usize = 10;
 const NOTHING_MISSING: &str = "nothing: a quorum of the acceptors has survived";
 
@@ -43,30 +44,32 @@ impl std::fmt::Display for Point {
     }
 }
 
+/// The facts about a recovery from which its report is written.
 #[derive(Debug)]
 pub(crate) struct Findings {
-    /// The lines about the survivors.
+    /// The report's lines about the survivors.
     pub(crate) survivors: String,
     /// The name and the slot of the base.
     pub(crate) base: (String, Slot),
-    /// Whether the base doesn't name its cluster, and nothing else has survived.
+    /// Whether the base doesn't name its cluster, and is the only survivor.
     pub(crate) is_unidentified: bool,
-    /// Why not even the base is certain.
+    /// If no part of the result is certain, not even the base, the reason.
     pub(crate) doubt: Option<&'static str>,
     /// The running acceptors, each with its floor.
     pub(crate) floors: Vec<(AcceptorId, Slot)>,
-    /// Why the votes may have had other outcomes in the old cluster.
+    /// If the replayed votes may have had different outcomes in the old cluster, the reason.
     pub(crate) replay_doubt: Option<&'static str>,
-    /// The calls that were refused in such a replay.
+    /// The requests that were refused during the replay, but may have succeeded in the old cluster.
     pub(crate) refused: Vec<String>,
-    /// The line about the sites and priorities that the new cluster won't have.
+    /// The report's line about the sites and priorities that the new cluster won't inherit.
     pub(crate) placement: String,
-    /// The revisions that the new cluster skips.
+    /// The number of revisions that the new cluster skips.
     pub(crate) skip: u64,
-    /// The lines about the later clusters that the operator has left out.
+    /// The report's lines about newer clusters that the operator has excluded with `--without`.
     pub(crate) given_up: String,
-    /// The findings of the earlier recovery that saved the base.
+    /// The conclusion of the earlier recovery that saved the base, if there was such a recovery.
     pub(crate) earlier: Option<Conclusion>,
+    /// The values that the votes add to the base.
     pub(crate) choice: Choice,
     /// The last slot that is certain.
     pub(crate) certain: Point,
@@ -75,6 +78,7 @@ pub(crate) struct Findings {
     pub(crate) keys: u64,
 }
 
+/// Formats one line of the report, with `label` in the left column.
 pub(crate) fn line(label: &str, text: impl std::fmt::Display) -> String {
     format!("{label:<11}{text}\n")
 }
@@ -83,7 +87,7 @@ fn slots(first: Slot, last: Slot) -> String {
     if first == last { format!("slot {first}") } else { format!("slots {first} to {last}") }
 }
 
-/// A line for each survivor that can be used.
+/// Formats a line for each usable survivor.
 pub(crate) fn list(survivors: &Survivors) -> String {
     let mut text = survivors.cluster_id().map(|id| line("cluster", id)).unwrap_or_default();
     for state in &survivors.states {
@@ -106,7 +110,8 @@ pub(crate) fn list(survivors: &Survivors) -> String {
     text
 }
 
-/// The line about a survivor of another cluster than that of `result`.
+/// Formats the line about a survivor of a different cluster. `result` describes the recovered
+/// state, if there is one.
 pub(crate) fn describe_stranger(stranger: &Stranger, result: Option<&Generation>) -> String {
     let why = match result {
         _ if stranger.remaining.is_empty() => LEFT_OUT,
@@ -121,7 +126,8 @@ pub(crate) fn describe_stranger(stranger: &Stranger, result: Option<&Generation>
     describe_unused(&format!("{}: {why}", stranger.name))
 }
 
-/// The error about survivors of the old cluster that reach beyond the result's slot `last`.
+/// Builds the error for unused survivors of the old cluster that reach beyond `last`, the result's
+/// last slot.
 pub(crate) fn newer_survivors(survivors: &[&PassedOver], last: Slot) -> RecoveryError {
     let each = Vec::from_iter(survivors.iter().map(|it| format!("{} (slot {})", it.text, it.slot)));
     let labels = BTreeSet::from_iter(survivors.iter().map(|it| it.label.as_str()));
@@ -135,7 +141,7 @@ pub(crate) fn newer_survivors(survivors: &[&PassedOver], last: Slot) -> Recovery
     }
 }
 
-/// The error about survivors of other clusters that have gone on after the result.
+/// Builds the error for survivors of other clusters that are newer than the result.
 pub(crate) fn newer_clusters(strangers: &[&Stranger]) -> RecoveryError {
     let describe = |it: &&Stranger| {
         let revision =
@@ -163,7 +169,7 @@ pub(crate) fn newer_clusters(strangers: &[&Stranger]) -> RecoveryError {
     }
 }
 
-/// The lines about the survivors of later clusters that are left out.
+/// Formats the lines about newer clusters whose survivors the operator has excluded.
 pub(crate) fn describe_given_up(strangers: &[&Stranger]) -> String {
     if strangers.is_empty() {
         return String::new();
@@ -177,7 +183,7 @@ pub(crate) fn describe_given_up(strangers: &[&Stranger]) -> String {
     text + &line("warning", advice)
 }
 
-/// The line about what `synod admin place` has set, if anything.
+/// Formats the line about the settings made with `synod admin place`. Empty if there are none.
 pub(crate) fn describe_placement(edits: &PlacementEdits) -> String {
     let describe = |(node, location): (NodeId, &Location)| {
         let site = location.site.as_ref().map_or(String::new(), |site| format!(" site {site}"));
@@ -185,6 +191,7 @@ pub(crate) fn describe_placement(edits: &PlacementEdits) -> String {
         format!("{node}{site}{priority}")
     };
     let each = Vec::from_iter(edits.overrides().map(describe));
+
     if each.is_empty() {
         return String::new();
     }
@@ -197,7 +204,7 @@ pub(crate) fn describe_placement(edits: &PlacementEdits) -> String {
     )
 }
 
-/// A line for each survivor that can't be used.
+/// Formats a line for each survivor that isn't used.
 pub(crate) fn list_unused(survivors: &Survivors) -> String {
     survivors.unused.iter().map(|why| describe_unused(why)).collect()
 }
@@ -206,13 +213,14 @@ pub(crate) fn describe_unused(why: &str) -> String {
     line("not used", why)
 }
 
-/// The line about an older state that no votes link with the base.
+/// Formats the line about an older state that the surviving votes don't connect to the base.
 pub(crate) fn describe_unlinked(name: &str) -> String {
     line("unlinked", format!("{name}: no votes lead from it to the base, so only their keys were compared"))
 }
 
-/// The line about the chosen slots after `last` whose values no survivor has, if there are any.
-/// Advice follows, which may be empty. `floors` are those of the running acceptors.
+/// Describes the chosen slots after `last` whose values no survivor has. Returns `None` if there is
+/// no such gap. Otherwise, returns the line about the gap and a line of advice, which may be empty.
+/// `floors` are the floors of the running acceptors.
 pub(crate) fn describe_gap(
     last: Slot,
     choice: &Choice,
@@ -222,6 +230,7 @@ pub(crate) fn describe_gap(
     (end > last).then(|| {
         let gap = slots(last.next(), end);
         let text = line("gap", format!("no survivor has what was chosen in {gap}: a newer backup, archive or learner would close the gap"));
+
         let running = floors.iter().filter(|(_, floor)| *floor > last.next());
         let running = Vec::from_iter(running.map(|(id, floor)| format!("{id} from slot {floor} on")));
         if running.is_empty() {
@@ -233,7 +242,7 @@ pub(crate) fn describe_gap(
 }
 
 impl Findings {
-    /// The report. Its lists of commands are cut short unless `is_full`.
+    /// Formats the report. Its lists of commands are truncated unless `is_full` is set.
     pub(crate) fn text(&self, is_full: bool) -> String {
         let mut text = self.survivors.clone() + &line("base", &self.base.0);
         if self.is_unidentified {
@@ -249,7 +258,7 @@ impl Findings {
         text + &conclusion.result
     }
 
-    /// What a later recovery needs to know of the result.
+    /// The conclusion without its details, to be saved for a later recovery.
     pub(crate) fn conclusion_to_save(&self) -> Conclusion {
         let mut conclusion = self.conclusion(false);
         conclusion.passages.retain(|passage| passage.kind != Kind::Detail);
@@ -257,13 +266,16 @@ impl Findings {
     }
 
     fn conclusion(&self, is_full: bool) -> Conclusion {
+        // If the base comes from an earlier recovery, and the votes show nothing newer, the earlier
+        // conclusion still applies.
         let adds_nothing = self.choice.values.is_empty() && self.choice.chosen <= self.base.1;
         let mut conclusion = match &self.earlier {
             Some(earlier) if adds_nothing => earlier.clone(),
             Some(_) | None => self.own_conclusion(is_full),
         };
 
-        // The old cluster's quorum can't vouch for the writes of a later cluster.
+        // The old cluster's quorum proves nothing about the writes of a newer cluster, so the
+        // report must not claim that nothing is missing.
         if !self.given_up.is_empty() {
             conclusion.passages.retain(|passage| passage.kind != Kind::NothingMissing);
             conclusion.add(Kind::Finding, self.given_up.clone());
@@ -271,7 +283,7 @@ impl Findings {
         conclusion
     }
 
-    /// The conclusion, as far as it concerns the recovered cluster.
+    /// Builds the conclusion about the recovered cluster, without regard to any newer clusters.
     fn own_conclusion(&self, is_full: bool) -> Conclusion {
         let Findings { base: (_, base), choice, certain, last, .. } = self;
         let result = line("result", format!("{} keys at {last}", self.keys));
@@ -322,7 +334,8 @@ impl Findings {
         conclusion
     }
 
-    /// What is uncertain, where the votes lead up to slot `voted`.
+    /// The text of the `uncertain` line. `voted` is the last slot that the votes reach without a
+    /// gap.
     fn describe_uncertain(&self, voted: Slot) -> String {
         if self.doubt.is_some() {
             format!("the base, and all else up to {}", self.last)
@@ -335,7 +348,7 @@ impl Findings {
         }
     }
 
-    /// What may be missing, if anything.
+    /// The text of the `missing` line, or `None` if no acknowledged write can be missing.
     fn describe_missing(&self, voted: Slot) -> Option<String> {
         let Findings { base: (_, base), choice, certain, last, .. } = self;
         if choice.chosen > last.slot {
@@ -350,7 +363,7 @@ impl Findings {
     }
 }
 
-/// A line for each command of these slots that may change the keys, the leases or the users.
+/// Formats a line for each command in these slots that may change the keys, leases or users.
 fn list_commands<'a>(values: impl Iterator<Item = (Slot, &'a Value)>, is_full: bool) -> String {
     let lines = values.flat_map(|(slot, value)| {
         let commands = commands(value.bytes()).flatten().filter_map(Command::unsigned);
@@ -359,13 +372,15 @@ fn list_commands<'a>(values: impl Iterator<Item = (Slot, &'a Value)>, is_full: b
     list_lines(lines, is_full)
 }
 
-/// Each call of a slot that may change something, and that these replies refuse.
+/// Describes each request in a slot that would have changed something, but was refused according to
+/// `replies`.
 pub(crate) fn describe_refused(slot: Slot, value: &Value, replies: &[Reply]) -> Vec<String> {
     let refusals = replies.iter().filter_map(|reply| match reply.outcome {
         Outcome::Refused(refusal) => Some(((reply.session, reply.sequence), refusal)),
         _ => None,
     });
     let refusals = BTreeMap::from_iter(refusals);
+
     let refused =
         commands(value.bytes()).flatten().filter_map(Command::unsigned).filter_map(|(_, command)| {
             let Command::Call(call) = command else { return None };
@@ -375,7 +390,7 @@ pub(crate) fn describe_refused(slot: Slot, value: &Value, replies: &[Reply]) -> 
     refused.collect()
 }
 
-/// Indents a list, which is cut short unless `is_full`.
+/// Indents the lines of a list, and truncates the list unless `is_full` is set.
 fn list_lines(lines: impl Iterator<Item = String>, is_full: bool) -> String {
     let mut lines = lines.map(|text| line("", text));
     let shown: String = lines.by_ref().take(if is_full { usize::MAX } else { SHOWN_COMMANDS }).collect();
@@ -385,12 +400,15 @@ fn list_lines(lines: impl Iterator<Item = String>, is_full: bool) -> String {
     }
 }
 
+/// Describes a command for the report. Returns `None` for commands that the report omits, such as
+/// lease renewals and read-only transactions.
 fn describe(command: Command<'_>) -> Option<String> {
     let operation = match command {
         Command::Call(call) => call.operation,
         Command::Lapse { lease, .. } => return Some(format!("expire lease {lease}")),
         Command::Open { .. } | Command::Expire { .. } | Command::Signed { .. } => return None,
     };
+
     Some(match operation {
         Operation::Put { key, .. } | Operation::Restore { key, .. } => format!("put {}", escape(key)),
         Operation::Delete { key } => format!("delete {}", escape(key)),

@@ -1,21 +1,26 @@
-//! Generations of a cluster: each restore or recovery makes a new cluster from the state of an old
-//! one, and survivors of several may meet in a second disaster. Their lineages say which descends
-//! from which. Pure.
+//! Determines which of several clusters descends from which. This module does no I/O.
 //!
-//! Below cluster version 4 there is no lineage. Then a recovered cluster is known by the ids of its
-//! disks, and any other by its time.
+//! Each restore or recovery creates a new cluster, or *generation*, from the state of an old
+//! cluster. After a second disaster, the survivors may belong to several generations. A cluster's
+//! lineage records the cluster that it was loaded from.
+//!
+//! Below cluster version 4, there is no lineage. A recovered cluster is then recognized by its disk
+//! ids, which are derived from the old cluster's id. Other clusters are ordered by the timestamps
+//! of their states.
 
 use synod_protocol::{ClusterId, DiskId, Lineage, Revision};
 
-/// The revisions that the new cluster skips, so that it reuses none that was lost: more than 100
-/// days of 100,000 writes per second.
+/// The minimum number of revisions that a recovered cluster skips, so that it doesn't reuse the
+/// revision of a lost write. This covers more than 100 days at 100,000 writes per second.
 pub const REVISION_BUMP: u64 = synod_operator::restore::RECOVERY_SKIP;
 
-/// What names a cluster: the low 32 bits of its id, and all of them if they are known. A backup of
-/// cluster version 3 has only the former.
+/// A cluster's id, which may be only partly known. A backup of cluster version 3 records only the
+/// low 32 bits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClusterName {
+    /// The low 32 bits of the id.
     pub(crate) digits: u32,
+    /// The full id, if it is known.
     pub(crate) id: Option<ClusterId>,
 }
 
@@ -26,7 +31,7 @@ impl From<ClusterId> for ClusterName {
 }
 
 impl ClusterName {
-    /// The id from which the disks of its successor take theirs.
+    /// The id from which the successor of this cluster derives its disk ids.
     pub(crate) fn replaced_id(self) -> ClusterId {
         self.id.unwrap_or(ClusterId(self.digits.into()))
     }
@@ -41,14 +46,14 @@ impl ClusterName {
 pub(crate) struct Generation {
     pub(crate) cluster: Option<ClusterName>,
     pub(crate) lineage: Option<Lineage>,
-    /// Whether it is known to have been made by a restore or a recovery.
+    /// Whether the cluster is known to have been created by a restore or a recovery.
     pub(crate) is_restored: bool,
-    /// The disks of its acceptors.
+    /// The disk ids of the cluster's acceptors.
     pub(crate) disks: Vec<DiskId>,
-    /// The checksums of the backups that have this very state.
+    /// The checksums of the backups that contain exactly this state.
     pub(crate) checksums: Vec<u64>,
     pub(crate) revision: Option<Revision>,
-    /// The time of its state, in microseconds since 1970.
+    /// The timestamp of the state, in microseconds since 1970.
     pub(crate) time_us: Option<u64>,
 }
 
@@ -61,6 +66,7 @@ impl Generation {
             || self.replaces(other)
     }
 
+    /// Whether this cluster's disk ids show that it is the successor of `other`.
     fn replaces(&self, other: &Generation) -> bool {
         other
             .cluster
@@ -68,7 +74,8 @@ impl Generation {
             .is_some_and(|old| self.disks.iter().any(|disk| disk.succeeds(old)))
     }
 
-    /// Whether a recovery with this result has made this cluster, and has ended.
+    /// Whether this cluster was created by a recovery that produced `result`, and has finished
+    /// loading.
     pub(crate) fn is_recovered_from(&self, result: &Generation) -> bool {
         let skipped = result.revision.map(|revision| Revision(revision.0.saturating_add(REVISION_BUMP)));
         self.revision >= skipped
@@ -77,15 +84,22 @@ impl Generation {
                 .map_or(self.replaces(result), |lineage| result.checksums.contains(&lineage.checksum))
     }
 
-    /// Whether this other cluster may have gone on after `result`. Without a lineage that relates
-    /// them, a cluster that runs at the old one's addresses may, and so may a restored one.
+    /// Whether this cluster may have accepted writes after `result`, which is a state of a
+    /// different cluster.
+    ///
+    /// This is true if this cluster descends from `result`, and false if `result` descends from
+    /// this cluster. If neither is known, it is true for a cluster that was restored or that runs
+    /// at the old cluster's addresses, unless the timestamps show that its state is no newer than
+    /// `result`.
     pub(crate) fn is_newer_than(&self, result: &Generation, is_running: bool) -> bool {
         let is_earlier = self.time_us.zip(result.time_us).is_some_and(|(own, result)| own <= result);
         self.descends_from(result)
             || (!result.descends_from(self) && !is_earlier && (is_running || self.is_restored))
     }
 
-    /// The revisions that a cluster made from `result` must skip, to reuse none of this cluster's.
+    /// The number of revisions that a cluster loaded at revision `result` must skip, so that it
+    /// reuses no revision of this cluster. If this cluster's revision is unknown, it is assumed to
+    /// be `REVISION_BUMP` ahead.
     pub(crate) fn skip_after(&self, result: Revision) -> u64 {
         self.revision
             .map_or(REVISION_BUMP, |own| own.0.saturating_sub(result.0))
@@ -93,15 +107,16 @@ impl Generation {
     }
 }
 
-/// A survivor of another cluster than the one that is recovered.
+/// A survivor that belongs to a different cluster than the one being recovered.
 #[derive(Clone, Debug)]
 pub(crate) struct Stranger {
-    /// What the report calls it.
+    /// The survivor's name in the report.
     pub(crate) name: String,
-    /// Its names for `--without`, as far as the operator hasn't left them out.
+    /// The names that the operator would still have to pass to `--without` to exclude this
+    /// survivor. Empty if it is excluded already.
     pub(crate) remaining: Vec<String>,
     pub(crate) generation: Generation,
     pub(crate) is_running: bool,
-    /// Whether it runs with a quorum of acceptors and a learner that has the keys.
+    /// Whether its cluster is running with a quorum of acceptors and a learner that has the keys.
     pub(crate) is_healthy: bool,
 }

@@ -1,7 +1,8 @@
 //! Reads the votes in a stopped acceptor's journal.
 //!
-//! It keeps more than the acceptor would: votes below the floor whose segments still exist, and of
-//! a damaged journal the part before the damage. Such a part is a disk at an earlier moment.
+//! This recovers more than the acceptor itself would. It includes votes below the floor whose
+//! segments still exist. From a corrupt journal, it reads the part before the corruption, which is
+//! equivalent to the disk at an earlier time.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +13,14 @@ use synod_protocol::{DiskPosition, Slot};
 
 use crate::votes::{AcceptorVotes, Vote};
 
-/// The votes above `after` in the journal on `disk`, if its acceptor was open in a cluster.
+/// Reads the votes for slots above `after` from the journal on `disk`. Returns `None` unless the
+/// readable part of the journal shows that its acceptor was a member of a formed cluster.
 pub fn read_journal<D: Disk>(disk: D, after: Slot) -> Option<AcceptorVotes> {
     read(disk, after).0.map(|(_, votes)| votes)
 }
 
-/// Like [`read_journal`], with the acceptor's other state, and why not all could be read.
+/// Like [`read_journal`], but also returns the rest of the acceptor's state, and the error that
+/// stopped the reading, if any.
 pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVotes)>, Option<Error>) {
     let mut last_head = None;
     let mut held = Slot::ZERO;
@@ -39,9 +42,10 @@ pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVote
                 held = *now_held;
             }
         }
-        // A floor raises the held prefix over votes that may be for other values.
+        // Truncation raises the held prefix, but the votes that it passes may be for values that
+        // weren't chosen. They are therefore not marked as held.
         JournalItem::Record { record: Record::Truncated { floor }, .. } => held = held.max(floor.previous()),
-        // The first segment's head is from before the acceptor joined.
+        // The first segment's head was written before the acceptor joined its cluster.
         JournalItem::Record { record: record @ Record::Joined { .. }, .. } => {
             last_head
                 .iter_mut()
@@ -61,7 +65,8 @@ pub(crate) fn read<D: Disk>(disk: D, after: Slot) -> (Option<(Head, AcceptorVote
         return (None, error);
     };
 
-    // Only a whole journal vouches for the votes between its floor and its held prefix.
+    // Only an intact journal proves that the votes between its floor and its held prefix are for
+    // the chosen values.
     if error.is_none() {
         let kept = votes.range_mut(head.floor..).take_while(|(slot, _)| **slot <= head.held);
         kept.for_each(|(_, vote)| vote.is_held = true);

@@ -1,19 +1,22 @@
-//! Disaster recovery, as `synod admin recover` does it: a new cluster from the survivors of one
-//! that has lost its quorum or all its learners.
+//! Disaster recovery, which implements `synod admin recover`. It builds a new cluster from the
+//! *survivors* of a cluster that has lost its quorum or all its learners. A survivor is a running
+//! process, a data directory, a backup or an archive.
 //!
-//! The newest surviving state is the *base*. The acceptors' votes beyond it are applied as Phase 1
-//! would choose them ([`choose`]). The result is an ordinary backup, which is restored into a newly
-//! formed cluster. The survivors are only read, so a recovery can be repeated with more of them.
+//! The newest surviving state is the *base*. The acceptors' votes for later slots are applied to it
+//! as Paxos Phase 1 would choose them ([`choose`]). A slot is *certain* if the result is known to
+//! match the old cluster up to that slot. The result is an ordinary backup, which is restored into
+//! a newly formed cluster. Survivors are only read, so a recovery can be repeated when more of them
+//! are found.
 //!
 //! | module | job |
 //! |---|---|
-//! | `votes` | which values follow the base, and which of them are certain; pure |
+//! | `votes` | chooses the values that follow the base, and determines which are certain |
 //! | `journal`, `paths`, `running` | read the survivors: journals, other files, running processes |
-//! | `generations` | which cluster is recovered, and whether the survivors of others are newer |
-//! | `base`, `ancestry` | which state is the best base, and whether two are of one history; pure |
+//! | `generations` | determines whether the survivors of other clusters are newer |
+//! | `base`, `ancestry` | choose the best base, and check that two states share a history |
 //! | `survivors`, `rebuild` | check the survivors, load the base, and apply the votes to it |
-//! | `findings` | the report for the operator |
-//! | `conclusion`, `report_file` | the facts that are saved beside a backup, and their format |
+//! | `findings` | writes the report for the operator |
+//! | `conclusion`, `report_file` | define the facts that are saved beside a backup |
 //! | `rescue` | saves the result, or restores it into a new cluster |
 
 mod ancestry;
@@ -51,21 +54,23 @@ pub use votes::{AcceptorVotes, Choice, choose};
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ExamineOptions {
-    /// Whether to apply no vote that may never have been chosen.
+    /// Whether to apply only the votes that are certain, and omit those that may never have been
+    /// chosen.
     pub certain_only: bool,
-    /// The survivors to leave out: the names of running processes, and paths.
+    /// The survivors to exclude, given as names of running processes or as paths.
     pub without: Vec<String>,
-    /// The revisions that the new cluster skips, if that is more than it would anyway.
+    /// The minimum number of revisions that the new cluster skips. This can only increase the
+    /// number that the recovery computes.
     pub skipped_revisions: u64,
 }
 
-/// Reads the survivors of `cluster`: its running processes, and the data directories, backups and
-/// archives at `paths`. Changes nothing. With `certain_only`, applies no vote that may never have
-/// been chosen.
+/// Reads the survivors of `cluster` and computes the recovered state, without changing anything.
+/// The survivors are the cluster's running processes, and the data directories, backups and
+/// archives at `paths`. With `certain_only`, votes that may never have been chosen are not applied.
 ///
 /// # Errors
-/// If the survivors don't belong together, if none has a state, if one that isn't used is newer
-/// than the result, or if the cluster needs no recovery.
+/// If the survivors belong to different clusters or histories, if no survivor has a state, if an
+/// unused survivor is newer than the result, or if the cluster needs no recovery.
 pub async fn examine(
     cluster: &Cluster,
     paths: &[PathBuf],
@@ -88,7 +93,8 @@ pub async fn examine_with(
     survivors.skip_revisions = options.skipped_revisions;
 
     let journals = paths::read_states(&mut survivors, paths)?;
-    // The directories say which cluster is meant, so they come first.
+    // Read the directories before the running processes, because the directories determine which
+    // cluster is recovered.
     let after = survivors.votes_needed_after();
     paths::read_journals(&mut survivors, &journals, after)?;
     running::read(&mut survivors, cluster).await?;

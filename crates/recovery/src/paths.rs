@@ -1,5 +1,5 @@
-//! Reads the survivors that are files: data directories, backups and archives. It changes none of
-//! them, so they may lie on a read-only volume.
+//! Finds and reads the survivors that are files: data directories, backups and archives. They are
+//! never modified, so they may be on a read-only volume.
 
 use std::fs::{self, File};
 use std::io::{self, Seek};
@@ -22,33 +22,41 @@ use crate::report_file::{self, Facts, FactsError};
 use crate::survivors::{Candidate, Earlier, LEFT_OUT, Source, Survivors};
 use crate::votes::loaded_revision;
 
-/// The files by which a learner marks a state that may be wrong (S7).
+/// The marker files that a learner creates if its state may differ from that of the other learners
+/// (S7).
 const DIVERGENCE_MARKS: [&str; 2] = ["declared-wrong", "suspected-divergence"];
 
-/// The file in a data directory with the sites and priorities that operators have set.
+/// The file in a data directory that stores the sites and priorities set by `synod admin place`.
 const PLACEMENT_FILE: &str = "placement";
 
 /// How many levels of subdirectories are searched for survivors.
 const SEARCH_DEPTH: u32 = 3;
 
-/// What a directory holds, by the names in it.
+/// The kind of survivor in a directory, as recognized from its file names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
+    /// An acceptor's data directory.
     Journal,
+    /// The data directory of a learner with the memory engine.
     Checkpoints,
+    /// The data directory of a learner with the disk engine.
     Store,
-    /// An archive, whose names begin with these digits of its cluster.
+    /// An archive, with the low 32 bits of its cluster's id. The archive's file names begin with
+    /// these bits.
     Archive(u32),
 }
 
-/// The outer error ends the recovery. The inner one says why one survivor isn't used.
+/// The result of reading one survivor. The outer error aborts the recovery. The inner error is the
+/// reason why this survivor isn't used.
 type Outcome = Result<Result<(), String>, RecoveryError>;
 
-/// Reads the states at `paths`, or in their subdirectories. Returns the acceptors' directories.
+/// Reads the states at `paths` and in their subdirectories. Returns the acceptors' directories,
+/// which `read_journals` reads later.
 pub(crate) fn read_states(
     survivors: &mut Survivors,
     paths: &[PathBuf],
 ) -> Result<Vec<PathBuf>, RecoveryError> {
+    // Each path that is found has the kind of its directory, or `None` if it is a backup file.
     let mut found = Vec::new();
     for path in paths {
         let failed = |error| RecoveryError::File(path.clone(), error);
@@ -96,10 +104,11 @@ pub(crate) fn read_states(
     Ok(journals)
 }
 
-/// Reads a directory that is left out, only to learn whose revisions the new cluster must skip.
+/// Reads a directory that `--without` excludes. Only its cluster and revision are recorded, because
+/// the new cluster may have to skip that cluster's revisions.
 fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> Outcome {
     let mut alone = Survivors::new(survivors.limits)?;
-    // It may be left out because it can't be read.
+    // Ignore errors, because the operator may have excluded the directory for being unreadable.
     let _ = match kind {
         Kind::Journal => read_journals(&mut alone, &[path.into()], Slot::ZERO).map(Ok),
         Kind::Checkpoints => read_checkpoints(&mut alone, path, name),
@@ -123,7 +132,8 @@ fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> 
     Ok(Ok(()))
 }
 
-/// Finds the survivors in and below a directory with these entries, and notes what it passes over.
+/// Searches `directory`, whose entries are `inside`, and its subdirectories for survivors.
+/// Unreadable subdirectories and backup files are recorded in `survivors` for the report.
 fn search(
     survivors: &mut Survivors,
     (directory, inside): (&Path, &[PathBuf]),
@@ -132,14 +142,15 @@ fn search(
 ) {
     let kind = kind_of(inside);
     found.extend(kind.map(|kind| (directory.into(), Some(kind))));
-    // Only an archive's files may lie beside other survivors.
+    // A data directory contains no further survivors, but an archive's directory may.
     if matches!(kind, Some(Kind::Journal | Kind::Checkpoints | Kind::Store)) {
         return;
     }
 
     for path in inside {
         let name = path.display().to_string();
-        // An archive's receipts have the names of its files.
+        // Skip an archive's `carried` directory. Its receipts have the same names as the archive's
+        // files, so it would look like a second archive.
         if path.is_dir() && depth > 0 && !(kind.is_some() && path.ends_with("carried")) {
             match entries(path) {
                 Ok(inner) => search(survivors, (path, &inner), depth - 1, found),
@@ -167,7 +178,9 @@ fn kind_of(entries: &[PathBuf]) -> Option<Kind> {
             ("segment", true) => Some(Kind::Journal),
             ("checkpoint", true) => Some(Kind::Checkpoints),
             ("store", true) => Some(Kind::Store),
-            // A backup that is named by its date begins with eight digits too, but has no slot.
+            // An archive's base backup is named after the cluster (8 digits) and the slot (16
+            // digits). A backup that is named after its date also begins with 8 digits, but has no
+            // slot.
             _ if first.len() == 8 && rest.find('-') == Some(16) && rest.ends_with(".backup") => {
                 u32::from_str_radix(first, 16).ok().map(Kind::Archive)
             }
@@ -176,7 +189,7 @@ fn kind_of(entries: &[PathBuf]) -> Option<Kind> {
     })
 }
 
-/// When a file was written, in microseconds since 1970; 0 if unknown.
+/// A file's modification time in microseconds since 1970, or 0 if it is unknown.
 fn written_us(path: &Path) -> u64 {
     let since = fs::metadata(path)
         .and_then(|file| file.modified())
@@ -185,17 +198,17 @@ fn written_us(path: &Path) -> u64 {
     since.map_or(0, |since| since.as_micros() as u64)
 }
 
-/// What a learner's state says of its cluster, apart from its id.
+/// The lineage and the revision of a learner's state. The state doesn't contain the cluster's id.
 fn generation_in<S: Storage>(machine: &StateMachine<S>) -> Generation {
     Generation { lineage: machine.lineage(), revision: Some(machine.revision()), ..Generation::default() }
 }
 
 fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let is_large = match conversion::contents(path) {
-        // A conversion was interrupted while it removed the checkpoints.
+        // A conversion to the disk engine was interrupted while it was deleting the checkpoints.
         Ok(Contents::Store) => return read_store(survivors, path, name),
         Ok(Contents::Checkpoints { memory_bytes }) => !survivors.budget.holds_state(memory_bytes),
-        // Reading them says what is wrong.
+        // The attempt to read the checkpoints below will report the problem.
         Ok(Contents::Nothing) | Err(_) => false,
     };
 
@@ -212,7 +225,8 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     });
     let (time_us, generation, verified, source) = match read {
         Ok(Ok(read)) => read,
-        // The survivor is intact, so it must not be passed over.
+        // Treat this as a failure to write the temporary copy. The survivor is then intact, and
+        // must not be skipped.
         Ok(Err(CheckpointError::Io { source, .. })) if is_large => {
             return Err(RecoveryError::Scratch(source));
         }
@@ -234,7 +248,8 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     Ok(Ok(()))
 }
 
-/// Opening a store tidies it up, so a copy is opened.
+/// Reads the directory of a learner with the disk engine. Opening a store cleans up its files, so
+/// this opens a copy.
 fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let copy = tempfile::tempdir_in(&survivors.scratch).map_err(RecoveryError::Scratch)?.keep();
     let open = || -> Result<_, Box<dyn std::error::Error>> {
@@ -266,7 +281,8 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     Ok(Ok(()))
 }
 
-/// Copies a store. Tables never change, so a symbolic link stands for each of them.
+/// Copies a store. Table files are immutable, so they are linked instead of copied. `has_tables` is
+/// set if `from` is the directory of the tables.
 fn copy_store(from: &Path, to: &Path, has_tables: bool) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -283,7 +299,8 @@ fn copy_store(from: &Path, to: &Path, has_tables: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// What a backup says of its cluster, once its first record was read.
+/// The description of its cluster that a backup contains. `reader` must already have read the first
+/// record.
 fn generation_of(reader: &backup::Reader<impl io::Read>) -> Generation {
     let origin = reader.origin();
     Generation {
@@ -295,7 +312,7 @@ fn generation_of(reader: &backup::Reader<impl io::Read>) -> Generation {
     }
 }
 
-/// Verifies a backup, which becomes a state with this name.
+/// Reads and verifies a whole backup, and returns it as a candidate state called `name`.
 fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std::error::Error>> {
     file.rewind()?;
     let mut reader = backup::Reader::of_file(file.try_clone()?)?;
@@ -311,7 +328,8 @@ fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std:
     Ok(Candidate { generation, origin, quota_bytes, ..state })
 }
 
-/// The facts beside a backup. Damage doesn't stop a recovery, since there may be no other copy.
+/// Reads the facts from the report file beside a backup. A corrupt report doesn't stop the
+/// recovery, because there may be no other copy.
 fn read_facts(survivors: &mut Survivors, backup: &Path) -> Result<Option<Facts>, RecoveryError> {
     let report = report_file::path_of(backup);
     match report_file::read(backup) {
@@ -334,7 +352,7 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     };
 
     let facts = read_facts(survivors, path)?.filter(|facts| facts.checksum == state.generation.checksums[0]);
-    // Release 0.1.1 names the whole cluster only in the report.
+    // Release 0.1.1 records the cluster's full id only in the report.
     let cluster = facts.as_ref().and_then(|facts| facts.cluster);
     state.generation.cluster = cluster.map(ClusterName::from).or(state.generation.cluster);
 
@@ -362,7 +380,9 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     Ok(Ok(()))
 }
 
-/// Notes the backups that a search has come upon. Most are read only at their beginning.
+/// Reports the backup files that the directory search has found, but that the operator hasn't
+/// named. These backups are never used, but may show that newer data exists. For most of them, only
+/// the header is read.
 pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<ClusterName>) {
     const WHY: &str = "a backup is used only if it is named itself";
     for path in std::mem::take(&mut survivors.unnamed_backups) {
@@ -374,6 +394,8 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Cl
             continue;
         }
 
+        // Returns whether the backup belongs to the old cluster, whether a recovery saved it,
+        // whether its cluster was restored, and its slot.
         let head = || {
             let mut reader = backup::Reader::open(&path).ok()?;
             while reader.records().ok()?.is_some_and(|records| records.is_empty()) {}
@@ -383,7 +405,8 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Cl
         let is_left_out = survivors.leaves_out_path(&path);
         match head() {
             Some((true, false, _, slot)) if !is_left_out => survivors.pass_over((&name, &name), slot, WHY),
-            // It may be of a cluster that was made from this one.
+            // The backup belongs to a different, restored cluster, which may descend from the old
+            // cluster.
             Some((false, _, true, _)) => {
                 match File::open(&path).ok().and_then(|file| verify_backup(file, title).ok()) {
                     Some(Candidate { name: title, generation, .. }) => {
@@ -404,8 +427,8 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Cl
     }
 }
 
-/// An archive has up to three states: its newest base and its newest keyless snapshot, which are
-/// exact, and its end.
+/// Adds up to three candidate states from an archive: its newest base backup, the slot of its
+/// newest `.state` file, and its end. The first two are exact, because they include the sessions.
 fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32) -> Result<(), String> {
     let on_flaw = |flaw| survivors.skip(&format!("a part of {name}"), flaw);
     let (file, replay) = salvage(path, on_flaw).map_err(|error| error.to_string())?;
@@ -431,7 +454,7 @@ fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32)
         survivors.states.push(state.dated(date.filter(|_| end <= exact_slot)));
     }
 
-    // The changes after the last exact state lead further, but lack the sessions.
+    // The changes after the last exact state reach a higher slot, but lack the sessions.
     if end > exact_slot {
         let state =
             Candidate::new(format!("the archive {name}"), Source::Archive(file, Box::new(replay)), end);
@@ -440,7 +463,7 @@ fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32)
     Ok(())
 }
 
-/// Reads the votes above `after` in these acceptors' directories.
+/// Reads the votes for slots above `after` from the acceptors' directories at `paths`.
 pub(crate) fn read_journals(
     survivors: &mut Survivors,
     paths: &[PathBuf],

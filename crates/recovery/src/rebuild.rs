@@ -1,6 +1,6 @@
-//! Loads the base, checks it against the other survivors, applies the votes to it with the
-//! learners' own state machine, and writes the result as a backup. If a base can't be loaded, the
-//! next best is taken.
+//! Computes the recovered state. It loads the best base, checks it against the other survivors,
+//! applies the votes with the same state machine that learners use, and writes the result as a
+//! backup. If a base is unusable, the next best base is tried.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Seek};
@@ -28,22 +28,23 @@ use crate::rescue::Rescue;
 use crate::survivors::{Candidate, Earlier, Source, Survivors};
 use crate::votes::{AcceptorVotes, choose, has_quorum, newest_rosters};
 
-/// The size of the chunks of the result, in bytes.
+/// The chunk size of the resulting backup, in bytes.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Microseconds by which a later slot may have an earlier time, since leaders' clocks differ.
+/// A later slot's timestamp may be this many microseconds earlier than that of an earlier slot,
+/// because the leaders' clocks differ.
 const CLOCK_TOLERANCE_US: u64 = 5_000_000;
-/// Why nothing of a base is certain.
+/// The report's reasons why no part of a base is certain.
 const UNTIED: &str = "the backup doesn't name its cluster, and nothing ties it to the other survivors: make sure that it is this cluster's";
 const NO_REPORT: &str = "a recovery has saved this backup, and only its report says how much is certain: put that beside it, as FILE.report";
 
-/// Why votes may have other outcomes here than they had in the old cluster.
+/// The report's reasons why replayed votes may have different outcomes than in the old cluster.
 const INFERRED: &str = "the archive lacks the sessions, the size limit and the leases' owners of its last moment, so a retried or refused \
                         write may count; and the last ones were perhaps never acknowledged";
 const UNLINKED: &str =
     "nothing shows that these votes continue the base, and not a second history after a rollback";
 const NO_OWNERS: &str = "the base lacks the leases' owners, on which they depend";
 
-/// Why a base wasn't used.
+/// The reason why a candidate base can't be used.
 type Unusable = Box<dyn std::error::Error + Send + Sync>;
 
 /// A loaded base.
@@ -56,11 +57,14 @@ enum Loaded {
 struct Rebuilt {
     findings: Findings,
     generation: Generation,
-    /// The state as a backup, with the origin that it is given.
+    /// Writes the state as a backup with the given origin, and returns the file and its checksum.
     write: Box<dyn FnOnce(SnapshotOrigin) -> io::Result<(File, u64)> + Send>,
 }
 
+/// Checks the survivors, and builds the result from the best usable base.
 pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Result<Rescue, RecoveryError> {
+    // An etcd snapshot that doesn't name a Synod cluster has no slot number either, so it can't be
+    // combined with other survivors.
     let is_alone = survivors.states.len() == 1 && survivors.cluster.is_none();
     let is_unplaced = |state: &mut Candidate| {
         matches!(state.source, Source::Snapshot(..)) && !state.is_identified && !is_alone
@@ -75,11 +79,14 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
     let found = findings::list(&survivors);
 
     let mut states = std::mem::take(&mut survivors.states);
+
+    // If the votes reach back to the first slot, the empty state is a possible base too.
     if !choose(Slot::ZERO, &survivors.acceptors).values.is_empty() {
         states.push(Candidate::new("the first slot".into(), Source::Empty, Slot::ZERO));
     }
 
-    // A learner has applied these slots, so they were chosen even if its state is unusable.
+    // A learner has applied the slots up to `applied`, so they were chosen even if that learner's
+    // state turns out to be unusable.
     let applied = states.iter().filter(|state| state.hash.is_some()).map(|state| state.slot).max();
     let dates = Vec::from_iter(states.iter().filter(|it| it.is_dated).map(|it| (it.slot, it.time_us)));
 
@@ -139,8 +146,9 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
     Err(RecoveryError::NoState(text.trim_end().into()))
 }
 
-/// Writes the result, unless a survivor that isn't used is newer. `found` lists those that are.
-/// `original` is the base's file, if no vote was applied to it.
+/// Writes the result as a backup, or fails if an unused survivor is newer than the result. `found`
+/// has the report's lines about the usable survivors. `original` is the base's backup file, if no
+/// vote was applied to it.
 fn conclude(
     survivors: Survivors,
     found: String,
@@ -154,6 +162,8 @@ fn conclude(
         return Err(findings::newer_survivors(&further, voted));
     }
 
+    // A cluster is given up if it may be newer than the result, and `--without` excludes its
+    // survivor.
     let is_newer = |it: &&Stranger, result: &Generation| it.generation.is_newer_than(result, it.is_running);
     let is_own = |it: &&Stranger| {
         it.generation.cluster.zip(generation.cluster).is_some_and(|(it, own)| it.matches(own))
@@ -164,7 +174,7 @@ fn conclude(
     let given_up = Vec::from_iter(survivors.strangers.iter().filter(is_given_up));
     findings.given_up = findings::describe_given_up(&given_up);
 
-    // Fencing tokens must not fall below those of a cluster that is given up.
+    // Skip the revisions of clusters that are given up, so that fencing tokens keep increasing.
     let skips = given_up.iter().map(|it| it.generation.skip_after(findings.last.revision));
     let skip = skips.chain([survivors.skip_revisions, base.origin.skip]).fold(REVISION_BUMP, u64::max);
 
@@ -178,6 +188,8 @@ fn conclude(
     generation.checksums.push(checksum);
     generation.checksums.extend(base.generation.checksums.iter().filter(|_| original.is_some()));
 
+    // A newer cluster that isn't excluded is an error, unless it is a healthy cluster that an
+    // earlier run of the same recovery has created.
     let newer = survivors.strangers.iter().filter(|it| !it.remaining.is_empty() && is_newer(it, &generation));
     let (successors, newer): (Vec<_>, Vec<_>) =
         newer.partition(|it| it.is_healthy && it.generation.is_recovered_from(&generation));
@@ -192,6 +204,8 @@ fn conclude(
         found + &findings::list_unused(&survivors) + &String::from_iter(strangers) + &findings.survivors;
     findings.skip = skip;
 
+    // The new cluster inherits the old cluster's predecessors, so that their members also stop if
+    // they contact it.
     let rosters = newest_rosters(&survivors.acceptors);
     let saved = survivors.predecessors.iter().find(|(cluster, _)| Some(*cluster) == origin.cluster_id);
     let mut predecessors = saved.map_or_else(|| rosters.now.predecessors(), |(_, all)| all.clone());
@@ -212,7 +226,8 @@ fn conclude(
     })
 }
 
-/// Loads a state, which uses up its source.
+/// Loads a candidate state into memory, or into a temporary store if it is large. This consumes the
+/// candidate's source, so each candidate can be loaded only once.
 async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Unusable> {
     let limits = survivors.limits;
     let scratch = survivors.scratch.path();
@@ -243,8 +258,8 @@ async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Un
     Ok(Loaded::Memory(read(&file, changes, limits, MemoryStorage::default())?.into()))
 }
 
-/// Reads a backup into an empty storage, with the changes of an archive, if any, and with the rest
-/// of the state at their end, if the archive has that.
+/// Reads a backup into an empty storage. For an archive, `changes` has the changes to apply to the
+/// backup, and optionally the `.state` file with the rest of the state at the end of these changes.
 fn read<S: Storage>(
     mut file: &File,
     changes: Option<(Replay, Option<KeylessState>)>,
@@ -255,6 +270,7 @@ fn read<S: Storage>(
     let end = replay.as_ref().map(|replay| replay.reached.spot.0.previous());
     let mut reader = Reader::of_file(file.try_clone()?)?.with_replay(replay);
 
+    // Archives and etcd snapshots are loaded key by key. A plain backup is loaded in chunks, below.
     if end.is_some() || reader.etcd_term().is_some() {
         let mut loader = ArchiveLoader::new(storage, &reader.leases());
         while let Some(records) = reader.records()? {
@@ -267,7 +283,8 @@ fn read<S: Storage>(
         let SnapshotSummary { applied, revision, .. } = reader.finish()?.summary;
         let mut machine = match keyless.flatten() {
             Some(keyless) => loader.finish_exactly(limits, &keyless.chunks)?,
-            // The size quota may have been raised. In doubt, a write is kept.
+            // Load without a storage quota, because the quota may have been raised since the
+            // backup. If in doubt, it is better to keep a write.
             None => loader.finish(limits, (end.unwrap_or(applied), revision), rights, None),
         };
         machine.add_etcd_passwords(etcd_passwords);
@@ -290,22 +307,24 @@ fn read<S: Storage>(
     Ok(loader.finish()?)
 }
 
-/// What is to be applied to a base.
+/// A candidate base, with everything that is needed to check it and to apply the votes.
 struct Plan<'a> {
     base: &'a Candidate,
     survivors: &'a Survivors,
-    /// Slots of the old cluster, each with a time at which it had no later one.
+    /// The slot and the timestamp of each surviving state whose timestamp is known.
     dates: &'a [(Slot, u64)],
-    /// The old cluster, if a survivor names it.
+    /// The old cluster, if any survivor names it.
     cluster: Option<ClusterName>,
-    /// Whether nothing but the base has survived.
+    /// Whether the base is the only survivor.
     is_alone: bool,
     certain_only: bool,
 }
 
 impl Plan<'_> {
-    /// Checks the base against the other survivors, and applies the votes. The inner error only
-    /// rules out this base. Otherwise the sources of `others` are used up.
+    /// Checks the base against the other survivors, and applies the votes.
+    ///
+    /// The outer error aborts the recovery. The inner error only rules out this base, and leaves
+    /// `others` unchanged. On success, the sources of `others` may have been consumed.
     async fn run<S: Storage + Send + 'static>(
         &self,
         machine: StateMachine<S>,
@@ -322,6 +341,7 @@ impl Plan<'_> {
             return Ok(Err(why.into()));
         }
 
+        // The base is "tied" if there is reason to believe that it belongs to the old cluster.
         let is_tied = self.base.is_identified || self.is_alone || self.has_voted_session(&machine);
         let doubt = match &self.base.earlier {
             _ if !is_tied => Some(UNTIED),
@@ -366,8 +386,10 @@ impl Plan<'_> {
         Ok(Ok(Rebuilt { findings: Findings { survivors: compared, ..findings }, generation, write }))
     }
 
-    /// Checks that the cluster's older states are ancestors of the base. Returns the report's lines
-    /// about those for which that can't be proven, and whether the votes lead from any to the base.
+    /// Checks that the cluster's older states are ancestors of the base.
+    ///
+    /// Returns the report's lines about states whose ancestry can't be proven, and whether the
+    /// votes were proven to lead from some older state to the base.
     async fn compare<S: Storage>(
         &self,
         base: &StateMachine<S>,
@@ -375,7 +397,8 @@ impl Plan<'_> {
     ) -> Result<(String, bool), RecoveryError> {
         let is_due = |other: &&mut Candidate| {
             let is_same = other.hash == Some(base.state_hash());
-            // The log from the first slot is worth its replay only where no time links the votes.
+            // The empty state at slot 0 requires a replay of the whole log. That is only worthwhile
+            // if the base has no timestamp to compare with the votes.
             let is_older =
                 other.slot <= base.applied() && (other.slot > Slot::ZERO || base.time_us().is_none());
             other.is_identified && other.certain_slot() >= other.slot && is_older && !is_same
@@ -402,7 +425,8 @@ impl Plan<'_> {
                     };
                     return Err(RecoveryError::TwoHistories(name, self.base.name.clone()));
                 }
-                // It is usual that the votes don't reach back to a backup.
+                // Report this only for a learner's state. It is normal that the votes don't reach
+                // back to a backup.
                 Ancestry::Possible if other.hash.is_some() => {
                     lines += &findings::describe_unlinked(&other.name)
                 }
@@ -421,7 +445,7 @@ impl Plan<'_> {
     ) -> Result<Ancestry, RecoveryError> {
         self.check_last_vote(state, &machine)?;
         Ok(if machine.applied() > base.applied() {
-            // A running learner has moved on since it was asked.
+            // A running learner has applied more slots since it reported its status.
             Ancestry::Possible
         } else if state.is_exact() && self.base.is_exact() {
             compare_states(machine, base, &self.survivors.acceptors)
@@ -430,7 +454,7 @@ impl Plan<'_> {
         })
     }
 
-    /// Checks that no acceptor holds another value for a state's last slot.
+    /// Checks that no acceptor holds a different chosen value for the state's last slot.
     fn check_last_vote<S: Storage>(
         &self,
         state: &Candidate,
@@ -441,8 +465,12 @@ impl Plan<'_> {
         self.contradiction(machine).map(forked).map_or(Ok(()), Err)
     }
 
-    /// Applies the votes. `is_certain` says whether all of the base is, and `doubt` why none is.
-    /// `replay_doubt` says why the votes may have had other outcomes than they have here.
+    /// Applies the votes to the base.
+    ///
+    /// - `is_certain` says whether the whole base is certain.
+    /// - `doubt` is the reason why no part of the base is certain, if so.
+    /// - `replay_doubt` is the reason why the votes may have had different outcomes in the old
+    ///   cluster, if so.
     fn apply<S: Storage>(
         &self,
         mut machine: StateMachine<S>,
@@ -452,10 +480,14 @@ impl Plan<'_> {
     ) -> Result<(Findings, StateMachine<S>), RecoveryError> {
         let base = machine.applied();
         let mut choice = choose(base, &self.survivors.acceptors);
-        // A quorum that lacks the base's slot was rolled back. An uncertain slot of the base may
-        // stand where another value was chosen.
+
+        // In two cases, even a quorum can't prove that no write is missing. If no acceptor has
+        // reached the base's slot, the acceptors were rolled back. If the base is uncertain, it may
+        // have applied a value other than the chosen one.
         choice.is_complete &= self.is_voted(base) && is_certain;
 
+        // If the base lacks the sessions, infer them from the chosen values that lead up to the
+        // base without a gap.
         let mut sessions = self.base.lacks_sessions().then(|| AssumedSessions::new(base));
         if let Some(sessions) = &mut sessions {
             let first = (1..=base.0).rev().map(Slot).take_while(|slot| self.held(*slot).is_some()).last();
@@ -472,6 +504,7 @@ impl Plan<'_> {
         let mut last = Point { slot: base, revision: machine.revision(), time_us };
         let mut certain = last;
         let mut refused = Vec::new();
+
         for value in &choice.values {
             let slot = last.slot.next();
             if machine.version_of(value) > ClusterVersion::NEWEST {
@@ -504,7 +537,8 @@ impl Plan<'_> {
             self.keep_quota(&mut machine, &choice.values[..(last.slot.0 - base.0) as usize]);
         }
 
-        // A vote whose outcome here may differ doesn't show that nothing is missing.
+        // If a vote may have had a different outcome in the old cluster, an acknowledged write may
+        // be missing.
         choice.is_complete &= replay_doubt.is_none() && (self.base.is_exact() || choice.values.is_empty());
         let findings = Findings {
             survivors: String::new(),
@@ -531,8 +565,8 @@ impl Plan<'_> {
         Ok((findings, machine))
     }
 
-    /// Gives the end of an archive the last size quota that is known, unless one of the `applied`
-    /// values has set it.
+    /// Sets the last known storage quota on a state that was loaded without one, such as the end of
+    /// an archive. Does nothing if one of the `applied` values has set the quota.
     fn keep_quota<S: Storage>(&self, machine: &mut StateMachine<S>, applied: &[Value]) {
         let quota_in = |value: &Value| {
             let calls = commands(value.bytes()).flatten().filter_map(Command::unsigned);
@@ -552,8 +586,11 @@ impl Plan<'_> {
         }
     }
 
-    /// Whether the votes continue the state's own history, as far as they overlap with it: the last
-    /// commands that both have show the same time, or a call whose reply the state has kept.
+    /// Whether the votes continue the same history as the state, as far as the two overlap.
+    ///
+    /// This checks the last chosen value at or before the state's slot that isn't a no-op. That
+    /// value must have the state's timestamp, or contain a command that left a reply or a session
+    /// in the state. Returns true if no such value has survived.
     fn is_continued<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
         let mut overlap =
             (1..=machine.applied().0).rev().map_while(|slot| Some((Slot(slot), self.held(Slot(slot))?)));
@@ -570,8 +607,9 @@ impl Plan<'_> {
             || commands(value.bytes()).flatten().filter_map(Command::unsigned).any(is_applied)
     }
 
-    /// Whether a session of the state was opened by a surviving vote. Its nonce is random, and no
-    /// restore brings it back, so that proves the state to be this cluster's.
+    /// Whether a surviving vote opened one of the state's sessions. This proves that the state
+    /// belongs to the acceptors' cluster, because a session's nonce is random, and restores don't
+    /// preserve sessions.
     fn has_voted_session<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
         let votes = self.survivors.acceptors.iter().flat_map(|acceptor| acceptor.votes.values());
         let mut all =
@@ -587,13 +625,13 @@ impl Plan<'_> {
         votes.filter(|vote| vote.is_held).map(|vote| &vote.value).next()
     }
 
-    /// Whether any acceptor has come as far as `slot`.
+    /// Whether any acceptor has reached `slot` or a later slot.
     fn is_voted(&self, slot: Slot) -> bool {
         self.survivors.acceptors.iter().any(|it| it.held >= slot || it.votes.range(slot..).next().is_some())
     }
 
-    /// An acceptor that holds another value for the state's last slot than the state has applied.
-    /// The time in microseconds stands for the value.
+    /// The name of an acceptor whose chosen value for the state's last slot differs from the value
+    /// that the state has applied. The values are compared by their timestamps in microseconds.
     fn contradiction<S: Storage>(&self, machine: &StateMachine<S>) -> Option<&str> {
         let applied = machine.time_us()?;
         let differs = |acceptor: &AcceptorVotes| {
@@ -607,24 +645,31 @@ impl Plan<'_> {
             .map(|index| self.survivors.acceptor_names[index].as_str())
     }
 
-    /// Whether the state is older than an earlier slot of the cluster. So is a backup from before a
-    /// restore, since the restored cluster has begun at the first slot again.
+    /// Whether the state's timestamp is earlier than that of a lower slot of the old cluster.
+    ///
+    /// This detects a backup from before a restore, because a restored cluster starts at the first
+    /// slot again. For example, Monday's backup at slot 900 can't belong to a cluster that chose
+    /// slot 50 on Tuesday.
     fn is_older<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
         let Some(own_us) = machine.time_us() else { return false };
         let votes = self.survivors.acceptors.iter().filter_map(|acceptor| {
             let mut earlier = acceptor.votes.range(..machine.applied()).rev();
             earlier.find_map(|(slot, vote)| Some((*slot, time_of(&vote.value)?)))
         });
-        // If the acceptors hold the state's own slot, that is better evidence than any clock.
+        // If an acceptor holds the state's own slot with a timestamp, `contradiction` compares the
+        // two directly, which is more reliable than clocks.
         self.held(machine.applied()).and_then(time_of).is_none()
             && votes.chain(self.dates.iter().copied()).any(|(slot, time_us)| {
                 slot < machine.applied() && time_us > own_us.saturating_add(CLOCK_TOLERANCE_US)
             })
     }
 
-    /// Whether the votes prove that a backup is another cluster's: it has a slot that a quorum
-    /// never voted on or that has another value, or a session was used at a slot that has no
-    /// command of that session.
+    /// Whether the votes prove that a backup belongs to a different cluster. Any of these is proof:
+    ///
+    /// - A quorum of acceptors has survived, but none of them has reached the backup's slot.
+    /// - An acceptor holds a different value for the backup's slot.
+    /// - The backup says that a session was last used in some slot, but the chosen value of that
+    ///   slot has no command of that session.
     fn is_foreign<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
         let is_absent = |(session, slot): (SessionId, Slot)| {
             let is_own = |(_, command)| match command {
@@ -642,11 +687,12 @@ impl Plan<'_> {
     }
 }
 
+/// The leader's timestamp in a value, in microseconds since 1970, if the value has one.
 fn time_of(value: &Value) -> Option<u64> {
     BatchHeader::parse(value.bytes()).map(|header| header.time_us).filter(|time_us| *time_us > 0)
 }
 
-/// Writes the state as a backup, into a file without a name. Returns that and its checksum.
+/// Writes the state as a backup into an unnamed temporary file. Returns the file and its checksum.
 fn write<S: Storage>(machine: &StateMachine<S>, origin: SnapshotOrigin) -> io::Result<(File, u64)> {
     let snapshot = machine.snapshot().with_origin(origin);
     let mut next = Some(Cursor::start());

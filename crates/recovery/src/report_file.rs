@@ -1,8 +1,11 @@
-//! `FILE.report`, by which a recovery in two steps knows as much as one in a single step. The
-//! backup itself is marked as rescued, so that nothing in it counts as certain without this file.
+//! Reads and writes `FILE.report`, which `synod admin recover --save FILE` stores beside the
+//! backup. When a second command later loads the backup, the report file provides the facts that
+//! the first command had found. The backup itself is marked as rescued, so no part of it counts as
+//! certain without the report file.
 //!
-//! The report for people comes first. Programs read the last line: ` facts FORMAT XXH3 JSON`.
-//! Releases up to 0.1.3 skip that line because it is indented, and parse the report instead.
+//! The file begins with the human-readable report. Programs read its last line, which has the form
+//! ` facts FORMAT XXH3 JSON`. Releases up to 0.1.3 skip that line because it is indented, and parse
+//! the human-readable report instead.
 
 mod released_prose;
 #[cfg(test)]
@@ -20,16 +23,16 @@ use crate::findings::line;
 const MARKER: &str = " facts ";
 const FORMAT: u32 = 1;
 
-/// What a recovery knows of the backup that it saves.
+/// The machine-readable facts about a backup that a recovery has saved.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Facts {
     /// The backup's checksum, which ties the two files together.
     pub(crate) checksum: u64,
-    /// The old cluster.
+    /// The old cluster's id.
     pub(crate) cluster: Option<ClusterId>,
-    /// The clusters that had led to the old one.
+    /// The earlier clusters from which the old cluster descends.
     pub(crate) predecessors: Predecessors,
-    /// A report that is cut short has none.
+    /// `None` if the report was written by an earlier release and is truncated.
     pub(crate) conclusion: Option<Conclusion>,
 }
 
@@ -43,14 +46,14 @@ pub(crate) enum FactsError {
     Damaged,
 }
 
-/// The file with the report on a saved backup.
+/// The path of the report file that belongs to `backup`.
 pub(crate) fn path_of(backup: &Path) -> PathBuf {
     let mut name = backup.as_os_str().to_owned();
     name.push(".report");
     name.into()
 }
 
-/// The content of that file.
+/// Builds the contents of a report file.
 pub(crate) fn encode(facts: &Facts, report: &str) -> String {
     let mut heading = line("backup", format!("checksum {:016x}", facts.checksum));
     if !facts.predecessors.is_empty() {
@@ -61,9 +64,11 @@ pub(crate) fn encode(facts: &Facts, report: &str) -> String {
     format!("{heading}{report}{MARKER}{FORMAT} {:016x} {json}\n", xxh3_64(json.as_bytes()))
 }
 
-/// The facts beside a backup, if there are any. They may be those of another backup.
+/// Reads the facts from the report file beside `backup`, if there is one. The caller must compare
+/// the checksum, because the report may belong to a different backup.
 pub(crate) fn read(backup: &Path) -> Result<Option<Facts>, FactsError> {
-    // A rescued backup says itself that its report is lacking.
+    // A missing or unreadable file is not an error. The backup is marked as rescued, so the caller
+    // can detect that its report is missing.
     std::fs::read(path_of(backup)).map_or(Ok(None), |bytes| decode(&bytes))
 }
 
@@ -73,7 +78,7 @@ fn decode(bytes: &[u8]) -> Result<Option<Facts>, FactsError> {
         return Ok(std::str::from_utf8(bytes).ok().and_then(released_prose::parse));
     };
 
-    // A later format may change all that follows its number.
+    // Check the format number first, because a later format may change everything after it.
     let (format, rest) = record.split_once(' ').unwrap_or((record, ""));
     match format.parse::<u32>() {
         Ok(FORMAT) => {}
@@ -88,8 +93,9 @@ fn decode(bytes: &[u8]) -> Result<Option<Facts>, FactsError> {
     serde_json::from_str(json).map(Some).map_err(|_| FactsError::Damaged)
 }
 
-/// The checksum in the report beside a backup, and the clusters that had led to the old one, if
-/// that report can be used.
+/// Reads the report file beside `backup`. Returns the backup checksum that it records, and the
+/// earlier clusters from which the old cluster descends. Returns `None` if the report is missing or
+/// unusable.
 pub fn read_predecessors(backup: &Path) -> Option<(u64, Predecessors)> {
     read(backup).ok().flatten().map(|facts| (facts.checksum, facts.predecessors))
 }

@@ -1,5 +1,4 @@
-//! The result of a recovery, and the two things to do with it: save it as a backup, or restore it
-//! into a new cluster.
+//! The result of a recovery, which can be saved as a backup or restored into a new cluster.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -19,29 +18,32 @@ use crate::generations::{ClusterName, Generation, Stranger};
 use crate::report_file::{self, Facts};
 use crate::running;
 
-/// Timeout for asking the new cluster for its id.
+/// The timeout for requesting the new cluster's id.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The recovered state, in a temporary file.
+/// The result of a recovery: the recovered state in a temporary file, and the report about it.
 #[derive(Debug)]
 pub struct Rescue {
-    /// The old cluster, if a survivor has its whole id.
+    /// The old cluster's id, if a survivor has recorded the full id.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) generation: Generation,
     pub(crate) findings: Findings,
     /// The old cluster's members, if an acceptor has survived.
     pub(crate) rosters: Rosters,
-    /// The clusters that had led to the old one.
+    /// The earlier clusters from which the old cluster descends.
     pub(crate) predecessors: Predecessors,
-    /// The state as a backup that is marked as rescued, and its checksum.
+    /// The recovered state, as a backup that is marked as rescued.
     pub(crate) backup: File,
+    /// The checksum of `backup`.
     pub(crate) checksum: u64,
-    /// The operator's backup, if the result is just that. It is loaded in place of the copy, so
-    /// that a restore and a recovery can finish each other's work.
+    /// The operator's backup file, if the result adds nothing to it. That file is then loaded
+    /// instead of `backup`, so that an interrupted restore can be resumed by a recovery, and vice
+    /// versa.
     pub(crate) original: Option<File>,
-    /// The revisions that the new cluster skips.
+    /// The number of revisions that the new cluster skips.
     pub(crate) skip: u64,
-    /// The running cluster that this very recovery has made, if it has been written to since.
+    /// The running cluster that an earlier run of the same recovery has created, if that cluster
+    /// has accepted writes since.
     pub(crate) successor: Option<Stranger>,
 }
 
@@ -57,22 +59,23 @@ impl Rescue {
         self.findings.text(true)
     }
 
-    /// The clusters that had led to the old one.
+    /// The earlier clusters from which the old cluster descends.
     #[doc(hidden)]
     pub fn predecessors(&self) -> &Predecessors {
         &self.predecessors
     }
 
-    /// The last slot that the result has.
+    /// The last slot that was applied to the result.
     #[doc(hidden)]
     pub fn last_slot(&self) -> Slot {
         self.findings.last.slot
     }
 
-    /// Checks that [`Rescue::save`] could write to `path`, before the survivors are read.
+    /// Checks that [`Rescue::save`] could write to `path`. Call this before reading the survivors,
+    /// in order to fail early.
     ///
     /// # Errors
-    /// If one of its files exists, or their directory can't be written.
+    /// If the backup or its report file already exists, or if their directory isn't writable.
     pub fn check_destination(path: &Path) -> Result<(), RecoveryError> {
         let report = report_file::path_of(path);
         if let Some(taken) = [path, &report].into_iter().find(|path| path.symlink_metadata().is_ok()) {
@@ -83,12 +86,12 @@ impl Rescue {
             .map_err(|error| RecoveryError::File(path.into(), error))
     }
 
-    /// Writes the state as a backup, and the full report beside it, whose path is returned. It
-    /// replaces no file.
+    /// Writes the state as a backup to `path`, and the full report to a file beside it. Returns the
+    /// report's path. Existing files are never overwritten.
     ///
     /// # Errors
-    /// If one of the files exists or can't be written, or if a cluster that was recovered from this
-    /// state has gone on.
+    /// If either file exists or can't be written, or if a cluster that was recovered from this
+    /// state has accepted writes since.
     pub fn save(mut self, path: &Path) -> Result<PathBuf, RecoveryError> {
         Rescue::check_destination(path)?;
         let report = report_file::path_of(path);
@@ -103,10 +106,10 @@ impl Rescue {
         };
         let text = report_file::encode(&facts, &full_report);
 
-        // The report comes first, so that no backup lacks it.
+        // Write the report first, so that the backup never exists without its report.
         create(&report, text.as_bytes()).map_err(|error| RecoveryError::File(report.clone(), error))?;
         if let Err(error) = create(path, &self.backup) {
-            // The backup's error is the one that matters.
+            // Ignore a failure to clean up, because the backup's error is more important.
             let _ = std::fs::remove_file(&report);
             return Err(RecoveryError::File(path.into(), error));
         }
@@ -116,7 +119,7 @@ impl Rescue {
     /// The state as a backup, positioned at its first byte.
     ///
     /// # Errors
-    /// If a cluster that was recovered from this state has taken writes since.
+    /// If a cluster that was recovered from this state has accepted writes since.
     #[doc(hidden)]
     pub fn open_backup(&mut self) -> Result<&File, RecoveryError> {
         self.check_successor()?;
@@ -128,8 +131,8 @@ impl Rescue {
         self.successor.as_ref().map_or(Ok(()), |successor| Err(findings::newer_clusters(&[successor])))
     }
 
-    /// The id and the revision of the cluster that runs at the addresses of `new`, if this recovery
-    /// has made it, and has finished. Changes nothing.
+    /// If the same recovery has already finished and its cluster is running at the addresses of
+    /// `new`, returns that cluster's id and current revision. Changes nothing.
     pub async fn finished_in(&self, new: &Cluster) -> Option<(ClusterId, Revision)> {
         running::survey(new).await.0.iter().find_map(|group| {
             let generation = group.generation();
@@ -142,9 +145,11 @@ impl Rescue {
         })
     }
 
-    /// The old cluster's id, if it still has a quorum and its keys. It is looked for at the
-    /// addresses that the survivors name, or else at those of `file`, which may be a rehearsal's.
-    /// There, its calls give it away too.
+    /// Returns the old cluster's id if that cluster is still running with a quorum and its keys.
+    ///
+    /// This probes the addresses in the surviving acceptors' rosters. If no roster has survived, it
+    /// probes the addresses in `file`, which may be those of a rehearsal. In that case, the old
+    /// cluster is also detected if it is connecting to an empty acceptor at one of those addresses.
     #[doc(hidden)]
     pub async fn still_serving(&self, file: &Cluster) -> Option<ClusterId> {
         let groups = running::survey(&ScopedCluster::any(file).with_rosters(&self.rosters, None)).await.0;
@@ -155,10 +160,12 @@ impl Rescue {
             .find(|id| self.generation.cluster.is_some_and(|old| old.matches((*id).into())))
     }
 
-    /// Checks that no process of the new cluster runs with old data. Changes nothing.
+    /// Checks that no process at the addresses of `new` has keys or belongs to the old cluster.
+    /// Changes nothing.
     ///
     /// # Errors
-    /// If one does, or if a cluster that was recovered from this state has gone on.
+    /// If there is such a process, or if a cluster that was recovered from this state has accepted
+    /// writes since.
     pub async fn check_target(&self, new: &Cluster) -> Result<(), RecoveryError> {
         self.check_successor()?;
 
@@ -173,11 +180,12 @@ impl Rescue {
         if occupied.is_empty() { Ok(()) } else { Err(RecoveryError::Occupied(occupied.join(", "))) }
     }
 
-    /// Forms the new cluster, and restores the state through `client`, which must be one of that
-    /// cluster. Returns its id and its revision. An interrupted attempt is resumed.
+    /// Forms the cluster `new`, and restores the state into it through `client`, which must be a
+    /// client of that cluster. An interrupted attempt is resumed. Returns the new cluster's id and
+    /// revision.
     ///
     /// # Errors
-    /// If the cluster can't be formed, or doesn't take the keys.
+    /// If the cluster can't be formed, or the keys can't be restored into it.
     pub async fn restore(
         self,
         (new, settings): (&Cluster, &Settings),
@@ -202,7 +210,7 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Writes a file that gets its name once it is whole and synced.
+/// Creates a file atomically. It appears under its name only when it is complete and synced.
 fn create(path: &Path, mut content: impl Read) -> io::Result<()> {
     let directory = directory_of(path);
     let mut file = NamedTempFile::new_in(directory)?;

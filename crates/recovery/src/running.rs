@@ -1,5 +1,8 @@
-//! Asks the processes that still run, and tells the survivors from the processes of other clusters
-//! at the same addresses: the new one, or one that an earlier recovery has made.
+//! Reads the survivors that are running processes.
+//!
+//! Processes of other clusters may be running at the same addresses: the new cluster, or a cluster
+//! that an earlier recovery has created. This module groups the processes by cluster, and decides
+//! which group is the cluster to recover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +22,10 @@ use crate::votes::{AcceptorVotes, has_quorum, loaded_revision};
 /// Timeout for connecting, and then for each reply.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A process that answers.
+/// A running process that has reported its status.
 pub(crate) struct Process {
     pub(crate) node: NodeId,
-    /// The cluster file that has its address.
+    /// The cluster file that contains the process's address.
     file: ScopedCluster,
     status: Status,
     freshness: Option<Freshness>,
@@ -34,13 +37,14 @@ impl Process {
         format!("{} at {}", self.node, self.file.address(self.node).unwrap_or_default())
     }
 
-    /// Whether it is a learner that has applied a write.
+    /// Whether the process is a learner that has applied a write.
     pub(crate) fn has_keys(&self) -> bool {
         let Status::Learner(status) = &self.status else { return false };
         self.freshness.map_or(status.keys > 0, |freshness| freshness.revision > Revision::ZERO)
     }
 
-    /// Whether it has votes or a state.
+    /// Whether the process is an acceptor of a formed cluster, or a learner that has applied a
+    /// slot.
     fn has_data(&self) -> bool {
         match &self.status {
             Status::Acceptor(status) => status.formation.cluster().is_some(),
@@ -52,7 +56,8 @@ impl Process {
 
 /// The running processes of one cluster.
 pub(crate) struct Group {
-    /// Absent for those that belong to no cluster yet, or whose release doesn't say.
+    /// `None` for processes that belong to no cluster yet, or whose release doesn't report the
+    /// cluster's id.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) processes: Vec<Process>,
 }
@@ -70,20 +75,25 @@ impl Group {
             .filter_map(|it| if let Status::Learner(status) = &it.status { Some(status) } else { None })
     }
 
+    /// Whether some learner has a state that isn't suspected of divergence, and that is recent
+    /// enough to catch up from the acceptors' floor.
     fn has_current_learner(&self) -> bool {
         let floor = self.acceptors().map(|status| status.floor).max().unwrap_or_default();
         self.learners().any(|it| it.applied > Slot::ZERO && it.applied.next() >= floor && !it.in_doubt)
     }
 
-    /// Whether it has a quorum of acceptors, and a learner with the keys.
+    /// Whether the group has a quorum of acceptors, and a learner with the keys.
     pub(crate) fn is_healthy(&self) -> bool {
         let quorum =
             self.processes.last().map_or(1, |it| it.file.quorums.phase1().max(it.file.quorums.phase2()));
         self.acceptors().count() >= quorum && self.has_current_learner()
     }
 
-    /// Whether the cluster is new or loading, so that it has nothing to rescue. A learner's word
-    /// for that counts only if no chosen slot is out of its reach.
+    /// Whether the cluster is new or still loading, so that it has no data to recover.
+    ///
+    /// Learners without keys may merely be lagging. They count as evidence only if one of them has
+    /// applied every slot that the acceptors have voted on, or can catch up while there is a
+    /// leader.
     fn is_unwritten(&self) -> bool {
         let highest = self.acceptors().map(|status| status.highest).max();
         let has_leader = self
@@ -107,7 +117,7 @@ impl Group {
         }
     }
 
-    /// The processes with votes or a state.
+    /// The processes that have votes or a state.
     fn holders(&self) -> impl Iterator<Item = &Process> {
         self.processes.iter().filter(|process| process.has_data())
     }
@@ -117,11 +127,12 @@ impl Group {
     }
 }
 
-/// Why no answer came from each process at each address.
+/// The error for each process and address that didn't report a status.
 type Silent = BTreeMap<(NodeId, String), RpcError>;
 
-/// Asks the processes of the cluster file, and those that a reconfiguration has added or moved
-/// since it was written.
+/// Requests the status of every process in the cluster file, and of those that a reconfiguration
+/// has added or moved since the file was written. Returns the processes that replied, grouped by
+/// cluster, and the errors of the others.
 pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     let ask = |mut connection: Connection| async move {
         let status = connection.status().await?;
@@ -135,7 +146,8 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     let mut silent = Silent::new();
     let mut files = vec![file.clone(), membership::current_cluster(file).await];
     files.dedup_by(|current, file| current.nodes().eq(file.nodes()));
-    // A recovery must see every cluster.
+    // Connect to processes of any cluster, because a recovery must see everything that runs at
+    // these addresses.
     for file in files.iter().map(ScopedCluster::any) {
         for (node, reply) in file.poller_of_all(TIMEOUT).once(ask).await {
             let place = (node, file.address(node).unwrap_or_default().to_string());
@@ -158,7 +170,8 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     (groups.into_values().collect(), silent)
 }
 
-/// Adds the running survivors, and notes the processes of other clusters.
+/// Adds the old cluster's running processes to `survivors`, and records the processes of other
+/// clusters for the report.
 pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<(), RecoveryError> {
     let (mut groups, silent) = survey(file).await;
     note_silent(survivors, silent);
@@ -172,6 +185,9 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
             survivors.new_members.push(group.name());
         } else {
             let mut generation = group.generation();
+
+            // If no learner has reported a revision, look in the votes for the revision at which
+            // the cluster was loaded.
             for process in group.holders() {
                 if let (None, NodeId::Acceptor(id)) = (generation.revision, process.node) {
                     let votes = fetch_votes(&process.file, id, Slot::ZERO).await.ok().flatten();
@@ -209,8 +225,11 @@ fn note_silent(survivors: &mut Survivors, silent: Silent) {
     }
 }
 
-/// Which of the running clusters is the one to recover, if any. Directories and archives decide
-/// that. A backup may be from an earlier generation than the cluster that is lost now.
+/// Chooses which of the running clusters to recover, if any.
+///
+/// If the survivors include data directories or archives, their cluster is chosen. A backup doesn't
+/// settle the choice, because it may come from an earlier generation than the cluster that has just
+/// been lost.
 fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> {
     let is_named = |group: &&Group| group.holders().any(|process| !survivors.leaves_out_node(process.node));
     let is_of = |group: &Group, name| group.cluster.is_some_and(|id| ClusterName::from(id).matches(name));
@@ -231,7 +250,8 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
         let generation = group.generation();
         let has_loaded = |state: &Candidate| generation.descends_from(&state.generation);
         if group.is_unwritten() {
-            // Users and leases take no revision. If nothing else is named, they are what is meant.
+            // A cluster without keys may still have users and leases, which don't raise the
+            // revision. Recover it if it is unhealthy, and there is nothing else to recover.
             let is_new = |it: &Process| {
                 it.freshness.is_some_and(|it| it.stage == Some(Stage::New) && it.applied > Slot::ZERO)
             };
@@ -242,10 +262,12 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
         } else if is_replaced(group) {
             false
         } else if group.is_healthy() {
-            // It is either this recovery's result, or needs none.
+            // A healthy cluster is either the result of this recovery, or needs no recovery. Choose
+            // it only in the second case, which `read_group` then reports.
             backups.is_empty() && !survivors.states.iter().any(has_loaded)
         } else {
-            // The result of a recovery names the cluster that is meant.
+            // A backup that an earlier recovery has saved identifies the cluster to recover. Choose
+            // this cluster only if it descends from every such backup.
             backups.iter().all(|backup| backup.earlier.is_none() || has_loaded(backup))
         }
     };
@@ -303,7 +325,7 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
         survivors.pass_over((&process.name(), &id.to_string()), status.held, why);
     }
 
-    // A running quorum and a learner that can catch up are a cluster that still works.
+    // The cluster still works if it has a running quorum and a learner that can catch up.
     let can_go_on =
         |state: &Candidate| matches!(state.source, Source::Running(_)) && state.slot.next() >= floor;
     if has_quorum(&survivors.acceptors[before..]) && survivors.states.iter().any(can_go_on) {
@@ -312,7 +334,8 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
     Ok(())
 }
 
-/// A cluster file in which `learner` is the only one, unless it is an observer.
+/// A copy of the cluster file that lists `learner` as the only learner, so that a backup is taken
+/// from that learner. For an observer, the file is returned unchanged.
 fn only(learner: LearnerId, address: &str, file: &Cluster) -> Cluster {
     if file.observers.contains_key(&learner) {
         return file.clone();
@@ -320,6 +343,7 @@ fn only(learner: LearnerId, address: &str, file: &Cluster) -> Cluster {
     Cluster { learners: [(learner, address.into())].into(), observers: BTreeMap::new(), ..file.clone() }
 }
 
+/// Fetches a running acceptor's votes above `after`. `None` if its release doesn't support this.
 async fn fetch_votes(
     file: &ScopedCluster,
     id: AcceptorId,

@@ -1,4 +1,6 @@
-//! The survivors that were found: the states that may serve as the base, and the acceptors' votes.
+//! Collects the survivors that a recovery has found: the states that may serve as the base, the
+//! acceptors' votes, and the survivors that aren't used. It also checks that the survivors belong
+//! to one cluster and one history.
 
 use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
@@ -20,10 +22,10 @@ use crate::error::RecoveryError;
 use crate::generations::{ClusterName, Generation, Stranger};
 use crate::votes::{AcceptorVotes, find_dispute};
 
-/// Why a survivor isn't used that the operator has named.
+/// The report's reason for a survivor that the operator has excluded.
 pub(crate) const LEFT_OUT: &str = "left out by --without";
 
-/// Where a state comes from.
+/// The place from which a candidate state is loaded.
 pub(crate) enum Source {
     /// The state before the first slot.
     Empty,
@@ -31,57 +33,58 @@ pub(crate) enum Source {
     Checkpoints(PathBuf),
     /// A copy of the store of a learner with the disk engine.
     Store(Box<StateMachine<DiskStorage>>),
-    /// A running learner of this cluster file.
+    /// A running learner, which is reached through this cluster file.
     Running(Box<Cluster>),
-    /// A backup or the newest base of an archive, with its size in bytes when it is unpacked.
+    /// A backup or an archive's newest base backup, with its uncompressed size in bytes.
     Backup(File, u64),
-    /// The same for a snapshot in etcd's format, which lacks the sessions.
+    /// A snapshot in etcd's format, which lacks the sessions, with its uncompressed size in bytes.
     Snapshot(File, u64),
-    /// An archive up to a slot of which it has the whole state: its newest base, the changes after
-    /// it, and the rest.
+    /// An archive up to a slot for which it has the complete state: the newest base backup, the
+    /// changes after that backup, and the `.state` file for that slot.
     ExactArchive(File, Box<Replay>, KeylessState),
-    /// The end of an archive: its newest base, and the changes after it.
+    /// The end of an archive: the newest base backup, and all changes after that backup.
     Archive(File, Box<Replay>),
 }
 
 /// A state that may serve as the base.
 pub(crate) struct Candidate {
-    /// What the report calls it.
+    /// The state's name in the report.
     pub(crate) name: String,
     pub(crate) source: Source,
     pub(crate) slot: Slot,
-    /// Whether it is the end of an archive or in etcd's format, and so lacks the sessions.
+    /// Whether the state is the end of an archive or an etcd snapshot. Both lack the sessions.
     pub(crate) is_archive: bool,
-    /// The state hash, if the state is a learner's.
+    /// The state hash, if the state comes from a learner.
     pub(crate) hash: Option<u64>,
-    /// The time of its slot in microseconds since 1970, or else when its file was written; 0 if
-    /// unknown.
+    /// The timestamp of the state's slot or, failing that, the modification time of its file. In
+    /// microseconds since 1970, or 0 if unknown.
     pub(crate) time_us: u64,
-    /// Whether `time_us` says when the cluster had this state, and not when a file was written.
+    /// Whether `time_us` is the timestamp of the slot, and not a file's modification time.
     pub(crate) is_dated: bool,
-    /// Whether its cluster is known. A backup from below cluster version 3 doesn't name one.
+    /// Whether the state's cluster is known. A backup from below cluster version 3 doesn't name its
+    /// cluster.
     pub(crate) is_identified: bool,
-    /// What a backup or an archive says of its cluster.
+    /// The information that the state contains about its cluster.
     pub(crate) generation: Generation,
-    /// What a backup says of how it was made.
+    /// For a backup, its record of how it was created.
     pub(crate) origin: SnapshotOrigin,
-    /// The last size quota that an archive knows, in bytes.
+    /// The last storage quota that a backup or archive has recorded, in bytes.
     pub(crate) quota_bytes: Option<u64>,
-    /// What `--without` calls it.
+    /// The name by which `--without` excludes this state.
     pub(crate) label: String,
-    /// The findings of the earlier recovery that saved it.
+    /// Present if the state is a backup that an earlier recovery has saved.
     pub(crate) earlier: Option<Earlier>,
 }
 
-/// The findings of an earlier recovery.
+/// The findings of the earlier recovery that saved a backup.
 #[derive(Clone, Debug)]
 pub(crate) struct Earlier {
-    /// Its conclusion, unless the report is lost.
+    /// The earlier recovery's conclusion, or `None` if its report file is missing or unusable.
     pub(crate) conclusion: Option<Conclusion>,
 }
 
 impl Candidate {
-    /// A state of the old cluster, of which no more is known.
+    /// Creates a candidate that is assumed to belong to the old cluster, with no further details.
     pub(crate) fn new(name: String, source: Source, slot: Slot) -> Candidate {
         Candidate {
             label: name.clone(),
@@ -100,20 +103,21 @@ impl Candidate {
         }
     }
 
-    /// Sets the time at which the cluster had this state, if it is known.
+    /// Sets the timestamp of the state's slot, if it is known.
     pub(crate) fn dated(self, time_us: Option<u64>) -> Candidate {
         Candidate { time_us: time_us.unwrap_or(self.time_us), is_dated: time_us.is_some(), ..self }
     }
 
-    /// The slot up to which the state is certain: an earlier recovery may have applied uncertain
-    /// votes.
+    /// The slot up to which the state is certain. This is below the state's own slot if an earlier
+    /// recovery has applied uncertain votes, and 0 if that recovery's conclusion is lost.
     pub(crate) fn certain_slot(&self) -> Slot {
         self.earlier
             .as_ref()
             .map_or(self.slot, |earlier| earlier.conclusion.as_ref().map_or(Slot::ZERO, |it| it.certain))
     }
 
-    /// Whether learners have had this very state, with its sessions and its state hash.
+    /// Whether this is exactly a state that the learners had, including the sessions and the state
+    /// hash.
     pub(crate) fn is_exact(&self) -> bool {
         !self.is_archive && self.earlier.is_none()
     }
@@ -129,15 +133,17 @@ impl Candidate {
     }
 }
 
-/// A survivor of the old cluster that isn't used.
+/// An unused survivor of the old cluster whose slot is known. The recovery fails if that slot is
+/// beyond the result.
 pub(crate) struct PassedOver {
-    /// What `--without` calls it.
+    /// The name by which `--without` excludes the survivor.
     pub(crate) label: String,
-    /// Its line in the report.
+    /// The survivor's name and the reason why it isn't used, for the report.
     pub(crate) text: String,
     pub(crate) slot: Slot,
 }
 
+/// Everything that a recovery has found so far.
 pub(crate) struct Survivors {
     pub(crate) limits: Limits,
     pub(crate) budget: Budget,
@@ -147,7 +153,7 @@ pub(crate) struct Survivors {
     pub(crate) acceptors: Vec<AcceptorVotes>,
     /// The name of each of `acceptors`.
     pub(crate) acceptor_names: Vec<String>,
-    /// The running acceptors, each with its floor: they send no vote below it.
+    /// The running acceptors, each with its floor. An acceptor sends no votes below its floor.
     pub(crate) floors: Vec<(AcceptorId, Slot)>,
     /// The archives, each with its cluster.
     pub(crate) archives: Vec<(String, ClusterName)>,
@@ -155,23 +161,26 @@ pub(crate) struct Survivors {
     pub(crate) stopped: BTreeSet<NodeId>,
     /// The sites and priorities that operators have set on the old cluster.
     pub(crate) placement: PlacementEdits,
-    /// For the cluster of each saved recovery, those that had led to it.
+    /// From the report files of earlier recoveries: the id of the recovered cluster, and the
+    /// clusters from which that cluster descends.
     pub(crate) predecessors: Vec<(ClusterId, Predecessors)>,
     /// The survivors of other clusters.
     pub(crate) strangers: Vec<Stranger>,
-    /// The processes of the new cluster, if it is formed.
+    /// The names of running processes whose cluster is new or still loading, with one entry per
+    /// cluster.
     pub(crate) new_members: Vec<String>,
-    /// The old cluster's survivors that aren't used, although it is known how far they reach.
+    /// The old cluster's unused survivors whose slots are known.
     pub(crate) passed_over: Vec<PassedOver>,
-    /// The backups in the directories that were searched.
+    /// The backup files that the directory search has found. They are reported, but not used.
     pub(crate) unnamed_backups: Vec<PathBuf>,
-    /// The names and paths that the operator has left out.
+    /// The process names and paths that the operator has excluded with `--without`.
     without: Vec<String>,
-    /// The revisions that the operator wants the new cluster to skip.
+    /// The minimum number of revisions to skip, from `--bump-revision`.
     pub(crate) skip_revisions: u64,
-    /// What isn't used, each with the reason.
+    /// The survivors that aren't used, each as its name and the reason.
     pub(crate) unused: Vec<String>,
-    /// The directory for temporary files. It comes last, so that it outlives the stores in it.
+    /// The directory for temporary files. It must be the last field, so that it is dropped after
+    /// the stores that it contains.
     pub(crate) scratch: TempDir,
 }
 
@@ -206,7 +215,8 @@ impl Survivors {
         self.cluster.as_ref().map(|(id, _)| *id)
     }
 
-    /// The survivor `name` belongs to `cluster`. All of them must belong to one (S12).
+    /// Records that the survivor `name` belongs to `cluster`. Fails if an earlier survivor belongs
+    /// to a different cluster, because the data of two clusters must never be mixed (S12).
     pub(crate) fn identify(&mut self, name: &str, cluster: ClusterId) -> Result<(), RecoveryError> {
         let (known, first) = self.cluster.get_or_insert_with(|| (cluster, name.into()));
         if *known == cluster { Ok(()) } else { Err(RecoveryError::TwoClusters(first.clone(), name.into())) }
@@ -217,17 +227,20 @@ impl Survivors {
         self.acceptors.push(votes);
     }
 
+    /// Records for the report that the survivor `name` isn't used.
     pub(crate) fn skip(&mut self, name: &str, why: impl std::fmt::Display) {
         self.unused.push(format!("{name}: {why}"));
     }
 
-    /// Like [`Survivors::skip`], for a survivor of the old cluster that reaches `slot`.
+    /// Like [`Survivors::skip`], but for a survivor of the old cluster that reaches `slot`. The
+    /// recovery fails later if `slot` is beyond the result.
     pub(crate) fn pass_over(&mut self, (name, label): (&str, &str), slot: Slot, why: impl std::fmt::Display) {
         self.passed_over.push(PassedOver { label: label.into(), text: format!("{name}: {why}"), slot });
         self.skip(name, why);
     }
 
-    /// Sets the names of running processes, and the paths, that are left out.
+    /// Sets the process names and paths to exclude. Fails if an entry is neither a process name nor
+    /// an existing path.
     pub(crate) fn leave_out(&mut self, names: Vec<String>) -> Result<(), RecoveryError> {
         let is_node =
             |name: &str| name.strip_prefix(['a', 'p', 'l']).is_some_and(|id| id.parse::<u16>().is_ok());
@@ -249,8 +262,11 @@ impl Survivors {
             .any(|name| Path::new(name).canonicalize().is_ok_and(|named| path.starts_with(named)))
     }
 
-    /// The slot above which votes are needed. The vote for a learner's own slot is compared with
-    /// its time. All votes are needed to check any other state, and to infer an archive's sessions.
+    /// The slot above which the acceptors' votes must be read.
+    ///
+    /// A learner's state with a timestamp needs the votes from its own slot on, because the vote
+    /// for that slot is compared with the timestamp. Any other state needs all votes, in order to
+    /// check that state, and to infer an archive's sessions.
     pub(crate) fn votes_needed_after(&self) -> Slot {
         let needed = |state: &Candidate| {
             if state.hash.is_some() && state.is_dated { state.slot.previous() } else { Slot::ZERO }
@@ -258,13 +274,16 @@ impl Survivors {
         self.states.iter().map(needed).min().unwrap_or_default()
     }
 
-    /// The cluster that directories, running processes or archives have named so far.
+    /// The cluster that data directories, running processes or archives have identified so far.
     pub(crate) fn named_cluster(&self) -> Option<ClusterName> {
         self.cluster_id().map(ClusterName::from).or(self.archives.first().map(|(_, name)| *name))
     }
 
-    /// Checks that the archives belong to the old cluster, and sets the backups of others aside.
-    /// If there are only backups, they must name one cluster. Returns it, if any survivor names it.
+    /// Determines the old cluster, and returns it if any survivor names it.
+    ///
+    /// All archives must belong to that cluster. Backups of other clusters are moved from `states`
+    /// to `strangers`. If only backups have survived, those of the newest generation must all name
+    /// the same cluster.
     pub(crate) fn check_cluster(&mut self) -> Result<Option<ClusterName>, RecoveryError> {
         let named = self.cluster.as_ref().map(|(cluster, name)| (name.clone(), ClusterName::from(*cluster)));
         let mut named = Vec::from_iter(named.into_iter().chain(self.archives.iter().cloned()));
@@ -276,7 +295,7 @@ impl Survivors {
             named.extend(self.states.iter().filter(is_newest).filter_map(in_files));
         }
 
-        // A whole id says more than the digits in a file, so it comes first.
+        // Prefer a full id to the 32 bits that some files record.
         named.sort_by_key(|(_, name)| name.id.is_none());
         let Some((first, own)) = named.first().cloned() else { return Ok(None) };
         if let Some((name, _)) = named.into_iter().find(|(_, name)| !name.matches(own)) {
@@ -303,7 +322,8 @@ impl Survivors {
         Ok(Some(ClusterName { id, ..own }))
     }
 
-    /// Checks that the learners at one slot agree (S7), and the acceptors (S12).
+    /// Checks that learners at the same slot have the same state (S7), and that no two acceptors
+    /// hold different chosen values for a slot, as they can after a rollback (S12).
     pub(crate) fn check_history(&self) -> Result<(), RecoveryError> {
         if let Some((pair, slot)) = find_dispute(&self.acceptors) {
             let [one, other] = pair.map(|index| self.acceptor_names[index].clone());

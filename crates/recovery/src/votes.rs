@@ -1,9 +1,10 @@
-//! The core of a recovery: which values follow a state, given the votes of any set of acceptors.
-//! Pure, with the argument in numbered steps.
+//! The core of a recovery: chooses the values that follow a state, given the votes of any set of
+//! acceptors. This module does no I/O. The numbered comments in `choose` explain why it is correct.
 //!
-//! It is the rule of Phase 1 ("Paxos Made Simple", section 2.2), applied to acceptors that may be
-//! no quorum. So it also says how far the result is certain. Unlike a leader, it fills no gap with
-//! a noop: a lost acceptor may have had a value there, on which the later commands depend.
+//! It applies the rule of Phase 1 ("Paxos Made Simple", section 2.2) to acceptors that may not form
+//! a quorum. It therefore also determines up to which slot the result is certain. Unlike a leader,
+//! it doesn't fill gaps with no-ops, because a lost acceptor may have had a value in the gap on
+//! which later commands depend.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,27 +19,30 @@ use synod_protocol::{
 pub(crate) struct Vote {
     pub(crate) ballot: Ballot,
     pub(crate) value: Value,
-    /// Whether the acceptor knew this value to be chosen (S6).
+    /// Whether the acceptor knew that this value was chosen, which means that a quorum had voted
+    /// for it in one ballot (S6).
     pub(crate) is_held: bool,
 }
 
-/// What one acceptor's disk has.
+/// The votes and the related state on one acceptor's disk.
 #[derive(Clone, Debug)]
 pub struct AcceptorVotes {
     pub(crate) acceptor: AcceptorId,
     pub(crate) disk: DiskPosition,
-    /// The positions of the other disks, as far as this one knows them (S12).
+    /// The highest positions of the other disks that this acceptor has seen. They reveal disks that
+    /// were rolled back (S12).
     pub(crate) positions: DiskPositions,
     pub(crate) rosters: Rosters,
-    /// Every slot up to here is chosen, whether or not its vote is still there.
+    /// The held prefix. Every slot up to here is chosen, even if its vote has been discarded.
     pub(crate) held: Slot,
-    /// Whether `votes` has every vote above the base. It hasn't if the journal is damaged.
+    /// Whether `votes` contains all of the acceptor's votes above the base. This is false if the
+    /// journal is corrupt.
     pub(crate) is_whole: bool,
     pub(crate) votes: BTreeMap<Slot, Vote>,
 }
 
 impl AcceptorVotes {
-    /// Begins with the first chunk of a running acceptor's votes.
+    /// Starts collecting a running acceptor's votes, from the first chunk.
     pub(crate) fn new(acceptor: AcceptorId, chunk: Promise) -> AcceptorVotes {
         let mut all = AcceptorVotes {
             acceptor,
@@ -62,22 +66,25 @@ impl AcceptorVotes {
         }
     }
 
-    /// Whether `known` or the disk's own record shows that it was rolled back (S12).
+    /// Whether this disk was rolled back, so that it must not count towards a quorum (S12). Either
+    /// `known` has a higher position for the disk, or the disk has recorded its own rollback by
+    /// listing itself in `positions`.
     pub(crate) fn is_rolled_back(&self, known: &DiskPositions) -> bool {
         known.rolled_back_from(self.disk).is_some()
             || self.positions.all().any(|disk| disk.id == self.disk.id)
     }
 }
 
-/// What the votes add to a base.
+/// The values that the surviving votes add to a base, and how certain they are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Choice {
     /// The values of the slots after the base, in order, up to the first slot without a vote.
     pub values: Vec<Value>,
-    /// Up to this slot, the values are those that were chosen. Later ones may never have been.
+    /// The values up to this slot are known to have been chosen. Later values may never have been
+    /// chosen.
     pub certain: Slot,
-    /// The best vote for each slot after the first gap. These are reported, and not applied.
+    /// The best vote for each slot after the first gap. These votes are reported, but not applied.
     pub stranded: Vec<(Slot, Value)>,
     /// Every slot up to here is known to be chosen, even if its value is lost.
     pub chosen: Slot,
@@ -85,11 +92,13 @@ pub struct Choice {
     pub is_complete: bool,
 }
 
-/// The revision at which the acceptor's cluster was loaded, if it still has that vote.
+/// The revision at which the acceptor's cluster finished loading, if the acceptor still has the
+/// vote for that `RestoreEnd` command.
 pub(crate) fn loaded_revision(acceptor: &AcceptorVotes) -> Option<Revision> {
     let all = acceptor.votes.values().flat_map(|vote| commands(vote.value.bytes()).flatten());
     let ends = all.filter_map(|command| match command {
-        // A restore asks which one is under way by an end at the highest revision.
+        // A `RestoreEnd` with the maximum revision doesn't end a restore. It only queries which
+        // restore is in progress.
         Command::Call(Call { operation: Operation::RestoreEnd { revision, .. }, .. }) => {
             Some(revision).filter(|revision| revision.0 < u64::MAX)
         }
@@ -98,7 +107,7 @@ pub(crate) fn loaded_revision(acceptor: &AcceptorVotes) -> Option<Revision> {
     ends.max()
 }
 
-/// The positions of all disks, as far as any of `acceptors` knows them.
+/// The highest position of each disk that any of `acceptors` has seen.
 pub(crate) fn known_positions(acceptors: &[AcceptorVotes]) -> DiskPositions {
     let mut known = DiskPositions::default();
     acceptors.iter().for_each(|acceptor| _ = known.merge(&acceptor.positions));
@@ -112,8 +121,9 @@ pub(crate) fn newest_rosters(acceptors: &[AcceptorVotes]) -> Rosters {
     rosters
 }
 
-/// Whether the acceptors whose disks are whole are a Phase-1 quorum of the newest rosters that any
-/// of them knows, including the next one during a reconfiguration (M5).
+/// Whether the acceptors whose disks are intact and not rolled back form a Phase-1 quorum of the
+/// newest roster that any acceptor knows. During a reconfiguration, the next roster's acceptors are
+/// needed too (M5).
 pub(crate) fn has_quorum(acceptors: &[AcceptorVotes]) -> bool {
     let rosters = newest_rosters(acceptors);
     let known = known_positions(acceptors);
@@ -122,7 +132,8 @@ pub(crate) fn has_quorum(acceptors: &[AcceptorVotes]) -> bool {
     rosters.is_phase1(&Vec::from_iter(voters))
 }
 
-/// The lowest slot for which two acceptors hold different values, with their indices.
+/// Finds the lowest slot for which two acceptors hold different chosen values. Returns the indices
+/// of the two acceptors, and the slot.
 pub(crate) fn find_dispute(acceptors: &[AcceptorVotes]) -> Option<([usize; 2], Slot)> {
     let mut first: BTreeMap<Slot, (usize, &Value)> = BTreeMap::new();
     let votes =
@@ -136,11 +147,12 @@ pub(crate) fn find_dispute(acceptors: &[AcceptorVotes]) -> Option<([usize; 2], S
 
 /// Chooses the values of the slots after `base`, from the votes of acceptors of one cluster.
 pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
-    // 1. Of several votes for a slot, a held one is the chosen value. Otherwise the one at the
-    //    highest ballot counts, as in Phase 1. Each ballot had one leader, so it doesn't matter in
-    //    which roster the voter was a member.
+    // 1. If a slot has several votes, a held vote is the chosen value. Otherwise, the vote with the
+    //    highest ballot wins, as in Phase 1. Each ballot had a single leader, so it doesn't matter
+    //    to which roster the voter belonged.
     let mut best: BTreeMap<Slot, &Vote> = BTreeMap::new();
-    // Two held values for one slot mean that a quorum was rolled back, and has chosen anew.
+    // Two different held values for one slot mean that a quorum was rolled back, and then chose
+    // another value.
     let mut disputed = BTreeSet::new();
     for (slot, vote) in acceptors.iter().flat_map(|acceptor| acceptor.votes.range(base.next()..)) {
         let best = best.entry(*slot).or_insert(vote);
@@ -152,9 +164,10 @@ pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
         }
     }
 
-    // 2. The values are applied up to the first gap. They are certain up to the first one that no
-    //    acceptor holds. It is no proof that a slot lies below some floor: the vote that survives
-    //    may be for another value than the one that was chosen and dropped.
+    // 2. The values are applied up to the first gap. They are certain up to the first value that no
+    //    acceptor holds. A slot isn't certain merely because it is below some acceptor's floor: the
+    //    surviving vote may be for a different value than the one that was chosen and then
+    //    discarded.
     let mut values = Vec::new();
     let mut stranded = Vec::new();
     let mut last = base;
@@ -171,9 +184,9 @@ pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
         values.push(vote.value.clone());
     }
 
-    // 3. A Phase-1 quorum has a vote for every chosen slot above its held prefixes, and the highest
-    //    one is the chosen value. A slot without any vote wasn't chosen, so no later one was
-    //    applied or acknowledged.
+    // 3. A Phase-1 quorum has a vote for every chosen slot above its held prefixes, and the vote
+    //    with the highest ballot is for the chosen value. A slot without any vote was therefore not
+    //    chosen, and no later slot can have been applied or acknowledged.
     let chosen = acceptors.iter().map(|acceptor| acceptor.held).fold(base, Slot::max);
     Choice { values, certain, stranded, chosen, is_complete: certain >= chosen && has_quorum(acceptors) }
 }

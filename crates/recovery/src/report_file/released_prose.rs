@@ -1,6 +1,8 @@
-//! Reads the reports of releases 0.1.1 to 0.1.3, which have their facts only in prose.
+//! Parses the recovery reports of releases 0.1.1 to 0.1.3. They have no machine-readable line, so
+//! the facts must be extracted from the human-readable text.
 //!
-//! The words here are those releases' own, so none is shared with `findings`.
+//! The strings in this file must match what those releases wrote. They are therefore not shared
+//! with `findings`, whose wording may change.
 
 use synod_protocol::{ClusterId, Predecessors, Slot};
 
@@ -24,17 +26,18 @@ pub(super) fn parse(report: &str) -> Option<Facts> {
 }
 
 fn parse_conclusion(report: &str) -> Option<Conclusion> {
-    // The survivors come first, and details are indented.
+    // Skip the list of survivors at the beginning, and the details, which are indented.
     let lines =
         report.lines().skip_while(|line| !line.starts_with("certain ") && !line.starts_with("earlier "));
     let mut text = Vec::from_iter(lines.filter(|line| !line.starts_with(' '))).join("\n");
 
-    // Release 0.1.1 says that nothing is missing even if it has replayed votes on an archive.
+    // Release 0.1.1 wrongly reports that nothing is missing even if it has replayed votes on top of
+    // an archive.
     if text.contains("an archive has no sessions") {
         text = text.replace(NOTHING_MISSING, "perhaps writes that the replay on the archive has refused");
     }
 
-    // The last line of a report that isn't cut short is the result.
+    // A complete report ends with the `result` line.
     let (findings, result) = text.rsplit_once('\n').filter(|(_, last)| last.starts_with("result "))?;
     let point = findings.split_once("everything up to ").and_then(|(_, point)| point.split_once("(slot "));
     let certain = Slot(point.and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok()).unwrap_or(0));
