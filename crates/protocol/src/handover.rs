@@ -1,78 +1,88 @@
-//! The messages of a handover, by which a leader passes the lead to another proposer, as in Raft's
-//! leadership transfer (Ongaro's dissertation, section 3.10).
+//! The messages of a handover, in which a leader transfers leadership to another proposer, as in
+//! Raft's leadership transfer (Ongaro's dissertation, section 3.10).
 //!
-//! Proposers have no connections to each other, so acceptors relay these notes. Each may be lost,
-//! repeated or late. No safety rule depends on them: the successor runs a whole Phase 1.
+//! Proposers have no connections to each other, so acceptors relay these messages, which are called
+//! notes. A note may be lost, duplicated or delayed. No safety rule depends on the notes, because
+//! the successor runs a complete Phase 1.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Ballot, ProposerId};
 
-/// A note from one proposer to another. Its ballot is that of the leader.
+/// A handover message from one proposer to another. Any ballot in it is the current leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum HandoverNote {
-    /// The sender could lead. It repeats this as long as that is so.
+    /// The sender is able to lead. It repeats this note for as long as that is true.
     Candidate(Fitness),
     /// The sender can't lead, or is about to stop.
     Withdraw,
     /// The leader asks whether the receiver can take over now.
     Offer(Ballot),
-    /// The receiver of an offer can, and holds the proposals that reach it from now on.
+    /// The reply to an `Offer`: the sender can take over, and from now on queues the proposals that
+    /// reach it.
     Ready(Ballot),
-    /// The leader redirects its clients: the receiver should begin Phase 1 without a pre-vote.
+    /// The leader is redirecting its clients, and the receiver should begin Phase 1 without a
+    /// pre-vote.
     TakeOver {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The leader's [`Fitness::delay_ms`], if it gives way because it is slow; otherwise 0.
+        /// The leader's [`Fitness::delay_ms`] if it hands over because it is slow, and otherwise 0.
         delay_ms: u64,
     },
     /// Like [`HandoverNote::Candidate`], from a sender with a handicap. A leader of release 0.1.1
-    /// skips it, and so doesn't take the sender for healthy.
+    /// skips this variant, and therefore doesn't mistake the sender for a healthy candidate.
     #[doc(hidden)]
     Fallback(Handicap, Fitness),
-    /// The sender has just measured how many bytes a second its links carry to a quorum.
+    /// The sender's newly measured bandwidth to a quorum, in bytes per second.
     #[doc(hidden)]
     Bandwidth(u64),
 }
 
-/// What keeps a proposer that reaches a quorum from getting a write chosen, applied and answered
-/// promptly. The lesser is the better. Campaigns, handovers and priorities all rank by this first.
+/// A condition that prevents a proposer from getting writes chosen, applied and answered promptly,
+/// although it reaches a quorum.
+///
+/// The variants are ordered from best to worst. Elections and handovers compare handicaps first,
+/// before priorities.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Handicap {
-    /// Nothing: it is fit to lead.
+    /// No handicap: the proposer is fit to lead.
     #[default]
     None,
-    /// Its links were the bottleneck when it led, and are no wider yet.
+    /// The proposer's links were the bottleneck when it led, and its bandwidth hasn't improved
+    /// since.
     NarrowLinks,
-    /// Its best learner is catching up, or has a full disk.
+    /// The best learner that the proposer reaches is catching up, or has a full disk.
     LearnerBehind,
-    /// It reaches no member learner, or only those that are in doubt or can't catch up.
+    /// The proposer reaches no member learner, or only learners that suspect divergence or can't
+    /// catch up.
     NoLearner,
 }
 
-/// How well a proposer would lead.
+/// The measurements by which candidates for leadership are compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Fitness {
-    /// Its priority.
+    /// The proposer's configured priority.
     pub priority: u32,
-    /// How many acceptors and learners it reaches.
+    /// The number of acceptors and learners that the proposer reaches.
     pub peers: u32,
-    /// Its usual round trip to a quorum of acceptors.
+    /// The proposer's usual round-trip time to a quorum of acceptors.
     pub usual_ms: u64,
-    /// What a write would take beyond that, because its process or its network is slow.
+    /// The additional time that a write would take because the proposer's process or network is
+    /// slow.
     pub delay_ms: u64,
 }
 
-/// How promptly a process runs and is answered, as its host measures it.
+/// Latency measurements that the event loop passes to its role, so that a proposer can notice when
+/// it is slow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Pace {
-    /// How late the timer is that fires now.
+    /// How long after its deadline the current timer fired.
     pub lag_ms: u64,
-    /// The round trip to a quorum of the connected acceptors, when nothing is slow.
+    /// The round-trip time to a quorum of the connected acceptors when nothing is slow.
     pub usual_round_trip_ms: u64,
 }
 
@@ -87,9 +97,9 @@ impl Pace {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MoveReply {
-    /// It doesn't lead.
+    /// The replying proposer isn't the leader.
     NotLeading,
-    /// This proposer leads already, or has been told to take over.
+    /// This proposer is already the leader, or has been asked to take over.
     Moved(ProposerId),
     /// No proposer has accepted the offer.
     NoSuccessor,

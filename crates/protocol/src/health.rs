@@ -1,5 +1,8 @@
-//! What a daemon reports about its own speed and that of its links. A slow part is a gray failure
-//! (Huang et al., 2017): it answers, so no timeout finds it.
+//! The health report that a daemon sends to `synod status` and other monitors: the problems of its
+//! role, the state of its disk and files, and the speed of its process and links.
+//!
+//! Slowness is reported explicitly because it is a gray failure (Huang et al., 2017): a slow
+//! component still answers, so no timeout detects it.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,58 +11,61 @@ use crate::membership::placement::{Placement, PlacementEdits};
 use crate::message::{Formation, Status};
 use crate::scrub::ScrubReport;
 
-/// How many chosen slots a ready learner may have left to apply. Under load, every learner lags a
-/// little.
+/// A learner still counts as ready with up to this many chosen slots left to apply. Under load,
+/// every learner lags a little.
 const MAX_LAG_SLOTS: u64 = 1_000;
 
-/// A daemon's health in the last few seconds, and the placement that it knows.
+/// A daemon's health in the last few seconds, and the sites and priorities that it knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HealthReport {
-    /// What is slow or broken.
+    /// The slow components and unreachable peers that the daemon has noticed.
     pub symptoms: Vec<Symptom>,
-    /// Its slowest recent sync in microseconds, if it has synced.
+    /// The duration of the slowest recent sync in microseconds, if there has been a sync.
     pub sync_us: Option<u64>,
-    /// The placement in its cluster file.
+    /// The placement according to the daemon's cluster file.
     pub placement: Placement,
     /// The operators' edits of that placement.
     pub edits: PlacementEdits,
-    /// Whether its data directory has those edits.
+    /// Whether `edits` are saved in the daemon's data directory.
     pub are_edits_durable: bool,
-    /// Why the cluster can't rely on its role. Releases before 0.1.3 don't say.
+    /// The reasons why the cluster can't rely on this role. Releases before 0.1.3 don't report
+    /// them.
     #[doc(hidden)]
     pub troubles: Vec<Trouble>,
-    /// The cluster that has a quorum, and has lately dialed it as one of its members.
+    /// A cluster that has a quorum, and has recently dialed this daemon as one of its own members.
     #[doc(hidden)]
     pub claimed_by: Option<ClusterId>,
     /// From a proposer or learner: the milliseconds that slow disks add to a quorum's votes.
     #[doc(hidden)]
     pub disk_delay_ms: u64,
-    /// From a learner: the memory of its process. Releases before 0.1.4 don't say.
+    /// From a learner: the memory usage of its process. Releases before 0.1.4 don't report it.
     #[doc(hidden)]
     pub memory: Option<MemoryReport>,
-    /// What an operator should know although the role is healthy. Releases before 0.1.5 send none.
+    /// Warnings for the operator that don't make the role unhealthy. Releases before 0.1.5 send
+    /// none.
     #[doc(hidden)]
     pub warnings: Vec<String>,
-    /// The state of its configuration files. Releases before 0.1.5 don't report it.
+    /// The state of the daemon's configuration files. Releases before 0.1.5 don't report it.
     #[doc(hidden)]
     pub files: Option<FileReport>,
-    /// The disk of its data directory. Releases before 0.1.5 don't report it.
+    /// The disk that holds the data directory. Releases before 0.1.5 don't report it.
     #[doc(hidden)]
     pub disk: Option<DiskReport>,
-    /// The integrity of its data files. Releases before 0.1.5 don't check it.
+    /// The integrity of the data files. Releases before 0.1.5 don't check it.
     #[doc(hidden)]
     pub scrub: Option<ScrubReport>,
-    /// From a learner: the lease expiries that it has applied since its start. Releases before
-    /// 0.1.5 don't count them.
+    /// From a learner: the number of lease expiries that it has applied since it started. Releases
+    /// before 0.1.5 don't count them.
     #[doc(hidden)]
     pub expired_leases: Option<u64>,
-    /// Where it runs. Releases before 0.1.5 don't report it.
+    /// The process and host in which the role runs. Releases before 0.1.5 don't report them.
     #[doc(hidden)]
     pub domain: FailureDomain,
 }
 
-/// Opaque ids that are equal for roles that fail together. An id is absent if it is unknown.
+/// Opaque ids of a role's process and host. Roles with an equal id fail together. An id is `None`
+/// if it is unknown.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FailureDomain {
@@ -73,29 +79,30 @@ pub struct FailureDomain {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DiskReport {
-    /// Its size, without the blocks that are reserved for root.
+    /// The size of the file system, without the blocks that are reserved for root.
     pub total_bytes: u64,
-    /// Whether an acceptor may have no space for its next vote. Its status shows a full disk only
-    /// after it has refused one.
+    /// Whether an acceptor may have no space for its next vote. This gives an earlier warning than
+    /// the acceptor's status, which shows a full disk only after a vote has been refused.
     pub is_exhausted: bool,
 }
 
-/// What a process would find in its cluster file and certificates if it restarted.
+/// The problems that a process would find in its cluster file and certificates if it restarted.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileReport {
-    /// Whether it couldn't restart with its cluster file.
+    /// Whether the cluster file is unusable, so that a restart would fail.
     pub is_unusable: bool,
-    /// The members whose current addresses aren't in its cluster file.
+    /// The members whose current addresses aren't in the cluster file.
     pub unlisted: Vec<NodeId>,
-    /// Why its certificate for other members is unusable.
+    /// The reason why the certificate for connections between members is unusable, if it is.
     pub peer_certificate: Option<String>,
-    /// Why a certificate of the gateway in its process is unusable.
+    /// The reason why a certificate of the gateway in this process is unusable, if it is.
     pub gateway_certificate: Option<String>,
 }
 
-/// Why a role isn't doing its job. Probes and the assessment of a cluster share these cases. They
-/// are sent as a [`Trouble`], so that any release can show a new one.
+/// A reason why a role isn't doing its job. Health probes and the assessment of a whole cluster
+/// both use this type. It is sent as a [`Trouble`], which is text, so that an older release can
+/// show a new reason.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -133,7 +140,7 @@ pub enum RoleProblem {
 }
 
 impl RoleProblem {
-    /// The most serious problem that a status shows. Every release reports this much.
+    /// The most serious problem that `status` shows. This works with daemons of every release.
     pub fn of(status: &Status) -> Option<RoleProblem> {
         Some(match status {
             Status::Acceptor(it) if !matches!(it.formation, Formation::Open { .. }) => RoleProblem::NotOpen,
@@ -161,39 +168,39 @@ impl From<RoleProblem> for Trouble {
     }
 }
 
-/// The memory of a learner's process.
+/// The memory usage of a learner's process.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemoryReport {
-    /// How much of the limit is taken.
+    /// The memory that is in use and counts towards the limit.
     pub used_bytes: u64,
-    /// How much it may use.
+    /// The memory that the process may use.
     pub limit_bytes: u64,
-    /// Whether it is moving to the disk engine.
+    /// Whether the learner is moving its keys to the disk engine.
     pub is_moving: bool,
-    /// Why it doesn't move although it should, and the remedy.
+    /// If the learner should move to the disk engine but doesn't: the reason, and the remedy.
     pub warning: Option<String>,
 }
 
 /// A reason why a role isn't healthy. Probes, alarms and `synod status` all show these.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Trouble {
-    /// What follows from it.
+    /// The consequence of the problem.
     pub kind: TroubleKind,
-    /// The reason as a phrase for people.
+    /// The reason as a human-readable phrase.
     pub reason: String,
 }
 
-/// What follows from a [`Trouble`].
+/// The consequence of a [`Trouble`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TroubleKind {
     /// The role can't do its work.
     NotReady,
-    /// It answers, but wouldn't make up for the loss of a peer.
+    /// The role answers, but couldn't compensate for the loss of a peer.
     Unreliable,
-    /// The size quota refuses writes: etcd's alarm NOSPACE.
+    /// The storage quota is refusing writes. This is etcd's NOSPACE alarm.
     NoSpace,
-    /// The states of learners differ: etcd's alarm CORRUPT.
+    /// The learners' states have diverged. This is etcd's CORRUPT alarm.
     Corrupt,
 }
 
@@ -204,27 +211,28 @@ impl TroubleKind {
     }
 }
 
-/// Something that a daemon finds slow or broken.
+/// A slow component or an unreachable peer that a daemon has noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Symptom {
-    /// Its disk is slow.
+    /// The daemon's disk is slow.
     SlowDisk {
         /// How long a sync takes.
         sync_ms: u64,
     },
-    /// Its process runs late: it gets too little CPU, or has too much to do.
+    /// The daemon's process is slow, because it is starved of CPU or overloaded.
     SlowProcess {
         /// How long an event waits on average.
         lag_ms: u64,
     },
-    /// A peer answers much later than it used to. The cause is the link, or either of its ends.
+    /// A peer answers much more slowly than usual. The cause may be the link, or either of its
+    /// ends.
     SlowPeer {
         /// The peer.
         peer: NodeId,
-        /// The round trip now.
+        /// The current round-trip time.
         round_trip_ms: u64,
-        /// The usual round trip.
+        /// The usual round-trip time.
         usual_ms: u64,
     },
     /// There is no connection to this peer, or it hasn't answered for seconds.
@@ -232,7 +240,7 @@ pub enum Symptom {
 }
 
 impl Symptom {
-    /// A stable name of its kind, for programs.
+    /// A stable name for the kind of symptom, for programs.
     pub fn kind(&self) -> &'static str {
         match self {
             Symptom::SlowDisk { .. } => "disk",
@@ -242,7 +250,7 @@ impl Symptom {
         }
     }
 
-    /// The other end, if it is about a link.
+    /// The peer at the other end, if the symptom concerns a link.
     pub fn peer(&self) -> Option<NodeId> {
         match self {
             Symptom::SlowPeer { peer, .. } | Symptom::Unreachable(peer) => Some(*peer),

@@ -1,9 +1,13 @@
-//! What another cluster is to one's own. An address isn't an identity: hosts are reused, backups
-//! are tried out, and old machines come back.
+//! Cluster identity: how a process describes its cluster, and how two clusters are related.
 //!
-//! Upholds S13: a call is answered by the cluster that its caller means, or not at all. As in etcd,
-//! a process with data keeps to its cluster id. Unlike there, callers live through a recovery, so
-//! [`relation`] tells a successor from a stranger, and the [`policy`] says what each caller does.
+//! An address doesn't identify a cluster, because hosts are reused, backups are restored for tests,
+//! and old machines come back. This module upholds S13: a request is answered by the cluster that
+//! its client intends, or not at all.
+//!
+//! As in etcd, a process that has data stays with the cluster ID of that data. Unlike in etcd,
+//! clients keep working across a disaster recovery, which creates a new ID. So [`relation`]
+//! distinguishes a cluster's successor from an unrelated cluster, and the [`policy`] determines
+//! which cluster each kind of process uses.
 
 pub mod policy;
 mod sightings;
@@ -20,25 +24,27 @@ use crate::membership::roster::Rosters;
 use crate::transport::handshake::Members;
 pub use sightings::Sightings;
 
-/// The most characters of a name, and the most addresses, with which an introduction still fits
-/// into a frame before the hello.
+/// The maximum number of characters in a name, and of addresses in a layout. With these limits, an
+/// introduction fits into the small frames that are allowed during the handshake.
 const MAX_INTRODUCED: usize = 200;
 
-/// What people call a cluster. It outlasts restores and recoveries, as its id doesn't.
+/// A cluster's human-readable name. Unlike the cluster's ID, it survives restores and recoveries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterName {
     text: String,
-    /// With etcd's flags, all clusters have one text, and etcd's cluster id tells them apart.
+    /// In etcd mode, all clusters have the same `text`, and etcd's cluster ID distinguishes them.
     etcd_id: Option<u64>,
 }
 
 impl ClusterName {
-    /// The name in a cluster file, with etcd's cluster id if the cluster has etcd's flags.
+    /// The name from a cluster file, together with etcd's cluster ID if the cluster runs in etcd
+    /// mode.
     pub fn new(text: &str, etcd_id: Option<u64>) -> ClusterName {
         ClusterName { text: text.chars().take(MAX_INTRODUCED).collect(), etcd_id }
     }
 
-    /// Whether both may name one cluster. A cluster file knows no id of etcd's.
+    /// Whether both names may refer to the same cluster. etcd's cluster IDs are compared only if
+    /// both are known, because a cluster file doesn't contain one.
     pub fn matches(&self, other: &ClusterName) -> bool {
         self.text == other.text && self.etcd_id.zip(other.etcd_id).is_none_or(|(own, other)| own == other)
     }
@@ -53,32 +59,36 @@ impl fmt::Display for ClusterName {
     }
 }
 
-/// What a daemon says of its cluster after its greeting, in the same frame. Releases before 0.1.3
-/// neither send nor read it.
+/// A daemon's description of its cluster, which follows its greeting in the same frame. Releases
+/// before 0.1.3 neither send nor read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     /// The cluster's name.
     pub name: ClusterName,
-    /// The cluster that it has adopted, or to which its data belongs.
+    /// The cluster that the sender has adopted, or to which its data belongs.
     pub cluster: Option<ClusterId>,
-    /// The members of its current roster.
+    /// The members of the sender's current roster.
     pub layout: Layout,
-    /// Whether it is connected to a quorum of acceptors; an acceptor, to any member. An acceptor's
-    /// reply says whether a leader gets its votes.
+    /// Whether the sender is connected to a quorum of acceptors. If the sender is an acceptor, this
+    /// means a connection to any member, except that in an acceptor's reply it means that a leader
+    /// is receiving the acceptor's votes.
     pub has_quorum: bool,
-    /// From a caller: whether it has dialed an address of its current roster.
+    /// From the side that dialed: whether the dialed address is in the sender's current roster.
     pub lists_receiver: bool,
-    /// From a server's acceptor: the starts that its directory has seen.
+    /// From a server's acceptor: the starts that its data directory has recorded.
     pub starts: Starts,
 }
 
-/// Random ids of the latest starts from one data directory, the running one last; empty if they
-/// aren't recorded. Copies of a directory have one disk id, but differ in these (S12).
+/// The random ids of the latest starts of a server from one data directory, with the current start
+/// last. The list is empty if starts aren't recorded.
+///
+/// Copies of a directory have the same disk id, but different starts. This distinguishes the
+/// original directory from a rolled-back copy, whose votes must not count (S12).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starts(#[serde(deserialize_with = "crate::codec::growing_list")] pub Vec<u64>);
 
 impl Starts {
-    /// How many are kept.
+    /// The number of starts that are kept.
     const KEPT: usize = 16;
 
     /// Adds a start.
@@ -87,7 +97,9 @@ impl Starts {
         self.0.drain(..self.0.len().saturating_sub(Starts::KEPT));
     }
 
-    /// Whether the last start of `other` may have written to this directory.
+    /// Whether the last start in `other` may have written to this directory. For example, the
+    /// starts `1, 2, 3` may continue `1, 2`, but not `1, 9`. Also true if the lists are too
+    /// incomplete to rule it out.
     pub fn may_continue(&self, other: &Starts) -> bool {
         let reaches_back = self.0.len() < Starts::KEPT || self.0.iter().any(|id| other.0.contains(id));
         self.0.is_empty() || !reaches_back || other.0.last().is_none_or(|last| self.0.contains(last))
@@ -95,13 +107,13 @@ impl Starts {
 }
 
 impl Introduction {
-    /// What it says of the sender's cluster, if that has one.
+    /// The profile of the sender's cluster, if the sender belongs to one.
     pub fn profile(&self) -> Option<Profile> {
         Some(Profile { name: Some(self.name.clone()), ..Profile::new(self.cluster?) })
     }
 }
 
-/// Members and their addresses, as hashes.
+/// A compact summary of a cluster's members: one hash of all members, and a hash of each address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     members: u64,
@@ -128,19 +140,22 @@ impl Layout {
     }
 }
 
-/// What is known of a cluster.
+/// Everything that a process knows about one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// Its id.
+    /// The cluster's ID.
     pub id: ClusterId,
-    /// Its name, unless only older releases have answered for it.
+    /// The cluster's name. `None` if only processes of older releases have answered for the
+    /// cluster.
     pub name: Option<ClusterName>,
-    /// Its newest rosters, or the placeholder.
+    /// The cluster's newest known rosters, or the default value if they are unknown.
     pub rosters: Rosters,
-    /// Whether its servers have formed it by themselves, and empty. Only they know that.
+    /// Whether the cluster's servers formed it automatically and with an empty store. Only those
+    /// servers know this.
     pub is_unattended: bool,
-    /// What its state was loaded from, if a learner was asked. Its roster doesn't tell that if it
-    /// was formed before the load, or by a release before 0.1.4.
+    /// The source from which the cluster's state was loaded, if a learner has been asked. The
+    /// roster doesn't record the source if the cluster was formed before the load, or by a release
+    /// before 0.1.4.
     pub lineage: Option<Lineage>,
 }
 
@@ -150,18 +165,19 @@ impl Profile {
         Profile { id, name: None, rosters: Rosters::default(), is_unattended: false, lineage: None }
     }
 
-    /// The cluster of these members, if they name one.
+    /// The profile of the cluster that `members` belong to, if its ID is known.
     pub fn of(members: &Members) -> Option<Profile> {
         Some(Profile { rosters: members.rosters.in_force(), ..Profile::new(members.cluster?) })
     }
 
-    /// Its members.
+    /// The cluster's ID and rosters.
     pub fn members(&self) -> Members {
         Members { cluster: Some(self.id), rosters: self.rosters.clone() }
     }
 
-    /// Takes over what is news in a report, if that is of the same cluster: another one numbers
-    /// its rosters anew. Returns whether the roster is newer.
+    /// Merges newer information from `report`, and returns whether its roster was newer. A report
+    /// about another cluster is ignored, because the roster numbers of different clusters aren't
+    /// comparable.
     pub fn merge(&mut self, report: &Profile) -> bool {
         if self.id != report.id {
             return false;
@@ -171,29 +187,30 @@ impl Profile {
         self.rosters.merge(&report.rosters)
     }
 
-    /// The addresses of its roster.
+    /// The addresses in the cluster's current roster.
     pub fn addresses(&self) -> BTreeSet<&str> {
         self.rosters.now.nodes().map(|(_, address)| address.as_str()).collect()
     }
 
-    /// Whether it has this name, or one of the two names isn't known.
+    /// Whether the cluster has this name. Also true if either name is unknown.
     pub fn may_be_called(&self, name: Option<&ClusterName>) -> bool {
         self.name.as_ref().zip(name).is_none_or(|(own, name)| own.matches(name))
     }
 
-    /// Why a process of this cluster counts as down for one of `own`.
+    /// The message that explains why a process of this cluster counts as down for a process of
+    /// `own`.
     pub fn instead_of(&self, own: &Profile) -> String {
         format!("it belongs to another cluster: to {self}, not to {own}")
     }
 
-    /// Whether it records that a recovery has made it.
+    /// Whether the cluster records that it was created by a disaster recovery.
     pub fn is_recovered(&self) -> bool {
         self.lineage.is_some_and(|lineage| lineage.is_recovery)
             || !self.rosters.now.predecessors().is_empty()
             || self.sources().iter().any(|old| self.succeeds(&Profile::new(*old)))
     }
 
-    /// The clusters from which it was loaded, the nearest first.
+    /// The clusters from whose state this cluster was loaded, starting with the direct source.
     pub fn sources(&self) -> Vec<ClusterId> {
         let mut all = self.rosters.now.sources();
         all.extend(self.lineage.and_then(|lineage| lineage.source));
@@ -204,8 +221,8 @@ impl Profile {
         self.sources().contains(&other.id)
     }
 
-    /// Whether it was loaded from `own` or from an ancestor of that, and has the same name but for
-    /// etcd's cluster id, which `etcdutl` derives anew.
+    /// Whether this cluster was loaded from `own` or from an ancestor of `own`, and has the same
+    /// name. etcd's cluster ID isn't compared, because `etcdutl` can assign a new one.
     fn is_restore_of(&self, own: &Profile) -> bool {
         let source = self.sources().first().copied().map(Profile::new);
         let is_related =
@@ -228,21 +245,23 @@ impl fmt::Display for Profile {
     }
 }
 
-/// What a cluster is to one's own.
+/// How another cluster is related to a process's own cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
-    /// It is one's own.
+    /// The two clusters are the same.
     Same,
-    /// It was recovered from one's own, and has taken its place. Members stop, and callers move.
+    /// The other cluster was recovered from the own cluster, and has taken its place. The old
+    /// members stop, and clients move to the successor.
     Successor,
-    /// It was formed unattended in the place of a member that has lost its data. It must stop.
+    /// The other cluster is empty and has the same name. It was formed automatically by a member
+    /// that had lost its data, and must stop.
     Twin,
-    /// Its address counts as down.
+    /// The other cluster is unrelated, so its address counts as down.
     Stranger,
 }
 
-/// What `other` is to `own`. `is_listed` says whether it was met at an address of the current
-/// roster of `own`.
+/// Determines how `other` is related to `own`. `is_listed` says whether `other` was found at an
+/// address in the current roster of `own`.
 pub fn relation(own: &Profile, other: &Profile, is_listed: bool) -> Relation {
     if own.id == other.id {
         Relation::Same

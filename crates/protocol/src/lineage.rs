@@ -1,12 +1,13 @@
-//! Stage and lineage: whether a cluster is being loaded, and where its state came from.
+//! A cluster's stage (whether it is still being loaded) and lineage (where its state came from).
 //!
-//! A cluster is new, loading or serving. `synod restore`, `synod admin recover` and an import
-//! from etcd load it through its log, and nothing shows a part of the state meanwhile. From cluster
-//! version 4 on, the state records its [`Lineage`], and so do its backups and archives.
+//! A cluster is new, loading or serving. `synod restore`, `synod admin recover` and an import from
+//! etcd load a cluster through its log, and clients can't read the partial state in the meantime.
+//! From cluster version 4 on, the state records its [`Lineage`], and so do its backups and
+//! archives.
 //!
-//! A cluster that is formed in order to be loaded must not serve its empty store first. Its first
-//! roster says so, in the ids of its disks, and whichever proposer leads puts a
-//! fixed value into the first slot.
+//! A cluster that is formed for a load must not serve its empty store first. So the disk ids in its
+//! first roster carry a mark. A leader that sees the mark proposes a fixed value for the first
+//! slot, which begins the loading stage.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,21 +15,21 @@ use crate::codec;
 use crate::ids::{ClusterId, DiskId, Revision};
 use crate::membership::roster::Roster;
 
-/// The top 20 bits of a disk's id, if its cluster was formed to be loaded.
+/// The top 20 bits of the disk ids in a cluster that was formed for a load.
 const LOAD_MARK: u64 = 0xb0075 << 44;
 const MARK_MASK: u64 = u64::MAX << 44;
 
-/// How far a cluster's state is.
+/// The stage of a cluster's state with respect to loading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Stage {
-    /// It was never written to or loaded, and serves its empty store.
+    /// The cluster has never been written to or loaded, and serves its empty store.
     New,
-    /// It was formed to be loaded, and no restore has begun.
+    /// The cluster was formed for a load, and no restore has begun.
     AwaitingLoad,
-    /// It is being loaded by the restore with this id.
+    /// The cluster is being loaded by the restore with this id.
     Loading(u64),
-    /// It was written to, or its restore has ended.
+    /// The cluster has been written to, or its restore has finished.
     Serving,
 }
 
@@ -39,24 +40,26 @@ impl Stage {
     }
 }
 
-/// What a cluster is loaded from. A new field goes at the end, and reads as zeros from older data.
+/// The source from which a cluster was loaded. A new field goes at the end, and is decoded as zeros
+/// from older data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Lineage {
-    /// The cluster whose state it is, if the backup names that in full.
+    /// The cluster from which the backup was taken, if the backup has that cluster's full ID.
     pub source: Option<ClusterId>,
     /// The backup's checksum, which is also the id of its restore.
     pub checksum: u64,
     /// The backup's revision.
     pub revision: Revision,
-    /// How many revisions the cluster skips after it.
+    /// The number of revisions that the cluster skips after the backup's revision.
     pub skip: u64,
-    /// Whether `synod admin recover` loads it.
+    /// Whether the state was loaded by `synod admin recover`.
     pub is_recovery: bool,
-    /// Whether `synod-gateway import` loads it, from a running etcd.
+    /// Whether the state was loaded from a running etcd by `synod-gateway import`.
     pub is_import: bool,
-    /// A number above the terms that etcd's clients have seen before. Gateways add it to the round
-    /// of the leader's ballot. Release 0.1.2 leaves it 0, unless the state is an etcd's.
+    /// A number above every Raft term that etcd clients saw before the load. Gateways report this
+    /// number plus the round of the leader's ballot as the term. Release 0.1.2 leaves it at 0,
+    /// unless the state came from etcd.
     pub base_round: u64,
 }
 
@@ -66,8 +69,9 @@ impl Lineage {
         Lineage { checksum, revision, ..Lineage::default() }
     }
 
-    /// The lineage of an etcd's state, after so many elections. A snapshot may not say how many,
-    /// and clients such as Patroni refuse a lower number than they have seen.
+    /// The lineage of state that came from etcd, whose Raft term was `elections`. The base round
+    /// gets a large margin, because a snapshot may not record the term, and clients such as Patroni
+    /// refuse a term that is lower than one they have seen.
     #[doc(hidden)]
     pub fn of_etcd(checksum: u64, revision: Revision, elections: u64) -> Lineage {
         Lineage { base_round: elections.min(1 << 62) + (1 << 20), ..Lineage::new(checksum, revision) }
@@ -78,8 +82,9 @@ impl Lineage {
         Revision(self.revision.0.saturating_add(self.skip))
     }
 
-    /// This lineage, if `other` resumes its restore. The skip never falls, so that fencing tokens
-    /// rise as either of the two has promised.
+    /// The combined lineage when a restore with the lineage `other` resumes this restore. It keeps
+    /// the larger skip, so that fencing tokens (revisions) rise by as much as either restore
+    /// promised.
     #[must_use]
     pub fn resumed_by(self, other: Lineage) -> Lineage {
         Lineage {
@@ -90,7 +95,8 @@ impl Lineage {
         }
     }
 
-    /// Decodes its bytes, which may lack later fields, or have more.
+    /// Decodes a lineage. Missing trailing fields are read as zeros, and unknown trailing fields
+    /// are ignored.
     #[doc(hidden)]
     pub fn decode(bytes: &[u8]) -> Option<Lineage> {
         let padded = [bytes, &[0; size_of::<Lineage>()]].concat();
@@ -98,8 +104,9 @@ impl Lineage {
     }
 }
 
-/// The id of a disk in a cluster that is formed to be loaded, and that replaces the cluster `old`.
-/// The low 12 bits of `number` must differ between the cluster's disks.
+/// Creates the id of a disk in a cluster that is formed for a load. If the new cluster replaces the
+/// cluster `old`, the id records that too. The low 12 bits of `number` must differ between the new
+/// cluster's disks.
 #[doc(hidden)]
 pub fn disk_for_load(old: Option<ClusterId>, number: u32, random: u32) -> DiskId {
     let upper = LOAD_MARK | (u64::from(number) << 32 & !MARK_MASK);
@@ -112,7 +119,7 @@ pub fn is_for_load(disk: DiskId) -> bool {
     disk.0 & MARK_MASK == LOAD_MARK
 }
 
-/// Whether this is the first roster of a cluster that was formed to be loaded.
+/// Whether this is the first roster of a cluster that was formed for a load.
 #[doc(hidden)]
 pub fn is_formed_for_load(roster: &Roster) -> bool {
     !roster.disks.is_empty() && roster.disks.values().copied().all(is_for_load)

@@ -1,9 +1,10 @@
-//! Member keys: how a caller at a peer port shows that it can read a member's directory, where no
-//! authority of the operator's vouches for it.
+//! Member keys, which authenticate connections to a peer port when no certificate authority does.
+//! By presenting a key, a process proves that it can read a member's data directory.
 //!
-//! A key is a bearer secret, which travels after a hello. A member tells anybody its key's digest,
-//! so the others learn that from its listed address, as a callback does. There is no shared secret
-//! that a joining member would lack, or that a removed one would keep.
+//! A key is a bearer secret, which is sent after the hello. Each member reveals the digest of its
+//! key to any process that asks. The other members learn the digest by dialing the member's listed
+//! address, so they trust that address, as the handshake's callback does. There is no shared secret
+//! that a joining member would lack, or that a removed member would keep.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,17 +21,17 @@ pub struct MemberKey {
 }
 
 impl MemberKey {
-    /// The name of its file, beside the member's cluster file.
+    /// The name of the key file, which is in the same directory as the member's cluster file.
     pub const FILE: &str = "member.key";
 
-    /// The key in a file, if that can be read and has one.
+    /// Reads a key file. Returns `None` if the file is unreadable or malformed.
     pub fn read(path: &Path) -> Option<MemberKey> {
         let text = std::fs::read_to_string(path).ok()?;
         let (number, secret) = text.trim().split_once(' ').filter(|(_, secret)| secret.len() == 32)?;
         Some(MemberKey { number: number.parse().ok()?, secret: u128::from_str_radix(secret, 16).ok()? })
     }
 
-    /// The text of its file.
+    /// The contents of the key's file.
     pub fn text(&self) -> String {
         format!("{} {:032x}\n", self.number, self.secret)
     }
@@ -42,38 +43,43 @@ impl fmt::Debug for MemberKey {
     }
 }
 
-/// Where a caller has its key.
+/// The source of the key that a process presents when it dials.
 #[derive(Clone, Debug)]
 pub enum KeySource {
-    /// It is the member itself.
+    /// The process is the member itself, and has its key in memory.
     Own(MemberKey),
-    /// In a file that is read for each connection, since a restore replaces it.
+    /// The key is in this file. The file is read for each connection, because a restore replaces
+    /// it.
     File(PathBuf),
 }
 
-/// What a member tells whoever asks for its roster.
+/// The information that a member sends to any process that asks for its roster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublicFacts {
-    /// The digest of its key.
+    /// The digest of the member's key.
     pub key_digest: String,
-    /// The cluster's largest value, which a joining member needs before it has a key.
+    /// The cluster's limit on the size of a value, which a joining member needs before it has a
+    /// key.
     pub value_bytes: u64,
-    /// After [`Trailer::LookFor`]: the address that it has dialed, and the digest told there.
+    /// In reply to [`Trailer::LookFor`]: the address that the member dialed, and the key digest
+    /// that it received from there.
     pub found: Option<(String, String)>,
-    /// The cluster of the acceptor there, and the number of the roster that it has recorded.
+    /// In the same reply: the cluster of the acceptor at that address, and the number of the roster
+    /// that this acceptor has recorded.
     pub found_roster: Option<(crate::ClusterId, u64)>,
 }
 
 /// The last part of a greeting's frame. Releases before 0.1.3 neither send nor read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trailer {
-    /// After a caller's hello.
+    /// Follows the hello of the side that dialed, and presents its key.
     Key(MemberKey),
-    /// After the reply to a request for the roster.
+    /// Follows the reply to a request for the roster.
     Facts(PublicFacts),
-    /// After such a request: first dial the listed address of the member with this number.
+    /// Follows a request for the roster. Asks the receiver to dial the listed address of the member
+    /// with this number before it replies.
     LookFor(u16),
-    /// After such a request: the member with this key runs at this URL, and not at its listed one.
-    /// Release 0.1.3 ignores it.
+    /// Follows a request for the roster. Reports that the member with this key runs at this URL,
+    /// instead of its listed URL. Release 0.1.3 ignores it.
     Moved(MemberKey, String),
 }

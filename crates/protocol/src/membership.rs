@@ -1,5 +1,6 @@
-//! Membership: the rosters that reconfiguration produces, and which acceptors' disks may be
-//! counted in their quorums (M1, S12).
+//! Cluster membership: the rosters (member lists) that reconfiguration produces, the members'
+//! sites, and the rules for which acceptor disks count in a quorum. A disk counts only if the
+//! roster names it (M1), and if it hasn't lost votes (S12).
 
 pub mod disk_positions;
 pub(crate) mod placement;

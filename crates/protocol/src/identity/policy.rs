@@ -1,12 +1,18 @@
-//! The one policy of S13. From what a caller knows and has seen, it says stay, move, wait or
-//! refuse. It does no I/O, and has no clock.
+//! The policy that determines which cluster a process uses when several clusters may answer at its
+//! addresses. It upholds S13: a request is answered by the cluster that its client intends, or not
+//! at all.
 //!
-//! | caller | rule |
-//! |---|---|
-//! | one with data | It stays with the cluster of that data. |
-//! | a new one without data | It takes a successor, else its name, else most of its addresses. |
-//! | a client with a cluster | It moves only to one that has taken that cluster's place. |
-//! | a server that has formed a cluster unattended | It refuses to be a twin. |
+//! The inputs are what the process knows (`Caller`) and the answers that it has collected
+//! (`Sightings`). The result is a `Verdict`: stay, move, wait or refuse. The policy does no I/O,
+//! and has no clock. The manual describes it in `guarantees.md`, under "Which cluster answers".
+//!
+//! - A process that has data stays with the cluster of that data.
+//! - A new process without data prefers a successor, then a cluster with the configured name, then
+//!   a cluster that can still form a quorum, and then the cluster with more of the configured
+//!   addresses.
+//! - A client that has a cluster moves only to a cluster that has taken that cluster's place.
+//! - A server that forms a cluster automatically refuses to run a twin, which is an empty cluster
+//!   with the name of a cluster that still lists this server.
 
 mod choice;
 mod client;
@@ -19,57 +25,61 @@ use choice::choose_cluster;
 pub use client::ClientKnowledge;
 pub use verdict::{Found, Ground, Reason, Verdict};
 
-/// Who asks, and what it knows.
+/// The kind of process that consults the policy, and what that process knows.
 #[derive(Clone, Copy, Debug)]
 pub enum Caller<'a> {
-    /// A client, a separate gateway or a command: which cluster does it use?
+    /// A client, a standalone gateway or a command asks which cluster to use.
     Client(&'a ClientKnowledge),
-    /// A proposer or learner that hasn't adopted a cluster: which one does it look for?
+    /// A proposer or learner that hasn't adopted a cluster yet asks which cluster to look for.
     Daemon(Daemon<'a>),
-    /// The same: may it adopt this cluster, once a quorum of its acceptors has answered?
+    /// A proposer or learner asks whether it may adopt this cluster, after a quorum of the
+    /// cluster's acceptors has answered.
     Adopter(Daemon<'a>, ClusterId),
-    /// A server whose data names these clusters: which one is its own?
+    /// A server whose data directories belong to these clusters asks which cluster is its own.
     Server(&'a [Profile]),
-    /// A server that is about to form a cluster unattended, and is called by another: may it?
+    /// A server that is about to form a cluster automatically has been contacted by an existing
+    /// cluster, and asks whether it may go ahead.
     Founder {
-        /// The name of the cluster that it would form.
+        /// The name of the cluster that the server would form.
         name: &'a ClusterName,
-        /// The cluster that calls.
+        /// The existing cluster that has contacted the server.
         caller: &'a Profile,
-        /// Whether that lists this server.
+        /// Whether the existing cluster lists this server as a member.
         is_listed: bool,
     },
-    /// A server of this cluster, which another one calls with this introduction: may it go on?
+    /// A server of this cluster has been contacted by another cluster with this introduction, and
+    /// asks whether it may keep running.
     Member(&'a Profile, &'a Introduction),
-    /// `synod status`, with its cluster if it has one: what is a process of the second to it?
+    /// `synod status` asks how to regard a process of the second cluster. The first cluster is the
+    /// command's own, if it has one.
     Observer(Option<&'a Profile>, &'a Profile),
 }
 
-/// What a proposer or learner knows at its start.
+/// The information that a proposer or learner has when it starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Daemon<'a> {
-    /// Its id.
+    /// The daemon's id.
     pub node: NodeId,
-    /// The name in its file, or of its server's cluster.
+    /// The cluster name in the daemon's file, or the name of its server's cluster.
     pub name: &'a ClusterName,
-    /// Its cluster file.
+    /// The daemon's cluster file.
     pub file: &'a Cluster,
-    /// Its data.
+    /// The data, if any, that binds the daemon to a cluster.
     pub tie: Tie,
 }
 
-/// What ties a process to a cluster from its start.
+/// The data that binds a process to a cluster when it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tie {
-    /// It has no data.
+    /// The process has no data, only a cluster file.
     OnlyFile,
-    /// Its own directory names this cluster.
+    /// The process's own data directory belongs to this cluster.
     OwnData(ClusterId),
-    /// The directories of its server do.
+    /// The data directories of the process's server belong to this cluster.
     Server(ClusterId),
 }
 
-/// What `caller` does, if these are all answers.
+/// Determines what `caller` should do, assuming that `seen` has all the answers that it will get.
 pub fn judge(caller: Caller<'_>, seen: &Sightings) -> Verdict {
     match caller {
         Caller::Client(client) => client.judge(seen),
@@ -117,7 +127,8 @@ impl Daemon<'_> {
 
         match self.tie {
             Tie::Server(own) | Tie::OwnData(own) if own == id => Verdict::Move(id, Ground::Data),
-            // It was started as that cluster's member, so its directory is wrong. The role says so.
+            // The process was configured as a member of that cluster, so it has the wrong data
+            // directory. Adopting the cluster lets the role detect and report that.
             Tie::OwnData(_) if fits_file && is_listed_here => Verdict::Move(id, Ground::MostAddresses),
             Tie::Server(_) | Tie::OwnData(_) => Verdict::Stay,
             Tie::OnlyFile if fits_file => Verdict::Move(id, Ground::MostAddresses),
@@ -125,7 +136,8 @@ impl Daemon<'_> {
         }
     }
 
-    /// The file is outdated, or is another cluster's.
+    /// Handles a cluster that doesn't match the cluster file. The file is either outdated, or
+    /// belongs to another cluster.
     fn adopt_despite_file(self, cluster: &Profile, seen: &Sightings) -> Verdict {
         let acceptors = &self.file.acceptors;
         let has_heard_enough = acceptors.iter().all(|(id, address)| seen.has_tried((*id).into(), address))
@@ -133,12 +145,14 @@ impl Daemon<'_> {
 
         let is_chosen = match self.look_for(seen) {
             Verdict::Move(chosen, _) => chosen == cluster.id && has_heard_enough,
-            // Whoever has told of its members has left the file's addresses since.
+            // The process that reported this cluster's members no longer answers at any address in
+            // the file.
             Verdict::Wait(_) | Verdict::Stay => !seen.are_mixed() && cluster.may_be_called(Some(self.name)),
             refusal @ Verdict::Refuse(_) => return refusal,
         };
 
-        // A learner catches up before it becomes a member. A proposer can wait for that.
+        // A learner must catch up before it becomes a member, so it needs the cluster earlier. A
+        // proposer can wait until it is a member.
         let is_needed = cluster.rosters.now.contains(self.node) || matches!(self.node, NodeId::Learner(_));
         if is_chosen && is_needed {
             Verdict::Move(cluster.id, Ground::FewAddresses)
@@ -156,8 +170,10 @@ fn compare_directories(stored: &[Profile]) -> Verdict {
     }
 }
 
-/// A twin stops only if both clusters have a quorum, and at least half of it is at the caller's
-/// addresses. Otherwise the caller may be a drill that has borrowed this host.
+/// Determines whether a server must stop because its cluster is a twin of the cluster that
+/// contacted it. It stops only if both clusters have a quorum, and at least half of its cluster's
+/// acceptors are at the other cluster's addresses. Otherwise the other cluster may be a test
+/// restore that has borrowed this host.
 fn give_way_if_twin(own: &Profile, introduction: &Introduction, seen: &Sightings) -> Verdict {
     let Some(caller) = introduction.profile() else { return Verdict::Stay };
     let is_twin =
@@ -176,6 +192,7 @@ fn give_way_if_twin(own: &Profile, introduction: &Introduction, seen: &Sightings
     }
 }
 
+/// Judges a process of the cluster `other` for `synod status`, whose own cluster is `own`.
 fn observe(own: Option<&Profile>, other: &Profile, seen: &Sightings) -> Verdict {
     let acceptors = |cluster: &Profile| {
         seen.nodes_of(cluster.id).filter(|node| matches!(node, NodeId::Acceptor(_))).count()
@@ -188,7 +205,8 @@ fn observe(own: Option<&Profile>, other: &Profile, seen: &Sightings) -> Verdict 
         return Verdict::Refuse(Reason::ForeignCluster(own.clone().into(), other.clone().into()));
     }
 
-    // A proposer or learner may be left over from before a restore. The acceptors tell.
+    // A proposer or learner may be left over from before a restore. The acceptors show which
+    // cluster is current.
     let formed = seen.clusters().filter(|it| acceptors(it) > 0 && own.is_none_or(|own| own.id == it.id));
     match formed.max_by_key(|cluster| acceptors(cluster)) {
         Some(theirs) if theirs.id != other.id => Verdict::Wait(Reason::LeftOver(other.id)),

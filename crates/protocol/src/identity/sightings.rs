@@ -1,4 +1,5 @@
-//! Which cluster answers at which address. These are facts, from which the policy decides (S13).
+//! Records which cluster has answered at which address. The policy uses these observations to
+//! choose the cluster that a process should use (S13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -6,23 +7,27 @@ use std::net::SocketAddr;
 use super::Profile;
 use crate::ids::{ClusterId, NodeId};
 
-/// The number of clusters at which those are forgotten that answer nowhere any more (I14).
+/// Above this many known clusters, the clusters that no longer answer at any address are forgotten.
+/// This keeps memory bounded (I14).
 const MAX_PROFILES: usize = 16;
 
-/// The latest answers.
+/// The latest answer from each address, and what is known about the clusters that have answered.
 #[derive(Clone, Debug, Default)]
 pub struct Sightings {
-    /// For each node and address that was asked, the cluster that has answered, if any.
+    /// For each node and address that was asked, the cluster that answered. `None` if the request
+    /// failed, or if the process belongs to no cluster.
     answers: BTreeMap<(NodeId, String), Option<ClusterId>>,
     profiles: BTreeMap<ClusterId, Profile>,
-    /// The clusters of which a proposer or learner says that it reaches a quorum.
+    /// The clusters in which a proposer or learner has reported that it reaches a quorum.
     claimed_quorums: BTreeSet<ClusterId>,
-    /// Where addresses lead. Two that lead to one socket are spellings of one address.
+    /// The socket addresses to which each address resolves. Two addresses that share a socket
+    /// address count as the same address.
     sockets: BTreeMap<String, BTreeSet<SocketAddr>>,
 }
 
 impl Sightings {
-    /// Notes which cluster has answered for `node` at `address`. Silence isn't recorded.
+    /// Records which cluster has answered for `node` at `address`, or `None` if the request ended
+    /// without identifying a cluster. Don't call this for an address that has stayed silent.
     pub fn record(&mut self, node: NodeId, address: &str, answer: Option<Profile>) {
         self.answers.insert((node, address.into()), answer.as_ref().map(|profile| profile.id));
         if let Some(profile) = answer {
@@ -30,18 +35,18 @@ impl Sightings {
         }
     }
 
-    /// Notes that a proposer or learner of this cluster reaches a quorum. A firewall may keep
-    /// clients from the acceptors.
+    /// Records that a proposer or learner of this cluster reaches a quorum. Clients need this
+    /// report because a firewall may prevent them from asking the acceptors.
     pub fn record_quorum(&mut self, cluster: ClusterId) {
         self.claimed_quorums.insert(cluster);
     }
 
-    /// Notes where `address` leads.
+    /// Records socket addresses to which `address` resolves.
     pub fn record_sockets(&mut self, address: &str, sockets: impl IntoIterator<Item = SocketAddr>) {
         self.sockets.entry(address.into()).or_default().extend(sockets);
     }
 
-    /// Adds to what is known of a cluster.
+    /// Merges `profile` into what is known about its cluster.
     pub fn describe(&mut self, profile: Profile) {
         if self.profiles.len() > MAX_PROFILES {
             self.profiles.retain(|id, _| self.answers.values().any(|answer| *answer == Some(*id)));
@@ -49,7 +54,7 @@ impl Sightings {
         self.profiles.entry(profile.id).and_modify(|known| _ = known.merge(&profile)).or_insert(profile);
     }
 
-    /// What is known of this cluster.
+    /// The profile of this cluster, if it has been seen.
     pub fn profile(&self, id: ClusterId) -> Option<&Profile> {
         self.profiles.get(&id)
     }
@@ -69,14 +74,16 @@ impl Sightings {
         self.profile((*self.answers.get(&(node, address.into()))?)?)
     }
 
-    /// Whether a Phase-1 quorum of its acceptors answers. One of them knows the newest roster.
+    /// Whether a Phase-1 quorum of the cluster's acceptors has answered. At least one of these
+    /// acceptors knows the newest roster.
     pub fn has_reached_quorum(&self, cluster: &Profile) -> bool {
         let quorums = &cluster.rosters.now.quorums;
         let answers = |acceptor: &NodeId| self.nodes_of(cluster.id).any(|node| node == *acceptor);
         quorums.acceptors().map(NodeId::from).filter(answers).count() >= quorums.phase1()
     }
 
-    /// Whether it has a quorum, by its acceptors' answers or by another member's word.
+    /// Whether the cluster has a quorum, according to its acceptors' answers or to the report of a
+    /// proposer or learner.
     pub fn has_quorum(&self, cluster: &Profile) -> bool {
         self.claimed_quorums.contains(&cluster.id) || self.has_reached_quorum(cluster)
     }
@@ -92,12 +99,12 @@ impl Sightings {
         self.answers.iter().filter(move |(_, answer)| **answer == Some(id)).map(|((node, _), _)| *node)
     }
 
-    /// Whether a request to `node` at `address` has ended, in whichever way.
+    /// Whether a request to `node` at `address` has ended, successfully or not.
     pub(super) fn has_tried(&self, node: NodeId, address: &str) -> bool {
         self.answers.contains_key(&(node, address.into()))
     }
 
-    /// Only what is known of where these addresses lead.
+    /// New sightings that contain only the socket addresses to which `addresses` resolve.
     pub(super) fn sockets_of(&self, addresses: &BTreeSet<&str>) -> Sightings {
         let mut sockets = self.sockets.clone();
         sockets.retain(|address, _| addresses.contains(address.as_str()));
@@ -113,7 +120,7 @@ impl Sightings {
         self.answers.iter().filter(move |((_, at), _)| self.is_same(at, address)).map(|(_, answer)| *answer)
     }
 
-    /// Whether `address` has neither answered nor refused.
+    /// Whether no request to `address` has either been answered or failed.
     pub(super) fn is_silent(&self, address: &str) -> bool {
         self.answers_at(address).next().is_none()
     }
@@ -123,32 +130,33 @@ impl Sightings {
         self.answers_at(address).any(|answer| answer == Some(cluster.id))
     }
 
-    /// At how many of these addresses it answers.
+    /// The number of these addresses at which the cluster answers.
     pub(super) fn count_at(&self, cluster: &Profile, addresses: &BTreeSet<&str>) -> usize {
         addresses.iter().filter(|address| self.is_at(cluster, address)).count()
     }
 
-    /// Whether another cluster than this one answers at `address`.
+    /// Whether a different cluster answers at `address`.
     pub(super) fn is_taken_from(&self, cluster: &Profile, address: &str) -> bool {
         self.answers_at(address).flatten().any(|other| other != cluster.id)
     }
 
-    /// Whether its roster has `address`, in any spelling.
+    /// Whether the cluster's roster lists `address`, or another address of the same socket.
     pub(super) fn lists(&self, cluster: &Profile, address: &str) -> bool {
         cluster.rosters.now.nodes().any(|(_, listed)| self.is_same(listed, address))
     }
 
-    /// Whether it has `address`: it answers there, or lists it while no other cluster answers.
+    /// Whether the cluster *has* `address`: either it answers there, or its roster lists the
+    /// address and no other cluster answers there.
     pub(super) fn has(&self, cluster: &Profile, address: &str) -> bool {
         self.is_at(cluster, address) || self.lists(cluster, address) && !self.is_taken_from(cluster, address)
     }
 
-    /// How many of these addresses it has.
+    /// The number of these addresses that the cluster has, in the sense of `has`.
     pub(super) fn share_of(&self, cluster: &Profile, addresses: &BTreeSet<&str>) -> usize {
         addresses.iter().filter(|address| self.has(cluster, address)).count()
     }
 
-    /// Whether it has more than half of these addresses.
+    /// Whether the cluster has more than half of these addresses, in the sense of `has`.
     pub(super) fn has_most_of(&self, cluster: &Profile, addresses: &BTreeSet<&str>) -> bool {
         self.share_of(cluster, addresses) * 2 > addresses.len()
     }

@@ -1,8 +1,9 @@
 //! Rollback detection for the acceptors' disks (S12).
 //!
-//! A disk that is restored from an old copy has forgotten votes. So acceptors report their journal
-//! positions, and other processes remember the highest. A disk that is behind a position that it
-//! reported earlier isn't counted in any quorum.
+//! A disk that is restored from an old copy has forgotten votes. So each acceptor reports its disk
+//! position, which is the number of records that it has synced, and other processes remember the
+//! highest position of each disk. A disk that reports 400 after it has reported 500 isn't counted
+//! in any quorum.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,11 @@ use crate::ids::DiskId;
 use crate::membership::roster::Rosters;
 
 /// Below cluster version 3, positions are rounded down to a multiple of this many records, and a
-/// smaller rollback may go unnoticed. From version 3 on, they include the last vote.
+/// smaller rollback may go unnoticed. From version 3 on, a reported position includes the last
+/// vote.
 pub const POSITION_STEP: u64 = 100;
 
-/// A disk, and a position that it has surely reached.
+/// A disk, and a position that it has certainly reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DiskPosition {
     /// The disk.
@@ -38,13 +40,13 @@ impl From<DiskId> for DiskPosition {
     }
 }
 
-/// The highest known position of each disk that has reached one.
+/// The highest known position of each disk. Disks at position 0 have no entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct DiskPositions(BTreeMap<DiskId, u64>);
 
 impl DiskPositions {
-    /// Whether no disk has reached a position.
+    /// Whether no position is known.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -101,8 +103,9 @@ impl DiskPositions {
         self
     }
 
-    /// If `disk` was rolled back, the position that it had reached. Only call this if `disk` was
-    /// reported *after* these positions: an earlier report may merely be delayed.
+    /// If `disk` was rolled back, returns the higher position that it had reached before. Only call
+    /// this if `disk` was reported *after* these positions, because an earlier report may merely
+    /// have been delayed.
     pub fn rolled_back_from(&self, disk: DiskPosition) -> Option<u64> {
         let known = self.position_of(disk.id);
         (disk.position < known).then_some(known)

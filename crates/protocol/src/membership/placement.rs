@@ -1,9 +1,10 @@
-//! Placement: at which site each member is, and which proposers are preferred as leader.
+//! Placement: the site of each member, and the priorities that determine which proposers are
+//! preferred as leader.
 //!
 //! The cluster file gives the initial [`Placement`]. Operators override it with [`PlacementEdits`],
 //! a map of last-writer-wins registers (Shapiro et al., 2011) that processes gossip and keep in
-//! their data directories. No safety rule depends on either, so they are neither voted on nor part
-//! of a roster, and can be changed while there is no leader.
+//! their data directories. No safety rule depends on the placement. So it is neither voted on nor
+//! part of a roster, and can be changed while there is no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,13 +44,13 @@ impl std::fmt::Display for Site {
     }
 }
 
-/// What the cluster file or an operator says about one member.
+/// The site and priority of one member, as set by the cluster file or by an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Location {
-    /// Its site.
+    /// The member's site.
     pub site: Option<Site>,
-    /// A proposer's priority. A higher number is preferred as leader, and none counts as 0.
+    /// A proposer's priority. A higher number is preferred as leader. `None` counts as 0.
     pub priority: Option<u32>,
 }
 
@@ -59,7 +60,7 @@ impl Location {
         Location { site, priority }
     }
 
-    /// This location, with the values of `fallback` where it has none.
+    /// This location, with its missing values taken from `fallback`.
     #[must_use]
     pub fn or(&self, fallback: &Location) -> Location {
         Location::new(self.site.clone().or(fallback.site.clone()), self.priority.or(fallback.priority))
@@ -77,7 +78,7 @@ impl FromIterator<(NodeId, Location)> for Placement {
 }
 
 impl Placement {
-    /// The location of `node`, which is empty unless something was said about it.
+    /// The location of `node`, which is empty if none was configured.
     pub fn location(&self, node: NodeId) -> Location {
         self.0.get(&node).cloned().unwrap_or_default()
     }
@@ -99,9 +100,12 @@ impl Placement {
         self.0.clone().into_iter().chain(edited).collect()
     }
 
-    /// For each site of `members`: why it may not be lost, or `None` if the cluster would still
-    /// elect a leader and serve. Only `usable` members count, and only those with a site, since the
-    /// others may be anywhere.
+    /// Checks whether the cluster would survive the loss of each site of `members`. A site maps to
+    /// `None` if the cluster could still elect a leader and serve, and otherwise to the reason why
+    /// not.
+    ///
+    /// Only `usable` members count as survivors. Members without a site don't count, because they
+    /// may be at the lost site.
     pub fn site_losses(
         &self,
         members: impl IntoIterator<Item = NodeId>,
@@ -110,6 +114,7 @@ impl Placement {
     ) -> BTreeMap<Site, Option<String>> {
         let placed: Vec<_> = members.into_iter().filter_map(|node| Some((node, self.site(node)?))).collect();
         let needed = quorums.phase1().max(quorums.phase2());
+
         let obstacle = |lost: &Site| {
             let left = |is_of_role: fn(&NodeId) -> bool| {
                 placed
@@ -128,17 +133,20 @@ impl Placement {
                 None
             }
         };
+
         let sites: BTreeSet<&Site> = placed.iter().map(|(_, site)| *site).collect();
         sites.into_iter().map(|site| (site.clone(), obstacle(site))).collect()
     }
 }
 
-/// What operators have changed on the running cluster. Each value has a revision, and the higher
-/// one wins.
+/// The changes that operators have made to the placement of a running cluster. Each entry has a
+/// revision counter, and the entry with the higher revision wins a merge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PlacementEdits {
+    /// The revision and the location of each edited member.
     members: BTreeMap<NodeId, (u64, Location)>,
-    /// The gateway that etcd's MoveLeader has named last, by its member id.
+    /// The revision of this entry, and the member ID of the gateway that etcd's `MoveLeader` named
+    /// last.
     gateway: (u64, Option<u64>),
 }
 
@@ -148,25 +156,27 @@ impl PlacementEdits {
         *self == PlacementEdits::default()
     }
 
-    /// Each member for which something overrides the cluster file.
+    /// The members whose locations override the cluster file, with those locations.
     #[doc(hidden)]
     pub fn overrides(&self) -> impl Iterator<Item = (NodeId, &Location)> {
         let all = self.members.iter().map(|(node, (_, location))| (*node, location));
         all.filter(|(_, location)| **location != Location::default())
     }
 
-    /// What overrides the cluster file for `node`.
+    /// The values that override the cluster file for `node`.
     pub fn location(&self, node: NodeId) -> Location {
         self.members.get(&node).map(|(_, location)| location.clone()).unwrap_or_default()
     }
 
-    /// Overrides the cluster file for `node`. Where `location` has no value, the file's counts.
+    /// Overrides the cluster file for `node`. Where `location` has no value, the file's value
+    /// applies.
     pub fn set(&mut self, node: NodeId, location: Location) {
         let (revision, old) = self.members.entry(node).or_default();
         (*revision, *old) = (revision.saturating_add(1), location);
     }
 
-    /// The member id of the gateway that etcd's API should call the leader while it runs.
+    /// The member ID of the gateway that the etcd API should report as the leader, for as long as
+    /// that gateway is running.
     pub fn leading_gateway(&self) -> Option<u64> {
         self.gateway.1
     }
@@ -176,7 +186,7 @@ impl PlacementEdits {
         self.gateway = (self.gateway.0.saturating_add(1), Some(member_id));
     }
 
-    /// Adopts whatever is newer in `other`. Returns whether anything was.
+    /// Adopts the entries of `other` that are newer. Returns whether there were any.
     pub fn merge(&mut self, other: &PlacementEdits) -> bool {
         let mut has_changed = other.gateway > self.gateway;
         self.gateway = self.gateway.max(other.gateway);
@@ -189,13 +199,13 @@ impl PlacementEdits {
         has_changed
     }
 
-    /// The content of the file that keeps these edits: their encoding, and its checksum.
+    /// The contents of the file that stores these edits: their encoding, followed by its checksum.
     pub fn to_file(&self) -> Vec<u8> {
         let encoded = crate::codec::encode_opaque(self);
         [&encoded[..], &crate::codec::checksum_of(&[&encoded]).to_le_bytes()].concat()
     }
 
-    /// Reads what [`PlacementEdits::to_file`] wrote. `None` if it is damaged.
+    /// Decodes the output of [`PlacementEdits::to_file`]. Returns `None` if it is corrupt.
     pub fn from_file(content: &[u8]) -> Option<PlacementEdits> {
         let (encoded, checksum) = content.split_last_chunk()?;
         let is_intact = crate::codec::checksum_of(&[encoded]) == u64::from_le_bytes(*checksum);

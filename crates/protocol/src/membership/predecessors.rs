@@ -1,5 +1,6 @@
-//! The clusters from which one was made by a chain of recoveries. Their members must all stop when
-//! they meet it, however many recoveries they have missed (S13).
+//! A cluster's predecessors: the clusters that it has replaced through a chain of disaster
+//! recoveries. A member of any predecessor must stop when it contacts the new cluster, however many
+//! recoveries it has missed, so that clients aren't answered by the wrong cluster (S13).
 
 use std::fmt;
 
@@ -10,13 +11,14 @@ use crate::ids::{ClusterId, DiskId};
 /// How many recoveries are remembered.
 const MAX_PREDECESSORS: usize = 32;
 
-/// For each recovery a disk id that [succeeds](DiskId::succeeds) the cluster before it, the latest
-/// last. That is all that earlier releases have recorded.
+/// For each recovery, a disk id that [succeeds](DiskId::succeeds) the replaced cluster, with the
+/// latest recovery last. These are disk ids rather than cluster IDs, because earlier releases
+/// recorded nothing else.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessors(Vec<DiskId>);
 
 impl Predecessors {
-    /// Reads what [`fmt::Display`] writes.
+    /// Parses the text that [`fmt::Display`] writes.
     pub fn parse(text: &str) -> Predecessors {
         let mut all = Predecessors::default();
         text.split(' ').filter_map(|id| u64::from_str_radix(id, 16).ok()).for_each(|id| all.push(DiskId(id)));
@@ -31,12 +33,12 @@ impl Predecessors {
         }
     }
 
-    /// Whether none is known.
+    /// Whether no predecessor is known.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether this cluster is one of them.
+    /// Whether `cluster` is a predecessor.
     pub fn contains(&self, cluster: ClusterId) -> bool {
         self.0.iter().any(|disk| disk.succeeds(cluster))
     }

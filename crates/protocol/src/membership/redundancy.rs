@@ -3,12 +3,11 @@
 
 use crate::quorum::QuorumSystem;
 
-/// An acceptor that lacks at most this many slots counts as caught up. Some always seem to be
-/// missing, since the status replies arrive at different moments.
+/// An acceptor that lacks at most this many slots counts as caught up. Some slots always appear to
+/// be missing, because the status replies arrive at different moments.
 pub const CAUGHT_UP_SLOTS: u64 = 1_024;
 
-/// The numbers of disks that may be lost at once, whichever they are, while the cluster keeps
-/// working.
+/// How many arbitrary disks of each kind the cluster can lose at the same time, and keep working.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpareDisks {
     /// Disks of acceptors.
@@ -18,8 +17,9 @@ pub struct SpareDisks {
 }
 
 impl SpareDisks {
-    /// `caught_up` acceptors have nearly all slots, and `writable` of them also have free space.
-    /// `holders` learners have synced all slots that acceptors have dropped.
+    /// Calculates the spare disks. `caught_up` is the number of acceptors that have nearly all
+    /// slots, and `writable` is how many of those also have free space. `holders` is the number of
+    /// learners that have synced all slots that the acceptors have dropped.
     pub fn new(quorums: &QuorumSystem, caught_up: usize, writable: usize, holders: usize) -> SpareDisks {
         SpareDisks {
             acceptors: caught_up

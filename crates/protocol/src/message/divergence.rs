@@ -1,11 +1,13 @@
-//! Divergence detection: learners compare hashes of their states at the same slots (S7).
+//! The message with which learners detect divergence. All learners must have the same state at a
+//! given slot (S7), so they compare hashes of their states.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Slot;
 
-/// The sender's state hashes at some slots, and the slots for which it requests the receiver's.
-/// Sent periodically. A learner leaves out a slot whose hash it doesn't have.
+/// A learner periodically sends this message to its peers. It has the sender's state hashes at some
+/// slots, and requests the receiver's hashes at others. A learner leaves out any slot whose hash it
+/// doesn't have.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StateHashes {
     /// The sender's state hash at each of these slots.

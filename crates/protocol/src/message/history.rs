@@ -1,5 +1,5 @@
-//! History fetch: requests for a learner's MVCC history, for archives and `synod log`. A learner
-//! replies to each at once.
+//! The messages with which archivers and `synod log` fetch a learner's MVCC history. A learner
+//! replies to each request immediately.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -33,21 +33,23 @@ pub enum HistoryRequest {
 }
 
 impl HistoryRequest {
-    /// Asks for the page after the last one that the learner has sent to this client. So a client
-    /// can ask ahead. Below protocol 15 the reply is always [`HistoryReply::Later`].
+    /// Asks for the page that follows the last page that the learner sent to this client. This lets
+    /// a client pipeline its requests. Below protocol version 15, the reply is always
+    /// [`HistoryReply::Later`].
     pub const NEXT_PAGE: HistoryRequest = HistoryRequest::Page { from: (Slot(u64::MAX), 0) };
 }
 
 /// The reply to a [`HistoryRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum HistoryReply {
-    /// A page, as the store writes it.
+    /// A page of the history, in the store's encoding.
     Page(Bytes),
     /// The history is retained for the archive.
     Held,
     /// All changes of the key between two revisions.
     Key {
-        /// Where the changes start. Later than requested if the learner has dropped earlier ones.
+        /// The changes begin after this revision. It is later than the requested revision if the
+        /// learner has dropped earlier changes.
         after: Revision,
         /// The last revision that was scanned.
         upto: Revision,

@@ -1,11 +1,12 @@
-//! Range queries with pagination: one page at a time, all pages at one revision.
+//! The messages of range queries. A range is read one page at a time, with all pages at the same
+//! revision.
 //!
 //! A learner does a bounded amount of work for each request, however large the range is, and
 //! returns the key at which the next page starts. So a long list neither stalls the learner nor
 //! fills its memory or the client's.
 //!
-//! The message enums are frozen, so some requests that aren't about keys travel as range queries
-//! too. Each has its own constructor on [`RangeQuery`].
+//! The released message enums can't gain variants, so some requests that aren't about keys are
+//! encoded as range queries too. Each of them has its own constructor on [`RangeQuery`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use crate::ids::{LeaseId, Revision, Slot};
 use crate::keys::{KeyRange, KeyValue};
 use crate::rights::Rights;
 
-/// What a [`RangeQuery`] asks for.
+/// The kind of result that a [`RangeQuery`] requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum QueryKind {
     /// Keys and records.
@@ -48,8 +49,8 @@ impl QueryKind {
     }
 }
 
-/// A request for one page of a key range. The constructors leave the id at 0, for the sender to
-/// fill in, unless they take one.
+/// A request for one page of a key range. Constructors without an `id` parameter leave the id at 0,
+/// for the sender to fill in.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RangeQuery {
     /// The client's id for the request.
@@ -71,8 +72,8 @@ impl RangeQuery {
         RangeQuery { id: 0, consistency, revision: None, keys: KeyRange::none(), limit: 0, want }
     }
 
-    /// A read barrier: a linearizable count of no keys. Its reply shows that the learner has
-    /// applied every write that was acknowledged before the request.
+    /// A read barrier: a linearizable count of an empty range. Its reply proves that the learner
+    /// has applied every write that was acknowledged before the request.
     pub fn read_barrier(id: u64) -> RangeQuery {
         RangeQuery { id, ..RangeQuery::without_keys(QueryKind::Count, Consistency::Linearizable) }
     }
@@ -82,8 +83,9 @@ impl RangeQuery {
         *self == RangeQuery::read_barrier(self.id)
     }
 
-    /// Asks to what the limit of a value was raised, which comes as the count of a [`RangePage`],
-    /// or 0 if it wasn't. It needs no rights. Releases before 0.1.4 count no keys, and so say 0.
+    /// Asks for the raised limit on the size of a value. The reply has the limit as the count of a
+    /// [`RangePage`], or 0 if the limit was never raised. The query needs no permissions. Releases
+    /// before 0.1.4 treat it as a count of an empty range, and so reply 0.
     #[doc(hidden)]
     pub fn raised_value_limit() -> RangeQuery {
         RangeQuery { limit: RangeQuery::LIMIT_FOR_SIZES, ..RangeQuery::read_barrier(0) }
@@ -107,55 +109,59 @@ impl RangeQuery {
         RangeQuery::without_keys(QueryKind::Rights, consistency)
     }
 
-    /// Like [`RangeQuery::rights`], for one user and no role. A learner of release 0.1.1 replies
-    /// with all of them.
+    /// Like [`RangeQuery::rights`], but asks for only one user and no roles. A learner of release
+    /// 0.1.1 still replies with all users and roles.
     #[doc(hidden)]
     pub fn user(name: &str, consistency: Consistency) -> RangeQuery {
         let keys = KeyRange::one(Bytes::copy_from_slice(name.as_bytes()));
         RangeQuery { keys, ..RangeQuery::rights(consistency) }
     }
 
-    /// This query for rights, with each password's [second hash](crate::rights::EtcdPassword) in
-    /// the place of its first. Below cluster version 5, the reply has the first all the same.
+    /// Changes a query for users and roles so that the reply has each password's [bcrypt
+    /// hash](crate::rights::EtcdPassword) instead of Synod's own hash. Below cluster version 5, the
+    /// reply still has Synod's own hashes.
     #[doc(hidden)]
     #[must_use]
     pub fn with_etcd_passwords(self) -> RangeQuery {
         RangeQuery { limit: 1, ..self }
     }
 
-    /// Whether this query for rights is [`RangeQuery::with_etcd_passwords`].
+    /// Whether this query for users and roles was made by [`RangeQuery::with_etcd_passwords`].
     #[doc(hidden)]
     pub fn wants_etcd_passwords(&self) -> bool {
         self.limit == 1
     }
 
-    /// This query for all keys of its range, each with the length of its value in the value's
-    /// place: four bytes, little-endian. Releases before 0.1.3 leave those values empty.
+    /// Changes the query so that it returns all keys of its range, with each value replaced by its
+    /// length as four little-endian bytes. Releases before 0.1.3 return empty values instead.
     #[doc(hidden)]
     #[must_use]
     pub fn with_sizes(self) -> RangeQuery {
         RangeQuery { want: QueryKind::Keys, limit: RangeQuery::LIMIT_FOR_SIZES, ..self }
     }
 
-    /// Whether this query is [`RangeQuery::with_sizes`].
+    /// Whether this query was made by [`RangeQuery::with_sizes`].
     #[doc(hidden)]
     pub fn wants_sizes(&self) -> bool {
         self.want == QueryKind::Keys && self.limit == RangeQuery::LIMIT_FOR_SIZES
     }
 
-    /// It is far from any limit that a list begins with.
+    /// A sentinel `limit` that marks a query for sizes. It is far from any limit that a real list
+    /// starts with.
     const LIMIT_FOR_SIZES: u64 = 0xd51e_5000_0000_0000;
 
-    /// Gateway discovery: announces the sender's `card`, its description of itself, and asks for
-    /// the cards of all connected gateways. They come as the keys of a [`RangePage`]. The card of
-    /// the gateway that left last is prefixed with a zero byte, which no valid card begins with.
+    /// Gateway discovery: announces the sender's `card`, which is its description of itself, and
+    /// asks for the cards of all connected gateways. The reply has the cards as the keys of a
+    /// [`RangePage`]. The card of the gateway that disconnected last is prefixed with a zero byte,
+    /// which no valid card begins with.
     pub fn gateways(card: Bytes) -> RangeQuery {
         let query = RangeQuery::without_keys(QueryKind::Gateways, Consistency::Stale);
         RangeQuery { keys: KeyRange { first: card, end: None }, ..query }
     }
 
-    /// Asks for the number of the roster in force, which comes as the count of a [`RangePage`]. The
-    /// quorum read finds every roster that a quorum has recorded (M8). It needs cluster version 4.
+    /// Asks for the number of the roster that is in effect. The reply has the number as the count
+    /// of a [`RangePage`]. The query's quorum read restarts when it learns of a newer roster (M8),
+    /// so it finds every roster that a quorum has recorded. It needs cluster version 4.
     #[doc(hidden)]
     pub fn roster_number(id: u64) -> RangeQuery {
         RangeQuery { id, ..RangeQuery::without_keys(QueryKind::Gateways, Consistency::Linearizable) }
@@ -167,7 +173,8 @@ impl RangeQuery {
         RangeQuery { revision, ..RangeQuery::without_keys(QueryKind::Steps, Consistency::Linearizable) }
     }
 
-    /// Advances to the page after `page`, at the same revision. False if there is none.
+    /// Advances this query to the page after `page`, at the same revision. Returns false if there
+    /// is no further page.
     pub fn next_page(&mut self, page: &RangePage) -> bool {
         self.revision = Some(page.revision);
         self.limit = self.limit.saturating_sub(page.count);
@@ -208,9 +215,9 @@ pub enum QueryResult {
         /// The oldest revision that this learner has. 0 means [`QueryResult::OTHER_HISTORY`].
         oldest: Revision,
     },
-    /// There is no such revision yet.
+    /// The requested revision doesn't exist yet.
     Future,
-    /// Backpressure: the learner is overloaded, or the caller has reached a memory limit.
+    /// Backpressure: the learner is overloaded, or the client's tenant has reached a memory limit.
     Busy {
         /// Milliseconds after which the client may try again.
         retry_ms: u64,
@@ -222,11 +229,12 @@ pub enum QueryResult {
 }
 
 impl QueryResult {
-    /// The watch's revision belongs to another history: the cluster was restored from an older
-    /// backup since. No other learner can continue the watch either.
+    /// The watch's revision belongs to another history, because the cluster has since been restored
+    /// from an older backup. No other learner can continue the watch either.
     pub const OTHER_HISTORY: QueryResult = QueryResult::Elsewhere { oldest: Revision::ZERO };
 
-    /// Nothing is overloaded: the client only has to ask again to get the next step done.
+    /// A `Busy` that doesn't mean overload. The learner has done one step of the request, and the
+    /// client should ask again immediately for the next step.
     #[doc(hidden)]
     pub const RETRY_AT_ONCE: QueryResult = QueryResult::Busy { retry_ms: 1 };
 
@@ -241,8 +249,8 @@ impl QueryResult {
         matches!(self, QueryResult::Elsewhere { oldest: Revision::ZERO })
     }
 
-    /// This learner's history begins at `oldest`. Never mistaken for another history, even if
-    /// `oldest` is 0.
+    /// The result which says that this learner's history begins at `oldest`. It is never mistaken
+    /// for `OTHER_HISTORY`, even if `oldest` is 0.
     pub fn unavailable_before(oldest: Revision) -> QueryResult {
         QueryResult::Elsewhere { oldest: oldest.max(Revision(1)) }
     }
@@ -255,9 +263,9 @@ pub struct LeaseInfo {
     pub lease: LeaseId,
     /// Its time to live, in milliseconds.
     pub ttl_ms: u64,
-    /// For how long this learner has seen no renewal, in milliseconds.
+    /// Milliseconds for which this learner has seen no renewal.
     pub idle_ms: u64,
-    /// The number of keys attached to it.
+    /// The number of keys that are attached to the lease.
     pub keys: u64,
 }
 

@@ -1,7 +1,9 @@
-//! Reconfiguration: the admin command's request to the leader, and the leader's reply.
+//! The messages of a membership change: the request that `synod admin change` sends to the leader,
+//! and the leader's reply.
 //!
 //! The command repeats the request until the reconfiguration is done. The request is idempotent, so
-//! no state about it needs to be kept, and any operator can finish what another has begun.
+//! no state about it needs to be kept, and any operator can finish a change that another operator
+//! began.
 
 use std::collections::BTreeSet;
 
@@ -10,48 +12,48 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{AcceptorId, LearnerId, ProposerId};
 use crate::membership::roster::{Roster, Rosters};
 
-/// Asks the leader to put this roster in force.
+/// Asks the leader to put a new roster into effect.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReconfigRequest {
-    /// The next roster: the successor of the one in force.
+    /// The next roster, which directly follows the roster that is in effect.
     pub heir: Roster,
-    /// Acceptors of the next roster that may lack slots, or be silent. All others must have caught
-    /// up first.
+    /// Acceptors of the next roster that may lack slots or be unreachable. All other acceptors must
+    /// catch up first.
     pub without: BTreeSet<AcceptorId>,
 }
 
 /// The state of a reconfiguration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReconfigReply {
-    /// This proposer doesn't lead, and only the leader reconfigures.
+    /// This proposer isn't the leader, and only the leader can reconfigure.
     NotLeading {
         /// The leader, if known.
         leader: Option<ProposerId>,
     },
-    /// A conflict: the request is based on another roster than the one in force, or another
+    /// A conflict: the request isn't based on the roster that is in effect, or another
     /// reconfiguration is in progress.
     Other(Box<Rosters>),
     /// The reconfiguration is in progress.
     UnderWay(ReconfigProgress),
-    /// The requested roster is in force.
+    /// The requested roster is in effect.
     Done {
         /// Reachable acceptors that haven't recorded the roster yet.
         untold: Vec<AcceptorId>,
     },
     /// The leader refuses the request.
     Refused {
-        /// Why, for a person to read.
+        /// The reason, as human-readable text.
         why: String,
     },
 }
 
-/// What a reconfiguration is waiting for.
+/// The members that a reconfiguration is waiting for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReconfigProgress {
     /// Acceptors that don't respond with the disk that the roster names.
     pub silent: Vec<AcceptorId>,
     /// The largest number of slots that any of the other acceptors lacks.
     pub slots: u64,
-    /// Learners that haven't synced enough.
+    /// Learners that must still write a checkpoint.
     pub learners: Vec<LearnerId>,
 }

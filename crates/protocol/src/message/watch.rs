@@ -1,4 +1,5 @@
-//! Watches, as long polls: each request is answered once, with the next changes after a cursor.
+//! The messages of watches. A watch is a series of long polls: each request is answered once, with
+//! the next changes after a cursor.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,22 +7,25 @@ use serde::{Deserialize, Serialize};
 use crate::ids::Revision;
 use crate::keys::{KeyRange, Record};
 
-/// A request for the next changes in a key range. It is answered once there are any.
+/// A request for the next changes in a key range. The learner replies as soon as there are any.
 ///
-/// To keep watching, a client sends another request from the cursor in the reply. So a slow watcher
-/// costs a learner nothing, and any other learner can continue the watch. A learner answers a
-/// client's requests in order: while a watch is unanswered, none of its keys has changed up to the
-/// revision of a later [`RangePage`](super::RangePage).
+/// To keep watching, a client sends another request with the cursor from the reply. So a slow
+/// watcher costs a learner nothing, and any other learner can continue the watch.
+///
+/// A learner answers a client's requests in order. If the client receives the
+/// [`RangePage`](super::RangePage) of a later query while a watch is still unanswered, none of the
+/// watched keys has changed up to that page's revision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WatchRequest {
-    /// The client's id for the request: higher than those of its earlier queries and watches.
+    /// The client's id for the request. It must be higher than the ids of the client's earlier
+    /// queries and watches.
     pub id: u64,
     /// The keys to watch.
     pub keys: KeyRange,
     /// The cursor after which changes are wanted.
     pub after: WatchCursor,
-    /// A progress request: the learner must reply at once, even if nothing has changed. The reply's
-    /// cursor then shows up to where nothing has.
+    /// Makes this a progress request: the learner must reply immediately, even if nothing has
+    /// changed. The reply's cursor then shows up to which revision there were no changes.
     pub at_once: bool,
 }
 
@@ -30,7 +34,8 @@ pub struct WatchRequest {
 pub struct WatchCursor {
     /// All changes up to this revision are before the cursor.
     pub revision: Revision,
-    /// An offset into a later revision: this many of its watched changes are before the cursor too.
+    /// An offset into the next revision: this many of its watched changes are also before the
+    /// cursor.
     pub more: u64,
 }
 
@@ -41,8 +46,8 @@ pub struct WatchEvent {
     pub revision: Revision,
     /// The key.
     pub key: Bytes,
-    /// Its previous record, if it had one. `None` at the revision of a compaction.
+    /// The key's previous record, if it had one. `None` at the revision of a compaction.
     pub before: Option<Record>,
-    /// Its new record; `None` if it was deleted.
+    /// The key's new record, or `None` if the key was deleted.
     pub after: Option<Record>,
 }

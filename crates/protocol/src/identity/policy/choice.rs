@@ -1,4 +1,5 @@
-//! The first choice of a caller without data, among the clusters that answer at its addresses.
+//! Ranks the clusters that answer at the configured addresses, so that a process without data can
+//! choose its first cluster.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -7,17 +8,21 @@ use super::verdict::{Found, Reason, Verdict};
 use crate::identity::{ClusterName, Profile, Relation, Sightings, relation};
 use crate::ids::NodeId;
 
-/// How well a cluster fits a caller's name and addresses. Earlier fields count more.
+/// How well a cluster fits the configured name and addresses. Fields are compared in order, and
+/// greater is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Fit {
     has_no_successor: bool,
     has_name: bool,
-    /// Whether other clusters have left it the addresses for a quorum.
+    /// Whether the cluster has a quorum, or could still form one from the acceptor addresses at
+    /// which no other cluster answers.
     may_have_quorum: bool,
+    /// How many of the configured addresses the cluster has.
     addresses: usize,
 }
 
-/// The successor of `own`, whose roster has these addresses.
+/// Finds a successor of `own` that answers at one of `addresses`, which are the addresses of the
+/// members of `own`.
 pub(super) fn successor_of<'a>(
     seen: &'a Sightings,
     own: &Profile,
@@ -44,8 +49,9 @@ fn fit(seen: &Sightings, cluster: &Profile, name: Option<&ClusterName>, addresse
     }
 }
 
-/// The cluster that fits this name and these addresses best, among those that `is_eligible`
-/// accepts. Otherwise the verdict to wait or to refuse.
+/// Chooses the cluster that best fits this name and these addresses, among the clusters that
+/// `is_eligible` accepts. If there is no acceptable choice, the error is the verdict to wait or to
+/// refuse.
 pub(super) fn choose_cluster<'a>(
     seen: &'a Sightings,
     name: Option<&ClusterName>,

@@ -1,4 +1,9 @@
-//! The policy for clients. They have no data, and so can outlive their cluster.
+//! The rules by which a client chooses its first cluster, and later moves to a cluster that has
+//! replaced it. A client has no data, so it can outlive its cluster.
+//!
+//! A client's *seeds* are the addresses that it was configured with: the members in its cluster
+//! file, or its endpoints. The manual gives examples of these rules in `guarantees.md`, under
+//! "Which cluster answers".
 
 use std::collections::BTreeSet;
 
@@ -8,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::identity::{ClusterName, Introduction, Layout, Profile, Sightings};
 use crate::ids::{ClientId, ClusterId, NodeId};
 
-/// How many of its former clusters a client remembers (I14).
+/// How many of its former clusters a client remembers. The limit keeps memory bounded (I14).
 const MAX_FORMER: usize = 16;
 
 /// Nodes with their addresses.
@@ -20,13 +25,14 @@ impl Places {
         self.0.iter().map(|(_, address)| address.as_str()).collect()
     }
 
-    /// The addresses that a firewall must open to clients.
+    /// The addresses that clients must be able to reach. A firewall may block the acceptors.
     fn open_addresses(&self) -> BTreeSet<&str> {
         let open = self.0.iter().filter(|(node, _)| !matches!(node, NodeId::Acceptor(_)));
         open.map(|(_, address)| address.as_str()).collect()
     }
 
-    /// Whether `holds` is true of more than half of the addresses, or of the open ones.
+    /// Whether `holds` is true for more than half of all addresses, or for more than half of the
+    /// addresses that clients must be able to reach.
     fn are_mostly(&self, holds: impl Fn(&str) -> bool) -> bool {
         [self.addresses(), self.open_addresses()]
             .iter()
@@ -34,30 +40,31 @@ impl Places {
     }
 }
 
-/// What a client knows: what it was given, and what it has chosen.
+/// A client's configuration, and the clusters that it has chosen so far.
 #[derive(Clone, Debug)]
 pub struct ClientKnowledge {
-    /// The name in its cluster file. Endpoints have none.
+    /// The name in the client's cluster file. `None` if the client was given endpoints instead.
     file_name: Option<ClusterName>,
-    /// The members in its file, or its endpoints.
+    /// The members in the client's cluster file, or its endpoints.
     seeds: Places,
     own: Option<Profile>,
-    /// The clusters that it has left, the latest first.
+    /// The clusters that the client has left, the latest first.
     former: Vec<Profile>,
-    /// The name of its first cluster.
+    /// The name of the client's first cluster.
     first_name: Option<ClusterName>,
-    /// Whether it has chosen on a minority of its seeds.
+    /// Whether the client chose a cluster that had only a minority of the seeds.
     has_few_seeds: bool,
-    /// Whether its cluster has listed none of its seeds, as behind a tunnel. What answers at the
-    /// roster's addresses then says nothing about the cluster.
+    /// Whether the chosen cluster's roster listed none of the seeds, as happens behind a tunnel.
+    /// Answers from the roster's addresses then say nothing about the cluster.
     is_translated: bool,
-    /// Where those seeds have led that the roster spells in another way. A name that is given to
-    /// a new host thus takes the place of the old one's IP address.
+    /// The socket addresses to which the seeds have resolved, for the seeds that don't appear
+    /// literally in the roster. They link a seed's host name to an IP address in the roster. If the
+    /// name is later given to a new host, that host counts as answering at the roster's address.
     spellings: Sightings,
 }
 
 impl ClientKnowledge {
-    /// Stands for whichever member answers at an endpoint.
+    /// A placeholder id for the unknown member that answers at an endpoint.
     pub const ANY_MEMBER: NodeId = NodeId::Client(ClientId(0));
 
     fn new<'a>(file_name: Option<ClusterName>, seeds: impl Iterator<Item = (NodeId, &'a str)>) -> Self {
@@ -83,18 +90,19 @@ impl ClientKnowledge {
         ClientKnowledge::new(None, addresses.iter().map(|address| (Self::ANY_MEMBER, address.as_str())))
     }
 
-    /// Its cluster, once it has one.
+    /// The client's cluster, once it has chosen one.
     pub fn own(&self) -> Option<&Profile> {
         self.own.as_ref()
     }
 
-    /// The nodes and addresses that it was given.
+    /// The nodes and addresses with which the client was configured.
     pub fn seeds(&self) -> &[(NodeId, String)] {
         &self.seeds.0
     }
 
-    /// The seeds at which the intended cluster may appear, if this client chose another one on a
-    /// minority of its seeds. Each address is listed once.
+    /// If the client chose a cluster that had only a minority of the seeds, returns the seeds
+    /// outside that cluster's roster. The intended cluster may still appear there. Each address is
+    /// listed once.
     pub fn doubtful_seeds(&self) -> Vec<(NodeId, String)> {
         if !self.has_few_seeds {
             return Vec::new();
@@ -103,13 +111,14 @@ impl ClientKnowledge {
         self.seeds.0.iter().filter(|(_, address)| covered.insert(address.as_str())).cloned().collect()
     }
 
-    /// What a new round of questions begins with.
+    /// The initial sightings for a new survey of the addresses. They contain no answers, only the
+    /// remembered socket addresses of the seeds.
     pub fn new_sightings(&self) -> Sightings {
         self.spellings.clone()
     }
 
-    /// Whether a process serves just the cluster that the file describes. A new client then needs
-    /// to ask nobody else.
+    /// Whether `introduction` reports a quorum, and exactly the name and members in the client's
+    /// cluster file. A new client then doesn't need to ask any other process.
     pub fn is_described_by(&self, introduction: &Introduction) -> bool {
         let layout = || Layout::of(self.seeds.0.iter().map(|(node, address)| (*node, address.as_str())));
         introduction.has_quorum
@@ -117,8 +126,8 @@ impl ClientKnowledge {
             && introduction.layout == layout()
     }
 
-    /// Takes this cluster if it has none yet, and otherwise a newer roster of its own. Returns
-    /// whether that is news.
+    /// Adopts `cluster` if the client has no cluster yet. Otherwise merges a newer roster of the
+    /// client's own cluster. Returns whether the cluster or its roster is new.
     pub fn bind(&mut self, cluster: &Profile) -> bool {
         match &mut self.own {
             Some(own) => own.merge(cluster),
@@ -130,10 +139,10 @@ impl ClientKnowledge {
         }
     }
 
-    /// Carries out a verdict to move, which was reached from `seen`.
+    /// Carries out a `Verdict::Move` that the policy reached from `seen`.
     pub fn move_to(&mut self, cluster: ClusterId, ground: Ground, seen: &Sightings) {
         let mut new = seen.profile(cluster).expect("S13: a verdict names a cluster that was seen").clone();
-        // Releases before 0.1.3 don't tell their names.
+        // Releases before 0.1.3 don't report their cluster's name.
         new.name = new.name.or_else(|| self.usual_name().cloned());
 
         let seeds = self.seeds.addresses();
@@ -151,7 +160,7 @@ impl ClientKnowledge {
         }
     }
 
-    /// The name in its file, or else of its first cluster.
+    /// The name in the client's cluster file, or else the name of its first cluster.
     fn usual_name(&self) -> Option<&ClusterName> {
         self.file_name.as_ref().or(self.first_name.as_ref())
     }
@@ -164,7 +173,9 @@ impl ClientKnowledge {
         let Some(mut own) = self.own.clone() else { return self.choose_first(seen) };
         seen.profile(own.id).inspect(|reported| _ = own.merge(reported));
 
-        // A file's addresses are dialed, while an endpoint only tells the roster's.
+        // Find the addresses at which this client reaches its cluster. Behind a tunnel, a client
+        // with a cluster file dials the file's addresses. A client with endpoints uses them only to
+        // learn the roster, and dials the roster's addresses.
         let members = if self.is_translated && self.file_name.is_some() || !own.rosters.now.is_known() {
             self.seeds.clone()
         } else {
@@ -180,6 +191,8 @@ impl ClientKnowledge {
             return Verdict::Stay;
         }
 
+        // The client's cluster can't serve, so the client may move to a cluster that has replaced
+        // it.
         let intruders = || others().filter(|other| seen.count_at(other, &addresses) > 0);
         let replacements = || others().filter(|other| self.may_replace(&own, &members, other, seen));
         let has_arrived =
@@ -192,7 +205,9 @@ impl ClientKnowledge {
                 let found = Found::at(&addresses, intruders(), seen);
                 let reason = Reason::TakenAddresses(own.clone().into(), found);
 
-                // A stranger on a dead member's host explains no outage. A namesake may.
+                // An unrelated cluster on a dead member's host doesn't explain the outage, so the
+                // client's cluster may still return. A cluster with the same name, or a restored
+                // copy, may have replaced it.
                 let is_replaced = seen.profile(own.id).is_none()
                     && intruders()
                         .any(|it| it.may_be_called(own.name.as_ref()) || self.is_restored(&own, it));
@@ -213,12 +228,15 @@ impl ClientKnowledge {
             Err(verdict) => return verdict,
         };
 
-        // A change of members or a recovery explains why the other seeds aren't its own.
+        // A membership change or a recovery would explain why the best cluster has only a minority
+        // of the seeds.
         let is_unexplained = best.rosters.now.number == 1 && !best.is_recovered();
         let mut silent = self.seeds.open_addresses();
         silent.retain(|seed| seen.is_silent(seed));
 
-        // A file describes one cluster in full. Endpoints may be tunnels, or have a stray entry.
+        // A cluster file lists exactly one cluster, so any silent seed may hide the intended
+        // cluster. Endpoints may be tunnels or include a stray entry, so they need stronger
+        // evidence.
         let may_hide_another = match self.file_name {
             Some(_) => !silent.is_empty(),
             None => {
@@ -233,16 +251,17 @@ impl ClientKnowledge {
         Verdict::Move(best.id, Ground::FewAddresses)
     }
 
-    /// Whether `other` may be the hosts that a restore left behind. Their roster still lists the
-    /// surviving hosts, so only their answers count. A cluster doesn't record all of its ancestors,
-    /// so this applies to every cluster whose relation to `own` is unknown.
+    /// Whether `other` may consist of the old hosts that a restore left behind. Their roster still
+    /// lists the hosts that were restored, so only the addresses at which `other` really answers
+    /// count. A cluster doesn't record all of its ancestors, so this check applies to every cluster
+    /// whose relation to `own` is unknown.
     fn may_be_abandoned(&self, own: &Profile, members: &Places, other: &Profile, seen: &Sightings) -> bool {
         // `may_replace` has its own rule for the predecessors of a recovery.
         let is_explained = other.is_loaded_from(own) || self.is_predecessor(own, other);
         !is_explained && !members.are_mostly(|address| seen.is_at(other, address))
     }
 
-    /// Whether a recovery has given up `other`, for `own` or for a former cluster.
+    /// Whether a recovery replaced `other` with `own`, or with one of the client's former clusters.
     fn is_predecessor(&self, own: &Profile, other: &Profile) -> bool {
         self.former
             .iter()
@@ -255,17 +274,19 @@ impl ClientKnowledge {
         self.former.iter().chain([own]).any(|it| other.is_restore_of(it))
     }
 
-    /// Whether `other` has taken the place of `own`, which is at the addresses of `members`.
+    /// Whether `other` may have taken the place of `own`, whose addresses are those of `members`.
     fn may_replace(&self, own: &Profile, members: &Places, other: &Profile, seen: &Sightings) -> bool {
-        // From here, the addresses that an endpoint announces may always have led elsewhere.
+        // The client's cluster still answers at an endpoint that its roster doesn't list. From the
+        // client's network, the roster's addresses may always have led to another cluster.
         if self.is_translated && self.file_name.is_none() && seen.count_at(own, &self.seeds.addresses()) > 0 {
             return false;
         }
 
         let answers_at_most = members.are_mostly(|address| seen.is_at(other, address));
         if self.is_predecessor(own, other) {
-            // Dropped members that return take nobody back. The end of a rehearsal does: somebody
-            // has started the predecessor where its successor was.
+            // The client doesn't go back just because members that the recovery dropped have
+            // returned. It goes back at the end of a rehearsed recovery, when an operator has
+            // started the predecessor where the successor was running.
             let was_renamed = !own.may_be_called(self.usual_name())
                 && self.has_most_seeds(other, seen)
                 && seen.count_at(other, &members.addresses()) > 0;

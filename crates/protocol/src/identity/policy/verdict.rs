@@ -1,4 +1,5 @@
-//! What the policy decides, and the words for each reason.
+//! The results of the policy that chooses a process's cluster, and the error message for each
+//! reason to wait or to refuse.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,21 +7,22 @@ use std::fmt;
 use crate::identity::{ClusterName, Profile, Sightings};
 use crate::ids::ClusterId;
 
-/// What a caller does.
+/// The action that the policy prescribes for a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It goes on as it is.
+    /// Continue without a change.
     Stay,
-    /// It takes this cluster, as its first or in place of its own.
+    /// Use this cluster, either as the first cluster or instead of the current one.
     Move(ClusterId, Ground),
-    /// Later answers may decide.
+    /// Wait, because later answers may settle the question.
     Wait(Reason),
-    /// Only a person can decide.
+    /// Refuse, because only an operator can resolve the situation.
     Refuse(Reason),
 }
 
 impl Verdict {
-    /// The clusters that a client has passed over, but might take if it knew their sources.
+    /// The clusters that a client has passed over, but might accept if it knew the sources from
+    /// which they were loaded.
     pub fn lacking_sources(&self) -> Vec<Profile> {
         let (Verdict::Wait(reason) | Verdict::Refuse(reason)) = self else { return Vec::new() };
         let passed_over = match reason {
@@ -36,28 +38,31 @@ impl Verdict {
     }
 }
 
-/// Why a caller takes a cluster.
+/// The reason why a process moves to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ground {
-    /// Its data names that cluster.
+    /// The process's data belongs to the cluster.
     Data,
-    /// That has most of the addresses that the caller was given.
+    /// The cluster has most of the configured addresses.
     MostAddresses,
-    /// That has only few of them, but no better one answers.
+    /// The cluster has only a minority of the configured addresses, but no better cluster answers.
     FewAddresses,
-    /// That was recovered from the caller's cluster.
+    /// The cluster was recovered from the process's current cluster.
     Successor,
-    /// That has the addresses of the caller's cluster, which can't serve.
+    /// The cluster has taken over the addresses of the process's current cluster, which can't
+    /// serve.
     Replacement,
 }
 
-/// Why a caller waits or refuses. Of two clusters, the caller's own comes first.
+/// The reason why a process waits or refuses. In a variant with two clusters, the process's own
+/// cluster comes first.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    /// Nothing is known that would decide.
+    /// The answers so far aren't enough for a verdict.
     #[error("too few members have answered")]
     TooFewAnswers,
-    /// This cluster has never been at these silent addresses, so a slow one may be there.
+    /// This cluster has never been at these silent addresses, so the intended cluster may be there,
+    /// and only slow to answer.
     #[error(
         "few of the addresses lead to {}, and no answer has come from {}; if that cluster is meant, use its own \
          cluster file, or only its members as endpoints",
@@ -65,34 +70,34 @@ pub enum Reason {
         .1.join(", ")
     )]
     SilentAddresses(Box<Profile>, Vec<String>),
-    /// No cluster has the file's name, or most of its addresses.
+    /// The best cluster has neither the name in the cluster file nor most of the file's addresses.
     #[error(
         "the cluster file is for {0}, but its addresses lead to {1}; none is used: name only current members of the \
          cluster that you mean"
     )]
     OtherName(ClusterName, Found),
-    /// Two clusters fit equally.
+    /// Two clusters fit equally well.
     #[error(
         "the addresses lead to several clusters: {0}; none is used: name only current members of the cluster that \
          you mean"
     )]
     Tie(Found),
-    /// The caller's cluster doesn't serve, and others answer at its addresses.
+    /// The client's cluster can't serve, and other clusters answer at its addresses.
     #[error(
         "this client keeps to {0}, which doesn't serve, and refuses another cluster: {1}; bring its own cluster \
          back, or restart it with the other one's cluster file or endpoints"
     )]
     TakenAddresses(Box<Profile>, Found),
-    /// A process belongs to another cluster than the caller.
+    /// A process that answered belongs to a different cluster.
     #[error("{}", .1.instead_of(.0))]
     ForeignCluster(Box<Profile>, Box<Profile>),
     /// A proposer or learner still belongs to this cluster, whose acceptors are gone.
     #[error("it belongs to cluster {0}, not to the acceptors'")]
     LeftOver(ClusterId),
-    /// A server's directories disagree.
+    /// A server's data directories belong to different clusters.
     #[error("this server's data directories belong to different clusters, {0} and {1}: check its mounts")]
     MixedData(Box<Profile>, Box<Profile>),
-    /// A server's cluster is, or would be, a twin of this one.
+    /// A server's cluster is, or would become, a twin of this cluster.
     #[error("{0} takes this server for its member")]
     Twin(Box<Profile>),
 }
