@@ -1,4 +1,4 @@
-//! `synod user` and `synod role`: role-based access control.
+//! `synod user` and `synod role`, which manage users, roles and permissions.
 
 use std::io::{IsTerminal, stdin};
 
@@ -181,8 +181,12 @@ impl Role {
     }
 }
 
-/// The keys that `revoke` names. A right may be copied from `role list` with its access and its
-/// `--exact`, as one argument or as several.
+/// Determines the key range that `role revoke` refers to.
+///
+/// The user may copy a permission from the output of `role list`, including the access before the
+/// keys and a trailing `--exact`. It may be given as one quoted argument or as several. `second` is
+/// the second positional argument. If it is present, it has the keys, and the first argument has
+/// the access.
 async fn revoked(
     invocation: &Invocation,
     role: &str,
@@ -193,6 +197,7 @@ async fn revoked(
     if second.is_none() && !typed.contains(' ') {
         return key_args.named_keys();
     }
+
     let grants = rights(invocation).await?.roles.remove(role).unwrap_or_default();
     if let Some(second) = second {
         key_args.keys = Some(second);
@@ -203,6 +208,10 @@ async fn revoked(
         );
         return Ok(keys);
     }
+
+
+    // The single argument contains a space. If it isn't literally a granted range, compare it with
+    // the permissions as `role list` prints them.
     let named = key_args.named_keys();
     if named.as_ref().is_ok_and(|keys| grants.contains_key(keys)) {
         return named;
@@ -217,8 +226,10 @@ async fn rights(invocation: &Invocation) -> anyhow::Result<Rights> {
     Ok(invocation.client().rights().await?)
 }
 
+/// Submits a change of users, roles or permissions, and reports whether it had any effect.
 async fn make(invocation: &Invocation, change: RightsChange) -> anyhow::Result<Exit> {
-    // The cluster accepts these changes even if they have no effect. It refuses the others.
+    // The cluster accepts the following changes even if they have no effect, so read the state
+    // first in order to report that. Other changes without effect are refused.
     let before = async || invocation.probing_client().rights().await.ok();
     let no_effect = match &change {
         RightsChange::Give { user, role } => before().await.and_then(|rights| {
@@ -244,7 +255,8 @@ async fn make(invocation: &Invocation, change: RightsChange) -> anyhow::Result<E
     Ok(Exit::Ok)
 }
 
-/// Asks for a password, and makes the `change` with its hash.
+/// Prompts for a password, and submits the change that `change` builds from the user's name and the
+/// password's hash.
 async fn set_password(
     invocation: &Invocation,
     user: String,
@@ -256,15 +268,19 @@ async fn set_password(
         id: EtcdPassword::id_of(&first),
         hash: Secret(bcrypt::hash(typed, EtcdPassword::COST).unwrap_or_default()),
     };
+
     let client = invocation.client();
     client.change_rights(change(user, Some(first))).await?;
-    // A cluster below version 5 refuses it. The user's next login stores it too.
+
+    // Also store a bcrypt hash, which snapshots in etcd's format need. Errors are ignored: a
+    // cluster below version 5 refuses the command, and the user's next login stores the hash too.
     let _ = client.administer(&AdminCommand::KeepEtcdPasswords(vec![second])).await;
     eprintln!("done");
     Ok(Exit::Ok)
 }
 
-/// Prompts for a password without echo on a terminal, or else reads the first line of input.
+/// Reads a new password. On a terminal, it prompts twice without echo. Otherwise, it reads the
+/// first line of standard input.
 fn ask_password(invocation: &Invocation, user: &str) -> anyhow::Result<String> {
     let typed = if stdin().is_terminal() {
         let typed = rpassword::prompt_password(format!("new password of {user}: "))?;

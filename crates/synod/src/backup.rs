@@ -1,4 +1,5 @@
-//! `synod backup`, `restore` and `verify-backup`, and reading a backup for `get` and `list`.
+//! `synod backup`, `synod restore` and `synod verify-backup`. This module also reads keys from a
+//! backup or an archive, for the `--backup` flag of `get`, `list` and `du`.
 
 pub(crate) mod archive;
 mod series;
@@ -28,7 +29,7 @@ use crate::invocation::Invocation;
 use crate::output::Format;
 use series::Series;
 
-/// Stands for standard input or output.
+/// The file name that means standard input or standard output.
 pub(crate) const STDIO: &str = "-";
 
 /// Write the whole state of a running cluster into one file
@@ -138,7 +139,7 @@ impl Backup {
     }
 }
 
-/// A backup as JSON.
+/// Describes a backup as a JSON object, for `--output json`.
 fn object(file: &Path, BackupInfo { summary, bytes, checksum }: &BackupInfo) -> Value {
     json!({
         "file": file.to_string_lossy(), "bytes": bytes, "checksum": format!("{checksum:016x}"),
@@ -146,7 +147,7 @@ fn object(file: &Path, BackupInfo { summary, bytes, checksum }: &BackupInfo) -> 
     })
 }
 
-/// Says how old the state of a slot is that was read without a quorum.
+/// Describes the age of the state at `slot`, for a stale read or a stale backup.
 pub(crate) async fn describe_age(invocation: &Invocation, slot: Slot) -> String {
     if slot == Slot::ZERO {
         return "as of slot 0: this learner has applied nothing".into();
@@ -168,11 +169,13 @@ async fn make_file(invocation: &Invocation, target: Target, stale: bool) -> anyh
     made.context("stopped as asked; no backup was made")?
 }
 
+/// Writes a backup to `target`. Unless `stale` is set, it includes every acknowledged write.
 async fn make(invocation: &Invocation, target: Target, stale: bool) -> anyhow::Result<BackupInfo> {
     let report = |line: &str| eprintln!("{line}");
     if stale {
         return Ok(backup::back_up(&invocation.cluster, target, Slot::ZERO, report).await?);
     }
+
     let client = invocation.client();
     let learners = backup::attach(&client).await;
     let hint = "can't learn what was acknowledged so far, and no backup was made; `--stale` takes the newest state that a learner has";
@@ -181,7 +184,7 @@ async fn make(invocation: &Invocation, target: Target, stale: bool) -> anyhow::R
     Ok(learners.back_up(target, min_slot, report).await?)
 }
 
-/// What a file is called in messages.
+/// The name of `file` in messages. `standard` is the name to use for `-`.
 fn name(file: &Path, standard: &str) -> String {
     if file == Path::new(STDIO) { standard.into() } else { file.display().to_string() }
 }
@@ -199,7 +202,8 @@ fn open(file: &Path) -> anyhow::Result<File> {
     opened.with_context(|| format!("{} can't be opened", name(file, "standard input")))
 }
 
-/// Opens a backup, or the base and the changes for a recovery target in an archive.
+/// Opens a backup file. If `path` is an archive, opens the base backup for the recovery target
+/// `at`, and also returns the changes to replay on it.
 fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Replay>)> {
     if !path.is_dir() {
         let file = open(path)?;
@@ -209,12 +213,14 @@ fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Repl
         );
         return Ok((file, None));
     }
+
     if let Some(Moment::Revision(own)) = at {
         eprintln!(
             "--at means Synod's revision {own}, which is etcd:{} for etcd's clients",
             own.0.saturating_add(1)
         );
     }
+
     let found = recover_to(path, at.unwrap_or(Moment::Latest));
     let reach = match &found {
         Err(ArchiveError::TooEarly(first)) => {
@@ -229,7 +235,8 @@ fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Repl
     Ok((file, Some(replay)))
 }
 
-/// Calls `on_item` for each of `keys` in a backup or an archive, in order. Returns their revision.
+/// Calls `on_item` for each key in the range `keys` of a backup or an archive, in key order.
+/// Returns the revision of the state that was read.
 pub(crate) fn read(
     path: &Path,
     at: Option<Moment>,
@@ -244,6 +251,9 @@ pub(crate) fn read(
             .filter(|(key, _)| keys.contains(key))
             .try_for_each(|(key, record)| on_item(KeyValue { key, record }))?;
     }
+
+
+    // Skip the first note, which only summarizes the contents of an etcd snapshot.
     reader.notes().iter().skip(1).for_each(|note| eprintln!("{note}"));
     Ok(reader.finish().with_context(name)?.summary.revision)
 }
@@ -254,7 +264,8 @@ impl Restore {
         series::check_latest(&self.file)?;
 
         let (mut file, replay) = open_at(&self.file, self.at)?;
-        // A backup is verified before it is sent, and a pipe can't be read twice.
+        // A backup is read twice, to verify it and to send it. A pipe must therefore be copied to a
+        // temporary file first.
         if file.stream_position().is_err() {
             file = backup::spool(file).with_context(|| format!("{name} wasn't restored"))?;
         }
@@ -270,10 +281,12 @@ impl Restore {
             without_leases: self.without_leases,
             skipped_revisions: self.bump_revision,
         };
+
         let client = invocation.client();
         let report = |line: &str| eprintln!("{line}");
         let ended = restore::load(&client, &invocation.cluster.limits, file, wanted, report).await;
         let loaded = ended.with_context(|| format!("{name} wasn't restored"))?;
+
         let summary = loaded.backup.summary;
         self.output.receipt(&json!({ "keys": summary.keys, "revision": summary.revision.0 }));
         if loaded.was_finished {
@@ -296,6 +309,7 @@ impl VerifyBackup {
         if self.file.is_dir() {
             return archive::verify(&self.file, self.output);
         }
+
         let (file, name) = (open(&self.file)?, name(&self.file, "standard input"));
         let mut reader = Reader::of_file(file).with_context(|| name.clone())?;
         while reader.records().with_context(|| name.clone())?.is_some() {}
@@ -305,6 +319,7 @@ impl VerifyBackup {
                 Format::Table | Format::Raw => println!("{name}: {note}"),
             }
         }
+
         let Verified { summary, bytes, checksum, .. } = reader.finish().with_context(|| name.clone())?;
         let text = format!(
             "{name}: sound: slot {}, {} keys, {bytes} bytes, revision {}, checksum {checksum:016x}",

@@ -66,7 +66,8 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// All commands, with their examples.
+    /// Builds the clap definition of all commands, with their aliases and the examples for
+    /// `--help`.
     fn with_examples() -> clap::Command {
         let apart = |flag: clap::Arg| {
             if flag.is_global_set() { flag.help_heading("Options of all commands") } else { flag }
@@ -75,8 +76,11 @@ impl Arguments {
         examples::below(examples::with(commands, "synod"), "")
     }
 
-    /// Keeps the addresses only if they name the cluster. A flag wins over a variable, and of two
-    /// variables the addresses win, unless the command needs the file.
+    /// Sets `endpoints` only if the cluster is selected by member addresses instead of a cluster
+    /// file.
+    ///
+    /// A flag takes precedence over an environment variable. `SYNOD_ENDPOINTS` takes precedence
+    /// over `SYNOD_CLUSTER`, unless the command needs the cluster file.
     fn choose_cluster(&mut self, matches: &ArgMatches, needs_file: bool) -> anyhow::Result<()> {
         self.endpoints = ClusterSource::endpoints(matches)?;
         let is_flag = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
@@ -84,7 +88,8 @@ impl Arguments {
             self.endpoints = None;
         }
 
-        // The supervisor's cluster can't stand in for the file: the addresses may name another.
+        // Don't fall back to the file of the local cluster, because the addresses may belong to a
+        // different cluster.
         if needs_file && self.endpoints.is_some() {
             bail!(admin::NEEDS_FILE);
         }
@@ -140,16 +145,20 @@ enum Command {
     Tool(tools::Tool),
 }
 
-/// Runs the command that the program's arguments name, or the prompt.
+/// Runs the command in the program's arguments. Without a command, runs the prompt or the script on
+/// standard input.
 pub(crate) fn run() -> ExitCode {
+    // `synod lock` starts this program a second time, as the guard of its child process.
     if let Some(ended) = lock::guard::run_if_asked() {
         return ended;
     }
+
     let words = Vec::from_iter(std::env::args_os());
     let matches = typos::parse(&mut Arguments::with_examples(), Arguments::with_examples, &words)
         .unwrap_or_else(|error| error.exit());
     let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    // Some commands need no cluster, and so no cluster file.
+
+    // Commands that read a backup, and the tools, need no cluster and therefore no cluster file.
     if let Some(ended) = arguments.command.as_ref().and_then(|command| command.run_offline(false).transpose())
     {
         return report_exit(ended).into();
@@ -157,18 +166,22 @@ pub(crate) fn run() -> ExitCode {
     let mut command = match arguments.command.take() {
         Some(Command::Tool(tool)) => return report_exit(tool.run()).into(),
         None if !(has_script() || stdin().is_terminal() && stdout().is_terminal()) => {
-            // Clap prints what is missing, and exits.
+            // Parse again with a required subcommand, so that clap prints the help or an error, and
+            // exits.
             Arguments::with_examples().subcommand_required(true).arg_required_else_help(true).get_matches();
             return Exit::Usage.into();
         }
         command => command,
     };
+
     if let Some(Command::Admin(admin)) = &command {
-        // A cluster on other hosts can be used only once it has certificates.
+        // A cluster on other hosts is only accepted if it has certificates, so name the directory
+        // in which they are about to be created.
         arguments.cluster.tls = admin.makes_certificates().or(arguments.cluster.tls);
     }
     let needs_file = matches!(&command, Some(Command::Admin(admin)) if admin.needs_file());
     let wait = if let Some(Command::Status(status)) = &command { status.wait } else { None };
+
     let began = Instant::now();
     let prepared = arguments.choose_cluster(&matches, needs_file).and_then(|()| prepare(&arguments, wait));
     let (mut invocation, runtime) = match prepared {
@@ -179,8 +192,9 @@ pub(crate) fn run() -> ExitCode {
             return if is_unreachable { Exit::NoQuorum } else { Exit::Usage }.into();
         }
     };
+
     if arguments.endpoints.is_some() && command.as_ref().is_some_and(Command::is_short_lived) {
-        // Finding the cluster is a part of the call.
+        // The time spent on discovering the cluster counts towards the request's deadline.
         invocation.deadline =
             invocation.deadline.saturating_sub(began.elapsed()).max(Duration::from_millis(1));
     }
@@ -191,7 +205,8 @@ pub(crate) fn run() -> ExitCode {
     if let Some(command) = &command {
         command.detach_messages();
     }
-    // Several local clusters may exist, and the user has named none of them.
+    // The user hasn't named a cluster, and several local clusters may exist. Show which one a write
+    // would change.
     if arguments.cluster.cluster.is_none()
         && command.as_ref().is_none_or(Command::is_write)
         && let Some(file) = &invocation.file
@@ -226,6 +241,7 @@ impl Command {
                 "no user may ask for this, and this is the certificate of {user}: it takes the cluster's own client.pem"
             );
         }
+
         match self {
             Command::Put(put) => put.run(invocation).await,
             Command::Get(get) => get.run(invocation).await,
@@ -251,12 +267,13 @@ impl Command {
             Command::Backup(backup) => backup.run(invocation).await,
             Command::Restore(restore) => restore.run(invocation).await,
             Command::Admin(admin) => admin.run(invocation).await,
-            // Reading a large backup takes long.
+            // A tool may block for a long time, for example while it verifies a large backup.
             Command::Tool(tool) => tokio::task::spawn_blocking(|| tool.run()).await?,
         }
     }
 
-    /// Runs the command if it reads a backup, and so needs no cluster.
+    /// Runs the command if it reads a backup and therefore needs no cluster. Otherwise, returns
+    /// `None`.
     fn run_offline(&self, is_script: bool) -> anyhow::Result<Option<Exit>> {
         match self {
             Command::Get(get) => get.run_offline(is_script),
@@ -266,8 +283,8 @@ impl Command {
         }
     }
 
-    /// Whether the command makes one call or a few, so that its deadline bounds its whole time.
-    /// The others keep the whole deadline for each of their calls.
+    /// Whether the command sends only a few requests, so that the deadline also covers the
+    /// discovery of the cluster. Other commands keep the full deadline for each of their requests.
     fn is_short_lived(&self) -> bool {
         match self {
             Command::Lease(lease) => !lease.keeps(),
@@ -283,14 +300,16 @@ impl Command {
         }
     }
 
-    /// Keeps a blocked terminal or pipe from stalling a command that runs until it is stopped.
+    /// For commands that run until they are stopped, moves the writing of messages to a background
+    /// thread. A blocked terminal or pipe then can't stall the command.
     fn detach_messages(&self) {
         match self {
             Command::Archive(_) | Command::Lock(_) | Command::Watch(_) | Command::Workload(_) => {
                 synod_console::log::detach()
             }
             Command::Lease(lease) if lease.keeps() => synod_console::log::detach(),
-            // A candidate's line is a message. An observer prints data, which isn't queued.
+            // The line that a candidate prints on standard output is only a message, so it is
+            // queued too. The leaders that an observer prints are data, which bypasses the queue.
             Command::Elect(_) => {
                 synod_console::log::detach();
                 synod_console::log::detach_stdout();
@@ -299,12 +318,13 @@ impl Command {
         }
     }
 
-    /// Whether the command needs the cluster's own certificate, and not a user's.
+    /// Whether the command needs the cluster's `client.pem`, and can't use a user's certificate.
     fn is_for_operators(&self) -> bool {
         matches!(self, Command::Archive(_) | Command::Backup(_) | Command::Admin(_))
     }
 
-    /// Whether the command may have changed something if it is interrupted.
+    /// Whether the command may change the cluster, so that its outcome is unknown if it is
+    /// interrupted.
     fn is_write(&self) -> bool {
         match self {
             Command::User(auth::User::List { .. }) | Command::Role(auth::Role::List { .. }) => false,
@@ -343,7 +363,8 @@ fn has_script() -> bool {
     fstat(stdin()).is_ok_and(|input| FileType::from_raw_mode(input.st_mode) != FileType::CharacterDevice)
 }
 
-/// The endpoints get the deadline to answer, or `wait` if that is longer.
+/// Sets up logging and the runtime, and loads the cluster file or discovers the cluster from
+/// `--endpoints`. Discovery may take as long as the deadline, or as `wait` if that is longer.
 fn prepare(
     arguments: &Arguments,
     wait: Option<Duration>,
@@ -351,8 +372,10 @@ fn prepare(
     let filter = tracing_subscriber::EnvFilter::try_new(&arguments.log)
         .with_context(|| format!("--log {:?} is no filter", arguments.log))?;
     synod_console::log_lines().with_env_filter(filter).init();
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let deadline = Duration::from_millis(arguments.deadline_flag.deadline_ms);
+
     if let Some(addresses) = &arguments.endpoints {
         let protection = match (&arguments.cluster.tls, arguments.cluster.insecure) {
             (Some(_), true) => bail!(ClusterFileError::Contradiction),
@@ -365,6 +388,7 @@ fn prepare(
         let cluster = runtime.block_on(endpoints.discover())?;
         return Ok((Invocation::new(cluster, Settings::default(), None, deadline), runtime));
     }
+
     let flags = arguments.cluster.clone().or_local()?;
     let (cluster, settings) = flags.load_with_settings(&overrides())?;
     Ok((Invocation::new(cluster, settings, flags.cluster, deadline), runtime))

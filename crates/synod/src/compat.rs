@@ -1,3 +1,3 @@
-//! The names of release 15f95a26, as aliases of the current ones. New code uses none of them.
+//! Aliases for items that release 15f95a26 exported under other names. New code doesn't use them.
 
 pub use synod_operator::explain as journey;

@@ -1,4 +1,4 @@
-//! Exit codes, and the mapping from errors to them.
+//! The exit codes of `synod`, and the mapping from errors to exit codes.
 
 use std::process::ExitCode;
 
@@ -9,12 +9,12 @@ use synod_operator::UpgradeError;
 use synod_operator::rpc::RpcError;
 use synod_operator::text::EscapeError;
 
-/// What to do after a write whose outcome is unknown.
+/// The message for a write whose outcome is unknown.
 const UNKNOWN: &str = "no answer before the deadline: the call may have happened, or may still happen, even after a read \
                        that doesn't show it; nothing else is affected; repeat the write only if that does no harm, or \
                        with a condition such as --if-revision";
 
-/// A usage error.
+/// An error in the command line or its input, which leads to exit code 2.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Usage(pub(crate) String);
@@ -23,10 +23,11 @@ pub(crate) struct Usage(pub(crate) String);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     Ok,
-    /// Not found, or failed for certain.
+    /// The key wasn't found, or the command definitely failed.
     Failed,
     Usage,
     NoQuorum,
+    /// A write may or may not have taken effect.
     Unknown,
     /// The exit code of a child process.
     Of(u8),
@@ -65,8 +66,8 @@ pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
     })
 }
 
-/// The message, if the error is a write whose outcome is unknown. The library's own advice names
-/// one of its functions, which is of no use in a shell.
+/// Returns a replacement message if the error is a write whose outcome is unknown. The client
+/// library's own message recommends a Rust function, which is useless in a shell.
 fn describe_unknown(error: &anyhow::Error) -> Option<String> {
     let mut context = String::new();
     for cause in error.chain() {
@@ -85,7 +86,8 @@ fn describe_unknown(error: &anyhow::Error) -> Option<String> {
     None
 }
 
-/// An upgrade's error quotes its call's, which the released `Unfinished` has only as a string.
+/// Replaces the client library's message about an unknown outcome inside an upgrade error. This
+/// edits the text, because the released variant `Unfinished` stores its cause only as a string.
 fn reword_quoted_call(error: &UpgradeError) -> String {
     error.to_string().replace(&CallError::Unknown.to_string(), UNKNOWN)
 }

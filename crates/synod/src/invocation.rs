@@ -15,11 +15,11 @@ use crate::exit::Usage;
 
 /// Timeout for closing the session. A session that stays open expires by itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest deadline of [`Invocation::probing_client`].
+/// The upper limit on the deadline of [`Invocation::probing_client`].
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where commands come from. A prompt or script occupies standard input, so its commands can't read
-/// it.
+/// Where commands come from. A prompt or a script reads its commands from standard input, so those
+/// commands can't read data from there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Arguments,
@@ -32,10 +32,11 @@ pub(crate) enum Source {
 pub(crate) struct Invocation {
     pub(crate) cluster: ScopedCluster,
     pub(crate) settings: Settings,
-    /// The path of the cluster file, unless addresses name the cluster.
+    /// The path of the cluster file, or `None` if the cluster was selected by member addresses.
     pub(crate) file: Option<PathBuf>,
     pub(crate) deadline: Duration,
-    /// Absent until a command needs it. All lines of a prompt share its session.
+    /// Created when a command first needs it. All lines of a prompt or script share this client and
+    /// its session.
     client: OnceCell<Client>,
     pub(crate) source: Source,
 }
@@ -57,13 +58,13 @@ impl Invocation {
         self.client.get_or_init(connect).with_deadline(self.deadline)
     }
 
-    /// The client for a read that only decides how a change is reported. Its deadline is short,
-    /// because the change is made even if that read fails.
+    /// A client for a preliminary read that only affects how a change is reported. Its deadline is
+    /// short, because the change is made even if the read fails.
     pub(crate) fn probing_client(&self) -> Client {
         self.client().with_deadline((self.deadline / 5).min(PROBE_TIMEOUT))
     }
 
-    /// Standard input, for a command that reads its data there.
+    /// Standard input, for a command that reads its data from there. Fails in a prompt or script.
     pub(crate) fn input(&self) -> anyhow::Result<Stdin> {
         let context = match self.source {
             Source::Arguments => return Ok(stdin()),
@@ -75,7 +76,7 @@ impl Invocation {
         )))
     }
 
-    /// Ends the session, if there is one.
+    /// Closes the client's session, if a client was created.
     pub(crate) async fn close(&self) {
         let Some(client) = self.client.get() else { return };
         if let Err(error) = client.with_deadline(CLOSE_TIMEOUT).close().await {

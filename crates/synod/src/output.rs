@@ -1,4 +1,4 @@
-//! Output formats: tables for people, JSON for programs, or raw bytes.
+//! Prints the results of commands as tables for people, as JSON for programs, or as raw bytes.
 
 use std::fmt::Display;
 use std::io::{IsTerminal, Write, stdout};
@@ -38,7 +38,8 @@ impl Format {
         print(&line);
     }
 
-    /// Prints a key with its value and revisions, or without the value.
+    /// Prints a key and, unless `keys_only` is set, its value. JSON also includes the key's
+    /// revisions and version.
     pub(crate) fn found(self, found: &KeyValue, keys_only: bool) {
         let KeyValue { key, record } = found;
         match self {
@@ -56,7 +57,8 @@ impl Format {
         }
     }
 
-    /// Prints what a command has done, for programs only. People read that on standard error.
+    /// Prints the outcome of a command if the format is JSON. In other formats, the command's
+    /// message on standard error is sufficient.
     pub(crate) fn receipt(self, object: &Value) {
         if self == Format::Json {
             print_json(object);
@@ -73,7 +75,7 @@ impl Format {
     }
 }
 
-/// A key as JSON.
+/// Converts a key and its record to a JSON object.
 pub(crate) fn object(KeyValue { key, record }: &KeyValue, keys_only: bool) -> Value {
     let stamp = record.stamp;
     let mut object = json!({
@@ -97,22 +99,24 @@ pub(crate) fn set_value(object: &mut Value, field: &str, value: &[u8]) {
     }
 }
 
-/// Prints untrusted bytes: unchanged to files and pipes, with control characters escaped to a
-/// terminal.
+/// Prints untrusted bytes. They are written unchanged to files and pipes, but control characters
+/// are escaped on a terminal.
 pub(crate) fn print(bytes: &[u8]) {
     let shown = is_terminal().then(|| text::for_terminal(bytes));
-    // On a write error, the console has already asked the program to stop.
+    // Ignore a write error, because `Output` has already requested a shutdown.
     let _asked =
         Output.write_all(shown.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| Output.flush());
 }
 
-/// Prints a line of JSON. For a terminal, hidden marks are written with JSON's own escapes.
+/// Prints a line of JSON. On a terminal, control and invisible characters are written as JSON
+/// escapes.
 pub(crate) fn print_json(object: &Value) {
     let line = object.to_string();
     println!("{}", if is_terminal() { escape_json(&line) } else { line });
 }
 
-/// The same JSON value, without hidden marks in its text.
+/// Replaces control and invisible characters with `\uXXXX` escapes, which doesn't change the JSON
+/// value.
 fn escape_json(json: &str) -> String {
     let mut line = String::with_capacity(json.len());
     for character in json.chars() {
@@ -125,8 +129,8 @@ fn escape_json(json: &str) -> String {
     line
 }
 
-/// Prints lines for people. Hidden marks are escaped for files and pipes too, since a report is
-/// often read from there.
+/// Prints a report for people. Control and invisible characters are escaped even for files and
+/// pipes, because reports are often read from there.
 pub(crate) fn print_report(report: impl Display) {
     println!("{}", printable(report.to_string().trim_end()));
 }

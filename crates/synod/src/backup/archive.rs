@@ -46,10 +46,12 @@ impl Archive {
         let finish_every = finish_every.unwrap_or(usual.min(keep.unwrap_or(usual)));
         let settings = Settings { directory, base_every, keep, carry, finish_every };
 
-        // A prompt must still end with its terminal.
+        // Ignore SIGHUP only if the archiver is the whole program. An interactive prompt must still
+        // exit when its terminal closes.
         if invocation.source == Source::Arguments {
             synod_console::ignore_hangups()?;
         }
+
         let (client, mut stop) = (invocation.client(), Shutdown::listen()?);
         let ended = archive::run(&invocation.cluster, &client, &settings, stop.requested(), &|line| {
             eprintln!("{line}")
@@ -60,7 +62,8 @@ impl Archive {
     }
 }
 
-/// Verifies a whole archive, and prints its recovery windows.
+/// Verifies a whole archive, and prints its recovery windows and the gaps between them. The exit
+/// code is 1 if there is a gap.
 pub(crate) fn verify(directory: &Path, output: Format) -> anyhow::Result<Exit> {
     let name = directory.display();
     let windows = archive::verify(directory).with_context(|| name.to_string())?;
@@ -72,6 +75,7 @@ pub(crate) fn verify(directory: &Path, output: Format) -> anyhow::Result<Exit> {
             format!("{name}: sound: revisions {} to {}, from {from} to {to}", base.revision, end.revision),
         );
     }
+
     for RecoveryWindow { end, .. } in &windows[..windows.len() - 1] {
         output.result(
             &json!({ "hole_after_revision": end.revision.0 }),

@@ -1,4 +1,5 @@
-//! `synod backup --keep`: a directory with the most recent backups, for timers and CronJobs.
+//! `synod backup --keep`: maintains a directory with the most recent backups, for scheduled jobs
+//! such as systemd timers and Kubernetes CronJobs.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -11,14 +12,15 @@ use jiff::civil::DateTime;
 use synod_console::eprintln;
 use synod_operator::backup::verify;
 
-/// The name of a backup until it is verified. The names of partial files begin with it.
+/// The file name of a new backup until it has been verified. The names of partly written backups
+/// also begin with this string.
 const UNVERIFIED: &str = ".synod-unverified";
 const LOCK: &str = ".synod-lock";
 /// A symbolic link to the newest backup.
 const LATEST: &str = "latest.backup";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
-/// Opens the lock file of `directory`, and creates both if they are missing.
+/// Opens the lock file in `directory`. Creates the directory and the file if they are missing.
 fn open_lock(directory: &Path) -> anyhow::Result<File> {
     let unwritable = || format!("--keep needs a writable directory, and {} isn't one", directory.display());
     fs::create_dir_all(directory).with_context(unwritable)?;
@@ -32,7 +34,8 @@ fn open_lock(directory: &Path) -> anyhow::Result<File> {
         created => created.with_context(unwritable)?,
     };
 
-    // A manual backup as root must not lock out the directory's owner. Only root can do this.
+    // Give the lock file to the directory's owner, who would otherwise be locked out after a manual
+    // backup as root. Only root may change the owner, so errors are ignored.
     let _ = fchown(&lock, Some(directory.metadata()?.uid()), None);
     Ok(lock)
 }
@@ -44,7 +47,8 @@ pub(super) struct Series {
 }
 
 impl Series {
-    /// Creates the directory if it is missing, and removes what an interrupted backup has left.
+    /// Locks the directory, which is created if it is missing, and removes the leftovers of an
+    /// interrupted backup.
     pub(super) fn open(directory: &Path) -> anyhow::Result<Series> {
         let shown = directory.display();
         let lock = open_lock(directory)?;
@@ -58,18 +62,20 @@ impl Series {
         Ok(series)
     }
 
-    /// Where the next backup must be written.
+    /// The path to which the caller must write the new backup.
     pub(super) fn unverified(&self) -> PathBuf {
         self.directory.join(UNVERIFIED)
     }
 
-    /// Verifies the new backup, and only then deletes all but the newest `keep`. Returns its path.
+    /// Verifies the new backup and gives it its final name. Only then are all but the newest `keep`
+    /// backups deleted. Returns the new backup's path.
     pub(super) fn finish(self, keep: usize) -> anyhow::Result<PathBuf> {
         let verified = verify(File::open(self.unverified())?)
             .context("the new backup can't be read back, so check this disk; no older backup was deleted")?;
         let revision = verified.summary.revision.0;
 
-        // A container has no umask setting. The call fails on file systems without permissions.
+        // Remove access for other users, because a container's umask can't be configured. Errors
+        // are ignored, because some file systems have no permissions.
         let mode = self.unverified().metadata()?.permissions().mode();
         let _ = fs::set_permissions(self.unverified(), Permissions::from_mode(mode & 0o770));
 
@@ -83,7 +89,8 @@ impl Series {
         let latest = self.directory.join(LATEST);
         match linked {
             Ok(()) => {}
-            // A restore would take the outdated file for the newest backup, so a timer must fail.
+            // A restore would mistake the outdated file for the newest backup, so the scheduled job
+            // must fail.
             Err(error) if latest.exists() => bail!(
                 "the backup {} is complete, but {} is outdated and can't be updated: {error}. Rename or delete \
                  that file, and the next backup will create the link",
@@ -112,7 +119,8 @@ impl Series {
         others.sort();
 
         for (age, ((_, revision), name)) in (1..).zip(others.iter().rev()) {
-            // A cluster that has lost its data must not rotate out the backups that still have it.
+            // Keep backups with a higher revision. If the cluster has lost its data, they may be
+            // the only remaining copies.
             if *revision > newest_revision {
                 eprintln!(
                     "warning: keeping {name}, which is ahead of the cluster; delete it if you don't need it"
@@ -132,7 +140,8 @@ impl Series {
 
 /// Fails if `path` is the link to the newest backup, and an older backup has a higher revision.
 ///
-/// The cluster then either lost its data or was rolled back on purpose. Only the user knows which.
+/// In that case, the cluster has either lost its data or been rolled back on purpose. Only the user
+/// knows which backup should be restored.
 pub(super) fn check_latest(path: &Path) -> anyhow::Result<()> {
     if !path.ends_with(LATEST) {
         return Ok(());
@@ -158,7 +167,8 @@ fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into())).collect()
 }
 
-/// The time and the revision of a backup. `None` for other files, which are never deleted.
+/// Parses the time and the revision from a backup's file name. Returns `None` for other files,
+/// which are never deleted.
 fn parse_name(name: &str) -> Option<(DateTime, u64)> {
     let (time, revision) = name.strip_prefix("synod-")?.strip_suffix(".backup")?.split_once("-r")?;
     Some((DateTime::strptime(TIME_FORMAT, time).ok()?, revision.parse().ok()?))

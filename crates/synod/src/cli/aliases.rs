@@ -1,10 +1,12 @@
-//! The spellings that users bring along from `etcdctl` and other tools. One is accepted only where
-//! it means the same here; for the others, `typos` has a tip. `--rev` and `compaction` are among
-//! those, since etcd's clients see each revision one higher.
+//! Aliases for commands and flags that users know from `etcdctl` and other tools.
+//!
+//! An alias is accepted only if it has the same meaning in Synod. For other spellings, `typos`
+//! prints a tip instead. For example, `--rev` and `compaction` are not aliases, because etcd
+//! clients see every revision one higher than `synod` does.
 
 use clap::{Arg, Command};
 
-/// Our name of a command, at any depth, and the other one.
+/// Pairs of a subcommand's name and its alias. They apply at any depth of subcommands.
 const COMMANDS: &[(&str, &str)] = &[
     ("delete", "del"),
     ("list", "ls"),
@@ -15,7 +17,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("take", "revoke-role"),
 ];
 
-/// Adds the aliases to each subcommand of `parent`, and to theirs.
+/// Adds the aliases to all subcommands of `parent`, recursively.
 pub(super) fn below(parent: Command) -> Command {
     parent.mut_subcommands(|command| {
         let name = command.get_name().to_string();
@@ -26,7 +28,7 @@ pub(super) fn below(parent: Command) -> Command {
 
 fn with_aliases(flag: Arg, command: &str) -> Arg {
     match (command, flag.get_long()) {
-        // `put KEY -w` stores that value.
+        // `put` gets no short flags, because `put KEY -w` must store the value `-w`.
         ("put", Some("output")) => flag.alias("write-out"),
         (_, Some("output")) => flag.alias("write-out").short('o').visible_short_alias('w'),
         ("get" | "list", Some("keys")) => flag.alias("keys-only"),

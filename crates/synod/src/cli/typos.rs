@@ -1,14 +1,17 @@
-//! Catches mistyped flags, and suggests commands and flags by meaning where spelling would mislead.
+//! Detects mistyped flags, and improves clap's suggestions. Clap suggests names with a similar
+//! spelling, whereas this module suggests synonyms, such as `put` for `set`.
 //!
-//! The value of `put` may begin with a hyphen, so clap takes any unknown flag for it. A line with
-//! such a value is parsed again without that permission, which passes only after `--`.
+//! The value of `put` may begin with a hyphen, so clap would accept any unknown flag as that value.
+//! If the value looks like a flag, the line is therefore parsed again with hyphen values
+//! disallowed. That second parse succeeds only if the value follows `--`.
 
 use std::ffi::OsStr;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, Error};
 
-/// Names that other programs have for one command. The first that exists here is suggested.
+/// Groups of synonyms for a command, mostly from other programs. The first name in a group that
+/// exists at the mistyped position is suggested.
 const COMMANDS: &[&[&str]] = &[
     &["put", "add", "grant", "set", "write", "create", "insert", "update", "new", "cas"],
     &["get", "read", "cat", "show", "fetch"],
@@ -26,7 +29,7 @@ const COMMANDS: &[&[&str]] = &[
     &["admin move-leader", "move-leader"],
     &["user login", "auth"],
 ];
-/// The same for flags.
+/// Groups of synonyms for a flag, used like `COMMANDS`.
 const FLAGS: &[&[&str]] = &[
     &["lease", "ttl", "expire", "expires", "ex"],
     &["if-absent", "if-not-exists", "if-missing", "nx"],
@@ -40,7 +43,8 @@ const FLAGS: &[&[&str]] = &[
     &["tls", "cacert", "cert"],
 ];
 
-/// Parses `words` with `commands`, which `build` has made.
+/// Parses `words` with `commands`, and adds suggestions to any error. `build` must create a fresh
+/// copy of `commands`, for the second parse.
 pub(super) fn parse(
     commands: &mut Command,
     build: fn() -> Command,
@@ -52,9 +56,11 @@ pub(super) fn parse(
             let value = matches.subcommand_matches("put").and_then(|put| put.get_one::<String>("value"));
             value.is_some_and(|value| is_flag(value))
         }
-        // In `put KEY --flag VALUE`, clap blames the value.
+        // For `put KEY --flag VALUE`, clap accepts `--flag` as the value, and reports `VALUE` as
+        // the unknown argument.
         Err(error) => error.kind() == ErrorKind::UnknownArgument,
     };
+
     if is_doubtful {
         let strict = build()
             .mut_subcommand("put", |put| put.mut_arg("value", |value| value.allow_hyphen_values(false)));
@@ -82,12 +88,14 @@ fn synonym(table: &[&[&'static str]], typed: &str, exists: impl Fn(&str) -> bool
     table.iter().find(|names| names.contains(&typed.as_str()))?.iter().copied().find(|name| exists(name))
 }
 
+/// Adds a synonym or a tip to an error about an unknown subcommand or flag.
 fn advise(mut error: Error, commands: &Command, words: &[impl AsRef<OsStr>]) -> Error {
-    // The subcommand in which a word stands.
+    // Finds the subcommand that is in effect at the position of the word `typed`.
     let command_at = |typed: &str| {
         let earlier = words.iter().map(AsRef::as_ref).take_while(|word| *word != typed);
         earlier.fold(commands, |command, word| command.find_subcommand(word).unwrap_or(command))
     };
+
     if error.kind() == ErrorKind::InvalidSubcommand
         && let Some(typed) = text(&error, ContextKind::InvalidSubcommand)
         && let Some(name) = synonym(COMMANDS, &typed, |name| {
@@ -96,6 +104,7 @@ fn advise(mut error: Error, commands: &Command, words: &[impl AsRef<OsStr>]) -> 
     {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(name.into()));
     }
+
     if error.kind() == ErrorKind::UnknownArgument
         && let Some(typed) = text(&error, ContextKind::InvalidArg)
     {
@@ -104,10 +113,10 @@ fn advise(mut error: Error, commands: &Command, words: &[impl AsRef<OsStr>]) -> 
         if typed.starts_with('-')
             && let Some(name) = synonym(FLAGS, typed.trim_start_matches('-'), exists)
         {
-            // Clap's tip is to pass the flag as a value.
+            // Remove clap's own tip, which is to pass the flag as a value.
             error.remove(ContextKind::Suggested);
             error.insert(ContextKind::SuggestedArg, ContextValue::String(format!("--{name}")));
-            // Clap's usage line has its own guess.
+            // Replace clap's usage line, which contains clap's own guess at the flag.
             error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
         }
         if let Some(tip) = tip(command.get_name(), &typed) {
@@ -117,7 +126,7 @@ fn advise(mut error: Error, commands: &Command, words: &[impl AsRef<OsStr>]) -> 
     error
 }
 
-/// What to do instead, if `command` doesn't take the word `typed`.
+/// A tip for the case that `command` doesn't accept the word `typed`.
 fn tip(command: &str, typed: &str) -> Option<&'static str> {
     const RANGES: &str = "`list` reads ranges: `list FROM..TO`, `list --from KEY`, `list PREFIX --reverse`";
 

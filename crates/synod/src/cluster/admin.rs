@@ -1,5 +1,5 @@
-//! `synod admin`: bootstrap, reconfiguration, recovery, upgrade, divergence, limits and
-//! certificates.
+//! `synod admin`: the subcommands that form a cluster, change its members, recover and upgrade it,
+//! resolve divergence, scrub its files, set its limits, and create certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use crate::exit::Exit;
 use crate::invocation::Invocation;
 use crate::output::{self, Format, print_report};
 
-/// The error of a step that was given addresses instead of the cluster file.
+/// The error for a subcommand that needs the cluster file, but was given member addresses.
 pub(crate) const NEEDS_FILE: &str =
     "this needs the cluster file; nothing was done; name it with --cluster instead of --endpoints";
 
@@ -224,7 +224,8 @@ impl Change {
     }
 }
 
-/// Admits the new host, and waits until the cluster can count on it.
+/// Replaces a lost host's roles, and waits until the new processes have caught up and the cluster's
+/// redundancy is restored. Returns the rosters, and whether anything had to be changed.
 async fn replace_lost_host(
     file: &ScopedCluster,
     host: &HostReplacement,
@@ -246,7 +247,7 @@ async fn replace_lost_host(
 }
 
 impl Admin {
-    /// Where it writes certificates, if it makes some.
+    /// The output directory, if the subcommand is `certificates`.
     pub(crate) fn makes_certificates(&self) -> Option<PathBuf> {
         match &self.step {
             Step::Certificates { directory, .. } => Some(directory.clone()),
@@ -263,7 +264,8 @@ impl Admin {
         }
     }
 
-    /// Whether the step needs more of the cluster file than the members report.
+    /// Whether the subcommand needs the cluster file, because the members don't report enough of
+    /// its contents.
     pub(crate) fn needs_file(&self) -> bool {
         matches!(
             self.step,
@@ -275,6 +277,7 @@ impl Admin {
         if self.needs_file() && invocation.file.is_none() {
             anyhow::bail!(crate::exit::Usage(NEEDS_FILE.into()));
         }
+
         match self.step {
             Step::Form => {
                 if let Some(loss) = status::status(&invocation.cluster).await.loss_of_acceptors() {
@@ -291,6 +294,7 @@ impl Admin {
                 .await;
                 let formed =
                     formed.inspect_err(|_| states.iter().for_each(|(id, line)| eprintln!("{id}: {line}")))?;
+
                 let how = if formed.already { "already formed" } else { "formed" };
                 eprintln!("{how}: cluster {}", formed.cluster);
                 report_spare_disks(&invocation.cluster, formed.already).await;
@@ -374,7 +378,8 @@ impl Admin {
             Step::Change(change) => change.run(invocation).await,
             Step::Certificates { directory, user: Some(user) } => {
                 let now = SystemTime::now();
-                // The file is read again, for the path of the certificates that the processes use.
+                // Read the file again to get the certificate directory that the processes use. In
+                // `invocation`, the output directory has replaced it.
                 let cluster = Cluster::read(invocation.file.clone().unwrap_or_default())?;
                 let own = certificates::make_for_user(&cluster, &directory, &user, now)?;
                 let own = own.display();
@@ -385,6 +390,7 @@ impl Admin {
                 let is_new = !directory.join(AUTHORITY_KEY).exists();
                 let replaced = certificates::foreign_name(&invocation.cluster, &directory);
                 let files = certificates::make(&invocation.cluster, &directory, SystemTime::now())?;
+
                 let names: Vec<_> = files
                     .iter()
                     .filter_map(|file| Some(file.strip_prefix(&directory).ok()?.to_string_lossy()))
@@ -398,6 +404,7 @@ impl Admin {
                         kept.join(", ")
                     );
                 }
+
                 if let Some(name) = replaced {
                     eprintln!(
                         "warning: they replace those of another cluster, such as {name:?}. To get those back, run this again with that \
@@ -409,6 +416,7 @@ impl Admin {
                         "their authority is new: a cluster that runs already needs the new ca.pem first"
                     );
                 }
+
                 eprintln!(
                     "each host gets ca.pem and the files of its own processes; whoever uses `synod` there, client.pem"
                 );
@@ -437,7 +445,8 @@ fn members_object(present: &Membership, next: Option<u64>) -> Value {
     })
 }
 
-/// Reports how many disks may be lost. A new cluster has no data, and its learners needn't run yet.
+/// Prints how many disks the cluster can lose. For a new cluster, this is computed from the cluster
+/// file, because it has no data and its learners may not be running yet.
 async fn report_spare_disks(cluster: &Cluster, has_data: bool) {
     let (acceptors, learners) = (cluster.quorums.count(), cluster.learners.len());
     let spare = match has_data {
@@ -447,6 +456,7 @@ async fn report_spare_disks(cluster: &Cluster, has_data: bool) {
     eprintln!("it survives the loss of {spare}");
 }
 
+/// Parses a size such as `5000000`, `500MB` or `8GiB` into bytes. `off` means 0.
 fn size(text: &str) -> Result<u64, String> {
     let lower = text.trim().to_ascii_lowercase().replace('_', "");
     let (number, unit) = lower.split_at(lower.find(|it: char| !it.is_ascii_digit()).unwrap_or(lower.len()));
@@ -480,6 +490,7 @@ async fn raise_value_limit(client: &Client, bytes: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs `synod admin limit`: sets the limits that are given, and prints the current limits.
 async fn limit(
     invocation: &Invocation,
     total_bytes: Option<u64>,
@@ -501,7 +512,8 @@ async fn limit(
         done?;
     }
 
-    // A learner that has answered this read knows the newest quota too.
+    // Read the value limit before the status. The learner that answers this read has also applied
+    // the newest quota.
     let value_limit = client.value_limit().await?;
     let quota = status::status(&invocation.cluster).await.total;
     let object = json!({
@@ -510,7 +522,8 @@ async fn limit(
         "value_bytes": value_limit,
     });
 
-    // Scripts read the quota as the only line, so it stays alone where no limit was raised.
+    // Scripts expect the quota to be the only line, so the value limit is printed only if it was
+    // raised.
     let text = if value_bytes.is_some() || value_limit > invocation.cluster.limits.value_bytes {
         let total = quota.map_or("no limit of the total size".into(), status::quota_usage);
         format!("{total}\na value may have {value_limit} bytes")

@@ -1,4 +1,4 @@
-//! `synod ready`: one member's readiness probe, for containers that have no HTTP client.
+//! `synod ready`: checks one member's readiness endpoint, for containers that have no HTTP client.
 
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ impl Ready {
     }
 }
 
-/// With HTTP/1.0, the response isn't chunked, and ends with its connection.
+/// Requests the readiness endpoint, and returns the whole HTTP response. It uses HTTP/1.0, so that
+/// the response isn't chunked and ends when the connection closes.
 async fn request(address: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"GET /readyz?strict HTTP/1.0\r\nHost: localhost\r\n\r\n").await?;

@@ -1,4 +1,5 @@
-//! `synod admin recover`: its flags, and the operator's confirmation.
+//! `synod admin recover`: prints the recovery report, asks the operator for confirmation, and then
+//! saves the result or loads it into a new cluster. The recovery itself is in `synod_recovery`.
 
 use std::io::{self, IsTerminal, Write, stdin};
 use std::path::{Path, PathBuf};
@@ -95,12 +96,14 @@ impl Recover {
             );
             return Ok(Exit::Ok);
         }
+
         if let Some((cluster, revision)) = rescue.finished_in(&new.cluster).await {
             eprintln!(
                 "this recovery has finished already: cluster {cluster} has its result, and is at revision {revision}; nothing was changed"
             );
             return Ok(Exit::Ok);
         }
+
         rescue.check_target(&new.cluster).await?;
         eprintln!("{STAY_STOPPED}");
         if !self.yes && !confirm(invocation).await? {
@@ -109,6 +112,7 @@ impl Recover {
             );
             return Ok(Exit::Failed);
         }
+
         let restored =
             rescue.restore((&new.cluster, &new.settings), &new.client(), |line| eprintln!("{line}")).await;
         if let Some(other) = &other {
@@ -120,7 +124,8 @@ impl Recover {
     }
 }
 
-/// Writes the backup to standard output, which is the only way out of a container without a shell.
+/// Writes the backup to standard output. In a container without a shell, this is the only way to
+/// get the file out.
 fn pipe(mut rescue: Rescue) -> anyhow::Result<Exit> {
     io::copy(&mut rescue.open_backup()?, &mut Output)?;
     Output.flush()?;
@@ -132,7 +137,9 @@ fn pipe(mut rescue: Rescue) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// The context of the new cluster. If its file names no certificates, the old one's are used.
+/// Builds the context for the new cluster from the cluster file given with `--into`. If that file
+/// configures no protection and has addresses other than loopback, the old cluster's certificates
+/// or `--insecure` apply.
 fn other_cluster(file: &Path, old: &Invocation) -> anyhow::Result<Invocation> {
     let mut cluster = Cluster::read(file)?;
     let settings =
@@ -146,7 +153,7 @@ fn other_cluster(file: &Path, old: &Invocation) -> anyhow::Result<Invocation> {
     Ok(Invocation::new(cluster, settings, Some(file.into()), old.deadline))
 }
 
-/// Asks the operator, if there is a terminal.
+/// Asks the operator for confirmation. Returns false in a script, or if there is no terminal.
 async fn confirm(invocation: &Invocation) -> anyhow::Result<bool> {
     if invocation.source == Source::Script || !stdin().is_terminal() {
         return Ok(false);

@@ -1,4 +1,5 @@
-//! `synod admin place` and `synod admin move-leader`: where members are, and where the leader is.
+//! `synod admin place`, which shows and sets the members' sites and the proposers' priorities, and
+//! `synod admin move-leader`, which transfers leadership.
 
 use clap::Args;
 use serde_json::json;
@@ -68,7 +69,8 @@ fn print_placement(cluster: &Cluster, placement: &Placement, output: Format) {
     }
 }
 
-/// The placement that the members of `cluster` report. The cluster file fills in missing sites.
+/// The sites and priorities that the members of `cluster` report. Missing sites are taken from the
+/// cluster file, as is the whole placement if no member reports one.
 pub(super) async fn known_placement(invocation: &Invocation, cluster: &Cluster) -> Placement {
     let file = &invocation.settings.placement;
     let Some(reported) = synod_operator::placement(cluster).await else { return file.clone() };
@@ -77,7 +79,8 @@ pub(super) async fn known_placement(invocation: &Invocation, cluster: &Cluster) 
     cluster.nodes().chain(cluster.observers()).map(location).collect()
 }
 
-/// Says which sites `cluster` may lose while all its members are up, and warns if none.
+/// Prints which sites `cluster` can lose if all its members are up. Prints a warning if it can't
+/// lose any site.
 pub(super) fn report_tolerance(cluster: &Cluster, placement: &Placement) {
     match SiteTolerance::new(cluster, placement, |_| true) {
         Some(sites) if sites.may_lose.is_empty() => eprintln!("warning: {sites}"),
@@ -113,6 +116,7 @@ impl MoveLeader {
             true => eprintln!("nothing to do: {after} leads already"),
             false => eprintln!("done: {after} has taken over from {before}"),
         }
+
         let placement = known_placement(invocation, &cluster).await;
         let best = cluster.proposers.keys().max_by_key(|id| placement.priority(**id));
         if let Some(best) = best.filter(|best| placement.priority(**best) > placement.priority(after)) {

@@ -1,4 +1,4 @@
-//! `synod elect`: campaigns in a leader election among clients, or observes it.
+//! `synod elect`: campaigns in a leader election among clients, or prints the election's leaders.
 
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ impl Elect {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let (client, mut stop) = (invocation.client(), Shutdown::listen()?);
         let name = text::unescape(&self.name)?;
+
         let Some(value) = self.value else {
             let mut leaders = client.observe(name);
             while let Some(leader) = stop.run_until_requested(leaders.next()).await {
@@ -39,12 +40,14 @@ impl Elect {
             }
             return Ok(Exit::Ok);
         };
+
         let standing = client.elect(name, text::unescape(&value)?, Duration::from_secs(self.ttl));
         let Some(leadership) = stop.run_until_requested(standing).await else {
             return Ok(Exit::Failed);
         };
         let leadership = leadership?;
         println!("{}\t{value}", leadership.token());
+
         if stop.run_until_requested(leadership.lost()).await.is_some() {
             eprintln!(
                 "lost the leadership: its key or lease was removed, or the lease couldn't be renewed within {} s",

@@ -1,4 +1,5 @@
-//! Decodes text from an editor: scripts, transactions, and files to import.
+//! Decodes scripts, transactions and import files. It handles what editors and shells may
+//! introduce: UTF-16, byte order marks, different line endings, and the wrong kind of quotes.
 
 use std::io::Read;
 
@@ -6,17 +7,18 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use crate::exit::Usage;
 
-/// Turns UTF-16 with a byte order mark into UTF-8: Windows' PowerShell saves a command's output so.
-/// All other bytes pass unchanged.
+/// Converts UTF-16 with a byte order mark to UTF-8, because Windows PowerShell saves a command's
+/// output in that encoding. Any other input passes through unchanged.
 pub(crate) fn reader(input: impl Read) -> impl Read {
     DecodeReaderBytesBuilder::new().utf8_passthru(true).build(input)
 }
 
-/// Decodes UTF-8, and strips a byte order mark. `first` is the number of the first line, for
-/// errors.
+/// Decodes UTF-8, and strips a byte order mark. `first` is the line number of the first line, for
+/// error messages.
 pub(crate) fn decode(bytes: &[u8], first: usize) -> Result<&str, Usage> {
     let not_utf8 = |line| Usage(format!("line {line} isn't UTF-8: save the file as UTF-8"));
-    // ASCII in UTF-16 or UTF-32 is valid UTF-8 too, with zero bytes between the letters.
+    // ASCII text that is encoded as UTF-16 or UTF-32 is also valid UTF-8, so detect it by its zero
+    // bytes.
     if bytes.iter().take(2).any(|byte| *byte == 0) {
         return Err(not_utf8(first));
     }
@@ -26,8 +28,11 @@ pub(crate) fn decode(bytes: &[u8], first: usize) -> Result<&str, Usage> {
     Ok(text.trim_start_matches('\u{feff}'))
 }
 
-/// Splits text at LF, CRLF and CR. A CR in quotes is part of its word: `is_in_quotes` says whether
-/// the beginning of a line ends in them. Joined files may have a byte order mark on any line.
+/// Splits text into lines at LF, CRLF and CR. A byte order mark is stripped from every line,
+/// because concatenated files may have several.
+///
+/// A CR inside quotes belongs to its word, and doesn't end the line. `is_in_quotes` gets the part
+/// of a line before a CR, and returns whether that part ends inside quotes.
 pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str> {
     let mut lines = Vec::new();
     for line in text.split('\n').map(|line| line.trim_start_matches('\u{feff}').trim_end_matches('\r')) {
@@ -43,15 +48,19 @@ pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str
     lines
 }
 
-/// Refuses a word that would lose quotes which belong to it, or keep quotes which don't. `typed` is
-/// the line from the word's first character on, and `quotes` are the marks that enclose words.
+/// Rejects a word whose quotes would probably be misread. For example, `{"a":1}` would lose its
+/// quotes, and a word in typographic quotation marks would keep them.
+///
+/// `typed` is the rest of the line from the word's first character. `quotes` are the characters
+/// that the caller's syntax accepts as quotes.
 pub(crate) fn check_quotes(typed: &str, quotes: &[char]) -> Result<(), Usage> {
-    // A mark that no other closes is text, as in 'tis.
+    // An opening quote without a closing quote is ordinary text, as in `'tis`.
     let is_enclosed = |opening: &[char], closing: &[char]| {
         typed
             .strip_prefix(opening)
             .is_some_and(|rest| rest.split_whitespace().any(|it| it.ends_with(closing)))
     };
+
     if is_enclosed(&['\u{201c}', '\u{201e}', '\u{2018}'], &['\u{201d}', '\u{201c}', '\u{2019}', '"']) {
         let advice = "use \"straight quotes\"; if the marks belong to the word, put those around it";
         return Err(Usage(format!("a word stands in typographic quotation marks: {advice}")));
@@ -60,6 +69,7 @@ pub(crate) fn check_quotes(typed: &str, quotes: &[char]) -> Result<(), Usage> {
         let advice = "if the ' belongs to it, put those around it";
         return Err(Usage(format!("only \"double quotes\" enclose a word; {advice}")));
     }
+
     let word = typed.split(char::is_whitespace).next().unwrap_or_default();
     if word.starts_with(['{', '['])
         && let Some((before, quoted)) = word.find(quotes).map(|at| word.split_at(at))

@@ -1,4 +1,4 @@
-//! Compare-and-swap: the conditions of `put` and `delete`.
+//! The `--if-*` flags of `put` and `delete`, which turn these commands into a compare-and-swap.
 
 use bytes::Bytes;
 use clap::Args;
@@ -30,10 +30,10 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// The flags that make a condition.
+    /// The clap ids of the flags that add a condition.
     pub(crate) const FLAGS: [&str; 4] = ["if_absent", "if_value", "if_revision", "if_version"];
 
-    /// The bytes of a value in an argument.
+    /// Converts a value on the command line to bytes, and decodes escapes if `--escaped` is set.
     pub(crate) fn value(&self, typed: &str) -> anyhow::Result<Bytes> {
         Ok(if self.escaped { text::unescape(typed)?.into() } else { typed.to_string().into() })
     }
@@ -51,8 +51,8 @@ impl Condition {
     }
 }
 
-/// Changes a key if all predicates hold. Otherwise reports the key's current state. Returns the
-/// revision too, if something has changed.
+/// Applies `change` to a key if all predicates hold. Otherwise, prints the key's current state.
+/// Returns the exit code, and the new revision if something has changed.
 pub(crate) async fn change_if(
     client: &Client,
     key: Bytes,
@@ -63,6 +63,7 @@ pub(crate) async fn change_if(
     let txn = tests.iter().fold(Txn::new(), |txn, test| txn.when(keys.clone(), test.clone()));
     let Committed { held, revision, seen } =
         client.txn(txn.then(change).otherwise(Action::Read(keys))).await?.value;
+
     match (revision, seen.as_ref().map(|seen| &seen.steps[..])) {
         (Some(revision), _) => eprintln!("ok, revision {revision}"),
         _ if held => eprintln!("it wasn't there"),
@@ -74,6 +75,7 @@ pub(crate) async fn change_if(
     Ok((if held { Exit::Ok } else { Exit::Failed }, revision))
 }
 
+/// Explains why the conditions don't hold for the key that was `found`.
 fn how(found: Option<&KeyValue>, tests: &[Predicate<Bytes>]) -> String {
     let Some(KeyValue { record, .. }) = found else { return "it isn't there".into() };
     let KeyMetadata { modified, version, .. } = record.stamp;

@@ -1,7 +1,7 @@
-//! `synod du`: the number of keys and their bytes for each prefix.
+//! `synod du`: prints the number of keys and their total size for each prefix.
 //!
-//! Keys arrive in order, so those of one prefix are adjacent. Only the prefixes of the current key
-//! and the largest finished rows are in memory.
+//! Keys are read in order, so the keys with the same prefix are adjacent. Memory is therefore
+//! needed only for the prefixes of the current key and for the largest finished rows.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -81,7 +81,8 @@ impl Du {
         Ok(Exit::Ok)
     }
 
-    /// Reads a backup, if one is named.
+    /// Runs the command on the backup given with `--backup`. Returns `None` if there is no such
+    /// flag.
     pub(crate) fn run_offline(&self) -> anyhow::Result<Option<Exit>> {
         let Some(path) = &self.backup else { return Ok(None) };
 
@@ -95,15 +96,15 @@ impl Du {
     }
 }
 
-/// The parts of a range that the client may read, in order and without overlaps. Fails if there
-/// are none.
+/// The parts of the range `rest` that the client is permitted to read, in order and without
+/// overlaps. Fails if it may read no part of the range.
 async fn readable_parts(client: &Client, mut rest: KeyRange) -> Result<Vec<KeyRange>, CallError> {
     let denied = match client.list(rest.clone()).limit(0).next().await {
         Err(denied @ CallError::Failed(Failure::Refused(Refusal::Denied))) => denied,
         checked => return checked.map(|_| vec![rest]),
     };
 
-    // A user sees only its own roles.
+    // For a user, the cluster returns only that user's own roles.
     let mut grants = Vec::from_iter(client.rights().await?.roles.into_values().flatten());
     grants.retain(|(_, access)| access.includes(Access::Read));
     grants.sort_by_key(|(keys, _)| keys.first.clone());
@@ -126,7 +127,7 @@ async fn readable_parts(client: &Client, mut rest: KeyRange) -> Result<Vec<KeyRa
     Ok(parts)
 }
 
-/// A prefix or a key. Rows sort in the order in which they are printed.
+/// One row of output, for a prefix or a key. Rows sort in the order in which they are printed.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Row {
     bytes: Reverse<u64>,
@@ -134,13 +135,15 @@ struct Row {
     keys: u64,
 }
 
+/// Adds up the sizes of keys, which must be added in key order.
 struct Tally<'a> {
     options: &'a Du,
     separator: Vec<u8>,
     total: Row,
-    /// The prefixes of the latest key, shortest first.
+    /// The unfinished rows: one for each prefix of the latest key, shortest first.
     open: Vec<Row>,
-    /// The largest finished rows, with the smallest of them on top.
+    /// The largest finished rows. The smallest row is on top of the heap, so that it is dropped
+    /// first.
     largest: BinaryHeap<Row>,
     omitted_rows: u64,
     progress: Progress,
@@ -178,6 +181,8 @@ impl Tally<'_> {
         self.progress.keys.store(self.total.keys, Ordering::Relaxed);
     }
 
+    /// Finishes the open prefixes that `key` doesn't have, and opens the remaining prefixes of
+    /// `key`.
     fn open_prefixes_of(&mut self, key: &[u8]) {
         while let Some(row) = self.open.pop_if(|row| !key.starts_with(&row.name)) {
             self.finish(row);
@@ -226,8 +231,8 @@ impl Tally<'_> {
     }
 }
 
-/// Reports on standard error until it is dropped. It has a thread, because an etcd snapshot is
-/// verified and indexed before its first key arrives.
+/// Prints the progress on standard error until it is dropped. It needs its own thread, because an
+/// etcd snapshot is verified and indexed before its first key is delivered.
 struct Progress {
     keys: Arc<AtomicU64>,
     _running: mpsc::Sender<()>,

@@ -1,7 +1,7 @@
-//! `synod import`: puts the keys of an export by Synod, Consul or etcdctl.
+//! `synod import`: writes the keys from an export by Synod, Consul or etcdctl to the cluster.
 //!
-//! All input is read and checked before the first put. So a mistake in it changes nothing, and a
-//! `list` that feeds it never waits for puts.
+//! All input is read and validated before the first put. Invalid input therefore changes nothing,
+//! and a `synod list` that is piped into the command never has to wait for the puts.
 
 mod formats;
 
@@ -25,10 +25,11 @@ use crate::invocation::Invocation;
 use crate::output::Format;
 use formats::{Entry, Source, name};
 
-/// The maximum number of calls in flight, and the maximum size of their values in bytes.
+/// The maximum number of requests in flight.
 const WINDOW: Cap<u64> = Cap::size(512, 1..=4);
+/// No further request is sent while the values in flight have at least this many bytes.
 const WINDOW_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=200);
-/// Time between two lines about the progress.
+/// The interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Put the keys of an export: to copy, move or compare prefixes and clusters
@@ -63,6 +64,9 @@ impl Import {
         let unusable = |error: anyhow::Error| Usage(format!("{error:#}; nothing was done"));
         let input = self.read(invocation).map_err(unusable)?;
         let mut limits = invocation.cluster.limits;
+
+        // Request the cluster's current value limit only if a value could exceed the configured
+        // limit.
         if input.len() as u64 > limits.value_bytes {
             limits.value_bytes = invocation.client().value_limit().await?;
         }
@@ -76,6 +80,7 @@ impl Import {
             eprintln!("{all} keys imported in {:.1} s", began.elapsed().as_secs_f64());
             return Ok(Exit::Ok);
         }
+
         let compare = async |client: Client, key: Bytes, value: Bytes| {
             Ok((client.get(key.clone()).await?.value.map(|present| present == value), key))
         };
@@ -110,16 +115,19 @@ impl Import {
         Ok(input)
     }
 
-    /// The keys and values to put. Of two with the same key, the later one counts.
+    /// Parses and validates the input, and returns the keys and values to put. If a key occurs
+    /// twice, the later entry wins.
     fn entries(&self, input: &[u8], limits: &Limits) -> anyhow::Result<Entries> {
         let prefix = |typed: &Option<String>| text::unescape(typed.as_deref().unwrap_or_default());
         let (strip, add) = (prefix(&self.strip_prefix)?, prefix(&self.add_prefix)?);
+
         let mut entries = Entries::new();
         let notes = formats::read(utf8::decode(input, 1)?, self.from, |Entry { key, value }| {
             let Some(rest) = key.strip_prefix(&strip[..]) else {
                 bail!("{} doesn't begin with {}, as --strip-prefix says", name(&key), name(&strip))
             };
             let new = [&add[..], rest].concat();
+
             for (what, bytes, max, remedy) in [
                 ("name", new.len(), limits.key_bytes, ""),
                 (
@@ -143,7 +151,9 @@ impl Import {
     }
 }
 
-/// Makes a pipelined call for each entry, and delivers the replies in key order.
+/// Sends the request `call` for each entry, with several requests in flight, and passes the replies
+/// to `answered` in key order. After an error, it sends no more requests, but waits for those in
+/// flight.
 async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send + 'static>(
     invocation: &Invocation,
     entries: Entries,
@@ -154,6 +164,7 @@ async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + 
     let (all, window) = (entries.len(), WINDOW.get().min(invocation.cluster.limits.session_window));
     let (mut entries, mut in_flight, mut bytes) = (entries.into_iter(), VecDeque::new(), 0);
     let (mut done, mut reported, mut failed) = (0, Instant::now(), None);
+
     loop {
         let has_capacity =
             failed.is_none() && (in_flight.len() as u64) < window && bytes < WINDOW_BYTES.get();
@@ -166,6 +177,7 @@ async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + 
             ));
             continue;
         }
+
         let Some((key, size, answer)) = in_flight.pop_front() else { break };
         bytes -= size;
         match answer.await? {
@@ -180,6 +192,7 @@ async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + 
             eprintln!("{done} of {all} keys {verb}");
         }
     }
+
     let Some((key, error)) = failed else { return Ok(()) };
     Err(error)
         .context(format!("{done} of {all} keys are {verb}, and it may be run again; for {}", name(&key)))

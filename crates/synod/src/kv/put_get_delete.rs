@@ -1,4 +1,5 @@
-//! `synod put`, `get` and `delete`.
+//! `synod put`, `synod get` and `synod delete`: the basic commands that write, read and delete
+//! keys.
 
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
@@ -30,8 +31,8 @@ use crate::output::{self, Format};
 
 /// `delete --prefix` removes up to this many keys in one transaction.
 const MAX_SINGLE_DELETE_KEYS: Cap<u64> = Cap::size(10_000, 4..=8);
-/// The batch size for larger ranges. It is small, because other commands wait while a batch is
-/// applied.
+/// The number of keys per transaction when `delete --prefix` removes a larger range. It is small,
+/// because other commands must wait while a batch is applied.
 const DELETE_BATCH_KEYS: Cap<u64> = Cap::size(500, 1..=4);
 
 /// Set a key to a value.
@@ -118,6 +119,7 @@ impl Put {
             None if self.condition.escaped => bail!(Usage("--escaped needs the value as an argument".into())),
             None => read_value(invocation)?,
         };
+
         let (client, watch) = (invocation.client(), Stopwatch::start());
         let key = Bytes::from(text::unescape(&self.key)?);
         let tests = self.condition.tests()?;
@@ -127,6 +129,7 @@ impl Put {
             self.output.receipt(&json!({ "revision": revision.map(|revision| revision.0) }));
             return Ok(exit);
         }
+
         let answer = match self.lease {
             Some(lease) => client.put_leased(key, value, lease).await,
             None => client.put(key, value).await,
@@ -135,8 +138,8 @@ impl Put {
         eprintln!("ok, slot {}, revision {}", answer.slot, answer.value);
         self.output.receipt(&json!({ "revision": answer.value.0 }));
         if self.explain {
-            // The trace is fetched at once, because under load processes evict events within
-            // seconds.
+            // Fetch the trace immediately, because under load the processes evict trace events
+            // within seconds.
             match slot_trace(&invocation.cluster, answer.slot, watch, Some(answered_us)).await {
                 Ok(trace) => println!("{}", trace.to_string().trim_end()),
                 Err(error) => eprintln!("the put is done, but can't be explained: {error}"),
@@ -147,7 +150,7 @@ impl Put {
 }
 
 impl Get {
-    /// The flags that make no sense for a prefix.
+    /// The clap ids of the flags that conflict with `--prefix`.
     const ONE_KEY_FLAGS: [&str; 4] = ["stale", "wait", "until", "verbose"];
 
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
@@ -171,6 +174,7 @@ impl Get {
                 (answer.value.record, Some(answer.slot))
             }
         };
+
         match slot {
             Some(slot) if self.stale => eprintln!("{}", backup::describe_age(invocation, slot).await),
             Some(slot) if self.verbose => eprintln!("as of slot {slot}"),
@@ -179,7 +183,8 @@ impl Get {
         self.print(name, record, invocation.source == Source::Script)
     }
 
-    /// Reads the key from a backup, if one is named.
+    /// Runs the command on the backup given with `--backup`. Returns `None` if there is no such
+    /// flag.
     pub(crate) fn run_offline(&self, is_script: bool) -> anyhow::Result<Option<Exit>> {
         if self.prefix {
             return self.to_list().run_offline();
@@ -194,7 +199,7 @@ impl Get {
         self.print(key, record, is_script).map(Some)
     }
 
-    /// The command that `get --prefix` stands for.
+    /// The `list` command that is equivalent to `get --prefix`.
     fn to_list(&self) -> List {
         List {
             keys: KeyRangeArgs::prefix(&self.key),
@@ -218,6 +223,7 @@ impl Get {
             eprintln!("it still has another value");
             return Ok(Exit::Failed);
         }
+
         let KeyMetadata { created, modified, version } = record.stamp;
         if self.verbose {
             eprintln!("created at revision {created}, modified at {modified}, version {version}");
@@ -237,11 +243,13 @@ impl Get {
         self.until.as_ref().is_none_or(|value| record.value == value.as_bytes())
     }
 
-    /// Waits for the first matching record, however briefly it existed. Returns `None` on timeout.
+    /// Implements `--wait` and `--until`: returns the first matching record, even if it existed
+    /// only briefly. Returns `None` on timeout, or if neither flag is given.
     async fn wait(&self, client: &Client, key: &Bytes) -> Result<Option<Record>, CallError> {
         let Some(timeout) = self.wait.or(self.until.as_ref().map(|_| Duration::MAX)) else {
             return Ok(None);
         };
+
         let follow = async || {
             let known = client.record(key.clone(), Consistency::Linearizable).await?.value;
             let (mut record, mut watch) = (
@@ -253,6 +261,7 @@ impl Get {
             }
             Ok(record)
         };
+
         let through_outages = async {
             loop {
                 match follow().await {
@@ -274,6 +283,7 @@ impl Delete {
         if self.prefix {
             return delete_all(&client, KeyRange::prefix(key), self.output).await;
         }
+
         let tests = self.condition.tests()?;
         if !tests.is_empty() {
             let delete = Action::Delete(KeyRange::one(key.clone()));
@@ -281,6 +291,7 @@ impl Delete {
             self.output.receipt(&json!({ "deleted": u64::from(revision.is_some()) }));
             return Ok(exit);
         }
+
         let answer = client.delete(key).await?;
         self.output.receipt(&json!({ "deleted": u64::from(answer.value.is_some()) }));
         let Some(revision) = answer.value else {
@@ -301,14 +312,18 @@ async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyh
     } else {
         MAX_SINGLE_DELETE_KEYS.get()
     };
+
     let mut reported = 0;
     loop {
+        // Find the last key of the next batch, and then delete the range up to and including that
+        // key.
         let mut part = client.list(keys.clone()).keys_only().limit(max);
         let mut last = None;
         while let Some(found) = part.next().await? {
             last = Some(found.key);
         }
         let Some(last) = last else { break };
+
         let KeyRange { end: behind, .. } = KeyRange::one(last);
         let part = KeyRange { first: keys.first, end: behind.clone() };
         let began = std::time::Instant::now();
@@ -318,22 +333,26 @@ async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyh
         if let Some([StepResult::Deleted(count)]) = committed.seen.as_ref().map(|seen| &seen.steps[..]) {
             deleted += count;
         }
+
         if all > MAX_SINGLE_DELETE_KEYS.get() {
             if deleted >= reported + MAX_SINGLE_DELETE_KEYS.get() || deleted == all {
                 eprintln!("{deleted} of {all} deleted");
                 reported = deleted;
             }
-            // This rate limit leaves other clients at least half of the learners' time.
+            // Pause for as long as the batch took, which leaves at least half of the learners' time
+            // to other clients.
             tokio::time::sleep(began.elapsed()).await;
         }
         keys.first = behind.unwrap_or_default();
     }
+
     eprintln!("{deleted} deleted");
     output.receipt(&json!({ "deleted": deleted }));
     Ok(if deleted > 0 { Exit::Ok } else { Exit::Failed })
 }
 
-/// Reads no more than one byte beyond the highest limit: enough to be refused.
+/// Reads the value of a put from standard input. It stops one byte beyond the largest possible
+/// value, which is enough for an oversized value to be refused.
 fn read_value(invocation: &Invocation) -> anyhow::Result<Bytes> {
     let stdin = invocation.input()?;
     if stdin.is_terminal() {

@@ -1,7 +1,8 @@
-//! Reads the JSON exports of Synod, Consul and etcd.
+//! Parses the JSON exports of Synod, Consul and etcd, for `synod import`.
 //!
-//! All three have objects with `key` and `value`, but they encode them differently. So the other
-//! fields of an object must show who wrote it, or else `--from` must say so.
+//! All three formats have objects with `key` and `value`, but encode these fields differently. The
+//! format is detected from an object's other fields, unless `--from` specifies it. An object
+//! without such fields is "unmarked", and is read in Synod's format.
 
 use std::collections::BTreeSet;
 
@@ -29,13 +30,13 @@ pub(super) struct Entry {
     pub(super) value: Vec<u8>,
 }
 
-/// A key, for an error.
+/// Escapes and shortens a key for an error message.
 pub(super) fn name(key: &[u8]) -> String {
     text::excerpt(&text::escape(key))
 }
 
-/// Reads objects, or lists of them, however they are divided into lines, and passes each entry to
-/// `take`. Returns notes on what the export has that isn't copied.
+/// Parses a sequence of JSON objects or arrays of objects, regardless of line breaks, and passes
+/// each entry to `take`. Returns notes for the user about data in the export that isn't imported.
 pub(super) fn read(
     input: &str,
     from: Option<Source>,
@@ -57,6 +58,7 @@ pub(super) fn read(
             ),
         }
     }
+
     if from.is_none() {
         reader.doubts.check()?;
     }
@@ -81,25 +83,32 @@ struct Reader<F> {
     doubts: Doubts,
 }
 
-/// Signs of a misreading that only the whole input shows.
+/// Evidence that the format was detected wrongly. It can only be judged after the whole input has
+/// been read.
 #[derive(Default)]
 struct Doubts {
-    /// etcd's objects, and those of them that have a value. etcd leaves out an empty one.
+    /// The number of objects in etcd's format.
     etcd_keys: usize,
+    /// How many of those objects have a value. etcd omits the field if the value is empty.
     etcd_values: usize,
-    /// Objects that don't show who wrote them, and those of them that may be etcd's.
+    /// The number of unmarked objects.
     unmarked: usize,
+    /// How many unmarked objects have a key and a value that are valid base64, as etcd's would.
     encoded: usize,
-    /// Whether one of the latter has base64's padding, or decodes to readable text. Plain words
-    /// hardly ever do.
+    /// Whether one of the `encoded` objects has base64 padding, or decodes to readable text. Plain
+    /// words that happen to be valid base64 rarely do either.
     is_evident: bool,
-    /// Whether an unmarked object has a value in base64, and `flags` that may have been a number.
+    /// Whether an unmarked object has a base64 value, and a `flags` field that may have been
+    /// Consul's number before a tool converted it.
     may_be_consuls: bool,
-    /// Whether an object is Consul's, and whether an unmarked one has a value that is evidently
-    /// base64. An export has both once a tool has left out the `flags` that are 0.
+    /// Whether any object is in Consul's format.
     has_consuls: bool,
+    /// Whether an unmarked object has a value that is evidently base64. Together with
+    /// `has_consuls`, this suggests a Consul export from which a tool has removed the `flags` that
+    /// are 0.
     has_encoded_value: bool,
-    /// If values were decoded because of `flags` in quotes: whether any is evidently base64.
+    /// Whether any value is evidently base64, among the Consul objects whose `flags` is a string.
+    /// `None` if no such object has a value.
     quoted_is_evident: Option<bool>,
 }
 
@@ -114,7 +123,8 @@ impl Doubts {
             self.has_encoded_value |= is_encoded;
             self.may_be_consuls |= match object.get("flags").or(object.get("Flags")) {
                 None | Some(Value::Array(_) | Value::Object(_)) => false,
-                // These may be a user's own flags, and plain values such as `true` are base64 too.
+                // These may be a user's own `flags`, and plain values such as `true` are valid
+                // base64 too, so stronger evidence is needed.
                 Some(Value::Bool(_)) => is_encoded,
                 Some(Value::String(word)) if word.starts_with(char::is_alphabetic) => is_encoded,
                 Some(_) => true,
@@ -135,6 +145,7 @@ impl Doubts {
         }
     }
 
+    /// Fails if the evidence suggests that the input was read in the wrong format.
     fn check(&self) -> anyhow::Result<()> {
         ensure!(
             self.etcd_keys == 0 || self.etcd_values > 0,
@@ -157,7 +168,8 @@ impl Doubts {
 }
 
 impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
-    /// Reads an object, a list of them, or etcd's response to a range query.
+    /// Reads one JSON document: an object, an array of objects, or etcd's response to a range
+    /// query.
     fn document(&mut self, document: &Value) -> anyhow::Result<()> {
         let is_response = document.get("key").is_none() && has_any(document, &["header", "kvs"]);
         let (objects, source) = match document {
@@ -188,17 +200,20 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             self.doubts.note_unmarked(object);
             Source::Synod
         });
-        // Consul's HTTP API writes the names with capitals.
+
+        // Consul's HTTP API capitalizes the field names.
         let field = |lower: &str, upper: &str| match object.get(upper) {
             Some(field) if source == Source::Consul => field,
             _ => &object[lower],
         };
+
         let key = field("key", "Key").as_str().context("an object needs a `key` in quotes")?;
         let key = match source {
             Source::Synod => text::unescape(key)?,
             Source::Consul => key.into(),
             Source::Etcd => decode(key, "key", key.as_bytes(), source)?,
         };
+
         let value = match (source, field("value", "Value")) {
             (Source::Synod, _) if object["value_base64"].is_string() => {
                 let coded = object["value_base64"].as_str().unwrap_or_default();
@@ -213,6 +228,7 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             (Source::Consul, Value::Null) if has_any(object, &["value", "Value"]) => Vec::new(),
             _ => bail!("{} needs a `value` in quotes", name(&key)),
         };
+
         let is_set = |field: &Value| !(field.is_null() || *field == 0 || *field == "0");
         if source == Source::Consul {
             self.doubts.note_consuls(object);
@@ -225,7 +241,7 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             self.doubts.etcd_values += usize::from(has_any(object, &["value"]));
         }
 
-        // If a key occurs twice, its later entry counts.
+        // If a key occurs twice, the later entry wins.
         if is_set(&object["lease"]) {
             self.leased.insert(key.clone());
         } else {
@@ -235,7 +251,7 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
     }
 }
 
-/// Whether this is the base64 of printable text.
+/// Whether `coded` is the base64 encoding of printable ASCII text.
 fn is_readable(coded: &str) -> bool {
     let is_printable = |byte: &u8| (b' '..=b'~').contains(byte);
     !coded.is_empty() && BASE64_STANDARD.decode(coded).is_ok_and(|it| it.iter().all(is_printable))
@@ -245,10 +261,12 @@ fn has_any(object: &Value, fields: &[&str]) -> bool {
     fields.iter().any(|field| object.get(field).is_some())
 }
 
-/// The program whose own fields the object has. Users add fields of their own to Synod's objects,
-/// so its marks win, and the others count only if they are numbers.
+/// Detects which program wrote an object, from the fields that are specific to that program.
+///
+/// Users add their own fields to Synod's exports. Synod's fields therefore take precedence, and the
+/// fields of etcd and Consul count only if they contain numbers.
 fn writer(object: &Value) -> Option<Source> {
-    // etcd's JSON API writes its numbers in quotes, and so do tools that convert exports.
+    // etcd's JSON API writes numbers as strings, and so do some tools that convert exports.
     let is_number = |field: &str| {
         object[field].is_number()
             || object[field].as_str().is_some_and(|text| text.trim().parse::<u64>().is_ok())
