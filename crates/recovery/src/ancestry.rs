@@ -63,7 +63,7 @@ pub(crate) fn compare_keys<S: Storage, T: Storage>(
 
     // A key that was created by `revision` must exist in the older state. It must be identical
     // there if it wasn't modified later, and otherwise have a lower version.
-    let fits = |key: &[u8], new: &Record| {
+    let is_consistent = |key: &[u8], new: &Record| {
         let is_earlier = |old: Record| match new.stamp.modified <= revision {
             true => old.stamp == new.stamp && old.value == new.value,
             false => old.stamp.created == new.stamp.created && old.stamp.version < new.stamp.version,
@@ -77,7 +77,7 @@ pub(crate) fn compare_keys<S: Storage, T: Storage>(
     while let Some(cursor) = next {
         let chunk = snapshot.chunk(&cursor, CHUNK_BYTES);
         let records = reader.read_chunk(&chunk.bytes).expect("I10: a state's own snapshot is valid");
-        if !records.iter().all(|(key, record)| fits(key, record)) {
+        if !records.iter().all(|(key, record)| is_consistent(key, record)) {
             return Ancestry::Refuted;
         }
         next = chunk.next;

@@ -14,7 +14,7 @@ use synod_protocol::{AcceptorId, Lineage, Location, NodeId, PlacementEdits, Revi
 
 use crate::conclusion::{Conclusion, Kind};
 use crate::error::RecoveryError;
-use crate::generations::{Generation, REVISION_BUMP, Stranger};
+use crate::generations::{ForeignSurvivor, Generation, REVISION_BUMP};
 use crate::survivors::{LEFT_OUT, PassedOver, Survivors};
 use crate::votes::{Choice, known_positions};
 
@@ -112,18 +112,18 @@ pub(crate) fn list(survivors: &Survivors) -> String {
 
 /// Formats the line about a survivor of a different cluster. `result` describes the recovered
 /// state, if there is one.
-pub(crate) fn describe_stranger(stranger: &Stranger, result: Option<&Generation>) -> String {
+pub(crate) fn describe_foreign(foreign: &ForeignSurvivor, result: Option<&Generation>) -> String {
     let why = match result {
-        _ if stranger.remaining.is_empty() => LEFT_OUT,
-        Some(result) if stranger.generation.is_recovered_from(result) => {
+        _ if foreign.not_excluded.is_empty() => LEFT_OUT,
+        Some(result) if foreign.generation.is_recovered_from(result) => {
             "this recovery has made their cluster"
         }
-        Some(result) if result.descends_from(&stranger.generation) => {
+        Some(result) if result.descends_from(&foreign.generation) => {
             "it belongs to another cluster, the earlier one from which this one was loaded"
         }
         Some(_) | None => "it belongs to another cluster",
     };
-    describe_unused(&format!("{}: {why}", stranger.name))
+    describe_unused(&format!("{}: {why}", foreign.name))
 }
 
 /// Builds the error for unused survivors of the old cluster that reach beyond `last`, the result's
@@ -142,8 +142,8 @@ pub(crate) fn newer_survivors(survivors: &[&PassedOver], last: Slot) -> Recovery
 }
 
 /// Builds the error for survivors of other clusters that are newer than the result.
-pub(crate) fn newer_clusters(strangers: &[&Stranger]) -> RecoveryError {
-    let describe = |it: &&Stranger| {
+pub(crate) fn newer_clusters(foreign_survivors: &[&ForeignSurvivor]) -> RecoveryError {
+    let describe = |it: &&ForeignSurvivor| {
         let revision =
             it.generation.revision.map_or(String::new(), |revision| format!(", at revision {revision}"));
         let is_only_restored = |lineage: Lineage| {
@@ -157,26 +157,26 @@ pub(crate) fn newer_clusters(strangers: &[&Stranger]) -> RecoveryError {
         format!("{}: another cluster, {what}{revision}", it.name)
     };
 
-    let advice = if strangers.iter().all(|it| it.is_healthy) {
+    let advice = if foreign_survivors.iter().all(|it| it.is_healthy) {
         "That cluster runs, and needs no recovery."
     } else {
         "If that cluster only lacks processes, start those. If it is lost in turn, run this again with only its own survivors."
     };
     RecoveryError::PassedOver {
-        what: Vec::from_iter(strangers.iter().map(describe)).join("; "),
+        what: Vec::from_iter(foreign_survivors.iter().map(describe)).join("; "),
         advice,
-        names: Vec::from_iter(strangers.iter().flat_map(|it| it.remaining.clone())).join(","),
+        names: Vec::from_iter(foreign_survivors.iter().flat_map(|it| it.not_excluded.clone())).join(","),
     }
 }
 
 /// Formats the lines about newer clusters whose survivors the operator has excluded.
-pub(crate) fn describe_given_up(strangers: &[&Stranger]) -> String {
-    if strangers.is_empty() {
+pub(crate) fn describe_given_up(foreign_survivors: &[&ForeignSurvivor]) -> String {
+    if foreign_survivors.is_empty() {
         return String::new();
     }
-    let names = Vec::from_iter(strangers.iter().map(|it| it.name.as_str())).join(", ");
+    let names = Vec::from_iter(foreign_survivors.iter().map(|it| it.name.as_str())).join(", ");
     let text = line("missing", format!("all writes of the later cluster that is left out: {names}"));
-    if strangers.iter().any(|it| it.generation.revision.is_some()) {
+    if foreign_survivors.iter().any(|it| it.generation.revision.is_some()) {
         return text;
     }
     let advice = "its revision is unknown, so fencing tokens may fall: to be sure, add --bump-revision with the number that its own restore or recovery has named, or with more than it had reached";

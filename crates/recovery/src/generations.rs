@@ -17,34 +17,34 @@ pub const REVISION_BUMP: u64 = synod_operator::restore::RECOVERY_SKIP;
 /// A cluster's id, which may be only partly known. A backup of cluster version 3 records only the
 /// low 32 bits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClusterName {
+pub(crate) struct PartialClusterId {
     /// The low 32 bits of the id.
-    pub(crate) digits: u32,
+    pub(crate) low_bits: u32,
     /// The full id, if it is known.
     pub(crate) id: Option<ClusterId>,
 }
 
-impl From<ClusterId> for ClusterName {
-    fn from(id: ClusterId) -> ClusterName {
-        ClusterName { digits: id.0 as u32, id: Some(id) }
+impl From<ClusterId> for PartialClusterId {
+    fn from(id: ClusterId) -> PartialClusterId {
+        PartialClusterId { low_bits: id.0 as u32, id: Some(id) }
     }
 }
 
-impl ClusterName {
+impl PartialClusterId {
     /// The id from which the successor of this cluster derives its disk ids.
     pub(crate) fn replaced_id(self) -> ClusterId {
-        self.id.unwrap_or(ClusterId(self.digits.into()))
+        self.id.unwrap_or(ClusterId(self.low_bits.into()))
     }
 
-    pub(crate) fn matches(self, other: ClusterName) -> bool {
-        self.digits == other.digits && self.id.zip(other.id).is_none_or(|(own, other)| own == other)
+    pub(crate) fn matches(self, other: PartialClusterId) -> bool {
+        self.low_bits == other.low_bits && self.id.zip(other.id).is_none_or(|(own, other)| own == other)
     }
 }
 
 /// A cluster, as its survivors describe it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Generation {
-    pub(crate) cluster: Option<ClusterName>,
+    pub(crate) cluster: Option<PartialClusterId>,
     pub(crate) lineage: Option<Lineage>,
     /// Whether the cluster is known to have been created by a restore or a recovery.
     pub(crate) is_restored: bool,
@@ -70,7 +70,7 @@ impl Generation {
     fn replaces(&self, other: &Generation) -> bool {
         other
             .cluster
-            .map(ClusterName::replaced_id)
+            .map(PartialClusterId::replaced_id)
             .is_some_and(|old| self.disks.iter().any(|disk| disk.succeeds(old)))
     }
 
@@ -109,12 +109,12 @@ impl Generation {
 
 /// A survivor that belongs to a different cluster than the one being recovered.
 #[derive(Clone, Debug)]
-pub(crate) struct Stranger {
+pub(crate) struct ForeignSurvivor {
     /// The survivor's name in the report.
     pub(crate) name: String,
     /// The names that the operator would still have to pass to `--without` to exclude this
     /// survivor. Empty if it is excluded already.
-    pub(crate) remaining: Vec<String>,
+    pub(crate) not_excluded: Vec<String>,
     pub(crate) generation: Generation,
     pub(crate) is_running: bool,
     /// Whether its cluster is running with a quorum of acceptors and a learner that has the keys.

@@ -16,7 +16,7 @@ use synod_protocol::{PlacementEdits, Slot};
 use synod_store::{StateMachine, Storage};
 
 use crate::error::RecoveryError;
-use crate::generations::{ClusterName, Generation, Stranger};
+use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
 use crate::journal;
 use crate::report_file::{self, Facts, FactsError};
 use crate::survivors::{Candidate, Earlier, LEFT_OUT, Source, Survivors};
@@ -85,7 +85,7 @@ pub(crate) fn read_states(
             }
             Some(Kind::Checkpoints) => read_checkpoints(survivors, &path, &name)?,
             Some(Kind::Store) => read_store(survivors, &path, &name)?,
-            Some(Kind::Archive(digits)) => read_archive(survivors, &path, &name, digits),
+            Some(Kind::Archive(low_bits)) => read_archive(survivors, &path, &name, low_bits),
         };
         outcome.unwrap_or_else(|why| survivors.skip(&name, why));
         survivors.states[before..].iter_mut().for_each(|state| state.label = name.clone());
@@ -113,7 +113,7 @@ fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> 
         Kind::Journal => read_journals(&mut alone, &[path.into()], Slot::ZERO).map(Ok),
         Kind::Checkpoints => read_checkpoints(&mut alone, path, name),
         Kind::Store => read_store(&mut alone, path, name),
-        Kind::Archive(digits) => Ok(read_archive(&mut alone, path, name, digits)),
+        Kind::Archive(low_bits) => Ok(read_archive(&mut alone, path, name, low_bits)),
     };
     let Some(cluster) = alone.named_cluster() else { return Ok(Err(LEFT_OUT.into())) };
 
@@ -127,8 +127,14 @@ fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> 
     };
 
     let name = name.into();
-    let remaining = Vec::new();
-    survivors.strangers.push(Stranger { name, remaining, generation, is_running: false, is_healthy: false });
+    let not_excluded = Vec::new();
+    survivors.foreign_survivors.push(ForeignSurvivor {
+        name,
+        not_excluded,
+        generation,
+        is_running: false,
+        is_healthy: false,
+    });
     Ok(Ok(()))
 }
 
@@ -190,7 +196,7 @@ fn kind_of(entries: &[PathBuf]) -> Option<Kind> {
 }
 
 /// A file's modification time in microseconds since 1970, or 0 if it is unknown.
-fn written_us(path: &Path) -> u64 {
+fn modified_us(path: &Path) -> u64 {
     let since = fs::metadata(path)
         .and_then(|file| file.modified())
         .ok()
@@ -243,7 +249,7 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     survivors.identify(name, cluster)?;
     survivors.stopped.insert(learner.into());
     let state = Candidate::new(format!("{learner} in {name}"), source, verified.applied);
-    let state = Candidate { hash: Some(verified.chain), time_us: written_us(&path.join(file)), ..state };
+    let state = Candidate { hash: Some(verified.chain), time_us: modified_us(&path.join(file)), ..state };
     survivors.states.push(Candidate { generation, ..state }.dated(time_us));
     Ok(Ok(()))
 }
@@ -261,7 +267,11 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
             return Err(format!("{file}: {why}").into());
         }
         copy_store(&store, &copy, false)?;
-        Ok((owner, lsm::open(&copy, survivors.limits, survivors.budget.store_options())?, written_us(&store)))
+        Ok((
+            owner,
+            lsm::open(&copy, survivors.limits, survivors.budget.store_options())?,
+            modified_us(&store),
+        ))
     };
     let (owner, machine, time_us) = match open() {
         Ok(opened) => opened,
@@ -304,7 +314,7 @@ fn copy_store(from: &Path, to: &Path, has_tables: bool) -> io::Result<()> {
 fn generation_of(reader: &backup::Reader<impl io::Read>) -> Generation {
     let origin = reader.origin();
     Generation {
-        cluster: origin.cluster.map(|digits| ClusterName { digits, id: origin.cluster_id }),
+        cluster: origin.cluster.map(|low_bits| PartialClusterId { low_bits, id: origin.cluster_id }),
         lineage: reader.lineage(),
         is_restored: reader.is_restored(),
         time_us: reader.moment().1,
@@ -354,13 +364,13 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let facts = read_facts(survivors, path)?.filter(|facts| facts.checksum == state.generation.checksums[0]);
     // Release 0.1.1 records the cluster's full id only in the report.
     let cluster = facts.as_ref().and_then(|facts| facts.cluster);
-    state.generation.cluster = cluster.map(ClusterName::from).or(state.generation.cluster);
+    state.generation.cluster = cluster.map(PartialClusterId::from).or(state.generation.cluster);
 
     if survivors.leaves_out_path(path) {
         let Candidate { name, generation, .. } = state;
-        survivors.strangers.push(Stranger {
+        survivors.foreign_survivors.push(ForeignSurvivor {
             name,
-            remaining: Vec::new(),
+            not_excluded: Vec::new(),
             generation,
             is_running: false,
             is_healthy: false,
@@ -376,20 +386,20 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
         None => state.origin.is_rescued.then_some(Earlier { conclusion: None }),
     };
     let is_identified = state.generation.cluster.is_some();
-    survivors.states.push(Candidate { time_us: written_us(path), is_identified, earlier, ..state });
+    survivors.states.push(Candidate { time_us: modified_us(path), is_identified, earlier, ..state });
     Ok(Ok(()))
 }
 
 /// Reports the backup files that the directory search has found, but that the operator hasn't
 /// named. These backups are never used, but may show that newer data exists. For most of them, only
 /// the header is read.
-pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<ClusterName>) {
+pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<PartialClusterId>) {
     const WHY: &str = "a backup is used only if it is named itself";
     for path in std::mem::take(&mut survivors.unnamed_backups) {
         let name = path.display().to_string();
         let title = format!("the backup {name}");
         if survivors.states.iter().any(|it| it.name == title)
-            || survivors.strangers.iter().any(|it| it.name == title)
+            || survivors.foreign_survivors.iter().any(|it| it.name == title)
         {
             continue;
         }
@@ -410,10 +420,10 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Cl
             Some((false, _, true, _)) => {
                 match File::open(&path).ok().and_then(|file| verify_backup(file, title).ok()) {
                     Some(Candidate { name: title, generation, .. }) => {
-                        let remaining = Vec::from_iter((!is_left_out).then_some(name));
-                        survivors.strangers.push(Stranger {
+                        let not_excluded = Vec::from_iter((!is_left_out).then_some(name));
+                        survivors.foreign_survivors.push(ForeignSurvivor {
                             name: title,
-                            remaining,
+                            not_excluded,
                             generation,
                             is_running: false,
                             is_healthy: false,
@@ -429,7 +439,7 @@ pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<Cl
 
 /// Adds up to three candidate states from an archive: its newest base backup, the slot of its
 /// newest `.state` file, and its end. The first two are exact, because they include the sessions.
-fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32) -> Result<(), String> {
+fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, low_bits: u32) -> Result<(), String> {
     let on_flaw = |flaw| survivors.skip(&format!("a part of {name}"), flaw);
     let (file, replay) = salvage(path, on_flaw).map_err(|error| error.to_string())?;
     let same_file = || file.try_clone().map_err(|error| error.to_string());
@@ -440,7 +450,7 @@ fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32)
     let mut quota_bytes = base.quota_bytes;
     let end = replay.reached.spot.0.previous();
     let date = Some(replay.reached.time_us).filter(|time_us| *time_us > 0);
-    survivors.archives.push((name.into(), ClusterName { digits, id: base.origin.cluster_id }));
+    survivors.archives.push((name.into(), PartialClusterId { low_bits, id: base.origin.cluster_id }));
     let revision = Some(replay.reached.revision);
     let generation = Generation { lineage: base.generation.lineage, revision, ..Generation::default() };
     survivors.states.push(base.dated(date.filter(|_| end <= base_slot)));

@@ -22,7 +22,7 @@ use crate::ancestry::{Ancestry, compare_keys, compare_states};
 use crate::base::choose_base;
 use crate::error::RecoveryError;
 use crate::findings::{self, Findings, Point};
-use crate::generations::{ClusterName, Generation, REVISION_BUMP, Stranger};
+use crate::generations::{ForeignSurvivor, Generation, PartialClusterId, REVISION_BUMP};
 use crate::paths;
 use crate::rescue::Rescue;
 use crate::survivors::{Candidate, Earlier, Source, Survivors};
@@ -66,10 +66,10 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
     // An etcd snapshot that doesn't name a Synod cluster has no slot number either, so it can't be
     // combined with other survivors.
     let is_alone = survivors.states.len() == 1 && survivors.cluster.is_none();
-    let is_unplaced = |state: &mut Candidate| {
+    let has_no_slot = |state: &mut Candidate| {
         matches!(state.source, Source::Snapshot(..)) && !state.is_identified && !is_alone
     };
-    for Candidate { name, .. } in Vec::from_iter(survivors.states.extract_if(.., is_unplaced)) {
+    for Candidate { name, .. } in Vec::from_iter(survivors.states.extract_if(.., has_no_slot)) {
         survivors.skip(&name, "etcd or an earlier release has written it, so it names no slot to go on from; to use it, name it alone");
     }
 
@@ -138,10 +138,10 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
 
     let gap =
         findings::describe_gap(Slot::ZERO, &choose(Slot::ZERO, &survivors.acceptors), &survivors.floors);
-    let strangers = survivors.strangers.iter().map(|it| findings::describe_stranger(it, None));
+    let foreign_survivors = survivors.foreign_survivors.iter().map(|it| findings::describe_foreign(it, None));
     let text = found
         + &findings::list_unused(&survivors)
-        + &String::from_iter(strangers)
+        + &String::from_iter(foreign_survivors)
         + &gap.unwrap_or_default().concat();
     Err(RecoveryError::NoState(text.trim_end().into()))
 }
@@ -164,14 +164,15 @@ fn conclude(
 
     // A cluster is given up if it may be newer than the result, and `--without` excludes its
     // survivor.
-    let is_newer = |it: &&Stranger, result: &Generation| it.generation.is_newer_than(result, it.is_running);
-    let is_own = |it: &&Stranger| {
+    let is_newer =
+        |it: &&ForeignSurvivor, result: &Generation| it.generation.is_newer_than(result, it.is_running);
+    let is_own = |it: &&ForeignSurvivor| {
         it.generation.cluster.zip(generation.cluster).is_some_and(|(it, own)| it.matches(own))
     };
-    let is_given_up = |it: &&Stranger| {
-        it.remaining.is_empty() && !is_own(it) && it.generation.is_newer_than(&generation, true)
+    let is_given_up = |it: &&ForeignSurvivor| {
+        it.not_excluded.is_empty() && !is_own(it) && it.generation.is_newer_than(&generation, true)
     };
-    let given_up = Vec::from_iter(survivors.strangers.iter().filter(is_given_up));
+    let given_up = Vec::from_iter(survivors.foreign_survivors.iter().filter(is_given_up));
     findings.given_up = findings::describe_given_up(&given_up);
 
     // Skip the revisions of clusters that are given up, so that fencing tokens keep increasing.
@@ -179,7 +180,7 @@ fn conclude(
     let skip = skips.chain([survivors.skip_revisions, base.origin.skip]).fold(REVISION_BUMP, u64::max);
 
     let mut origin = SnapshotOrigin::default();
-    origin.cluster = generation.cluster.map(|name| name.digits);
+    origin.cluster = generation.cluster.map(|name| name.low_bits);
     origin.cluster_id = generation.cluster.and_then(|name| name.id);
     origin.is_rescued = true;
     origin.lacks_sessions = base.lacks_sessions();
@@ -190,7 +191,10 @@ fn conclude(
 
     // A newer cluster that isn't excluded is an error, unless it is a healthy cluster that an
     // earlier run of the same recovery has created.
-    let newer = survivors.strangers.iter().filter(|it| !it.remaining.is_empty() && is_newer(it, &generation));
+    let newer = survivors
+        .foreign_survivors
+        .iter()
+        .filter(|it| !it.not_excluded.is_empty() && is_newer(it, &generation));
     let (successors, newer): (Vec<_>, Vec<_>) =
         newer.partition(|it| it.is_healthy && it.generation.is_recovered_from(&generation));
     if !newer.is_empty() {
@@ -199,9 +203,12 @@ fn conclude(
 
     let loaded = Revision(findings.last.revision.0.saturating_add(skip));
     let successor = successors.into_iter().find(|it| it.generation.revision > Some(loaded)).cloned();
-    let strangers = survivors.strangers.iter().map(|it| findings::describe_stranger(it, Some(&generation)));
-    findings.survivors =
-        found + &findings::list_unused(&survivors) + &String::from_iter(strangers) + &findings.survivors;
+    let foreign_survivors =
+        survivors.foreign_survivors.iter().map(|it| findings::describe_foreign(it, Some(&generation)));
+    findings.survivors = found
+        + &findings::list_unused(&survivors)
+        + &String::from_iter(foreign_survivors)
+        + &findings.survivors;
     findings.skip = skip;
 
     // The new cluster inherits the old cluster's predecessors, so that their members also stop if
@@ -314,7 +321,7 @@ struct Plan<'a> {
     /// The slot and the timestamp of each surviving state whose timestamp is known.
     dates: &'a [(Slot, u64)],
     /// The old cluster, if any survivor names it.
-    cluster: Option<ClusterName>,
+    cluster: Option<PartialClusterId>,
     /// Whether the base is the only survivor.
     is_alone: bool,
     certain_only: bool,
@@ -395,7 +402,7 @@ impl Plan<'_> {
         base: &StateMachine<S>,
         others: &mut [Candidate],
     ) -> Result<(String, bool), RecoveryError> {
-        let is_due = |other: &&mut Candidate| {
+        let needs_comparison = |other: &&mut Candidate| {
             let is_same = other.hash == Some(base.state_hash());
             // The empty state at slot 0 requires a replay of the whole log. That is only worthwhile
             // if the base has no timestamp to compare with the votes.
@@ -406,7 +413,7 @@ impl Plan<'_> {
 
         let mut lines = String::new();
         let mut is_proven = false;
-        for other in others.iter_mut().filter(is_due) {
+        for other in others.iter_mut().filter(needs_comparison) {
             let ancestry = match load(other, self.survivors).await {
                 Ok(Loaded::Memory(machine)) => self.ancestry(other, *machine, base)?,
                 Ok(Loaded::Disk(machine)) => self.ancestry(other, *machine, base)?,
@@ -462,7 +469,7 @@ impl Plan<'_> {
     ) -> Result<(), RecoveryError> {
         let forked =
             |acceptor: &str| RecoveryError::Forked(state.name.clone(), acceptor.into(), machine.applied());
-        self.contradiction(machine).map(forked).map_or(Ok(()), Err)
+        self.contradicting_acceptor(machine).map(forked).map_or(Ok(()), Err)
     }
 
     /// Applies the votes to the base.
@@ -632,7 +639,7 @@ impl Plan<'_> {
 
     /// The name of an acceptor whose chosen value for the state's last slot differs from the value
     /// that the state has applied. The values are compared by their timestamps in microseconds.
-    fn contradiction<S: Storage>(&self, machine: &StateMachine<S>) -> Option<&str> {
+    fn contradicting_acceptor<S: Storage>(&self, machine: &StateMachine<S>) -> Option<&str> {
         let applied = machine.time_us()?;
         let differs = |acceptor: &AcceptorVotes| {
             let held = acceptor.votes.get(&machine.applied()).filter(|vote| vote.is_held);
@@ -656,7 +663,7 @@ impl Plan<'_> {
             let mut earlier = acceptor.votes.range(..machine.applied()).rev();
             earlier.find_map(|(slot, vote)| Some((*slot, time_of(&vote.value)?)))
         });
-        // If an acceptor holds the state's own slot with a timestamp, `contradiction` compares the
+        // If an acceptor holds the state's own slot with a timestamp, `contradicting_acceptor` compares the
         // two directly, which is more reliable than clocks.
         self.held(machine.applied()).and_then(time_of).is_none()
             && votes.chain(self.dates.iter().copied()).any(|(slot, time_us)| {
@@ -682,7 +689,7 @@ impl Plan<'_> {
             })
         };
         (has_quorum(&self.survivors.acceptors) && !self.is_voted(machine.applied()))
-            || self.contradiction(machine).is_some()
+            || self.contradicting_acceptor(machine).is_some()
             || machine.renewals().any(is_absent)
     }
 }

@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 
 use crate::error::RecoveryError;
 use crate::findings::{self, Findings};
-use crate::generations::{ClusterName, Generation, Stranger};
+use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
 use crate::report_file::{self, Facts};
 use crate::running;
 
@@ -44,7 +44,7 @@ pub struct Rescue {
     pub(crate) skip: u64,
     /// The running cluster that an earlier run of the same recovery has created, if that cluster
     /// has accepted writes since.
-    pub(crate) successor: Option<Stranger>,
+    pub(crate) successor: Option<ForeignSurvivor>,
 }
 
 impl Rescue {
@@ -196,7 +196,7 @@ impl Rescue {
         options.settings = Some(settings.clone());
         options.is_recovery = true;
         options.predecessors = self.predecessors;
-        options.replaces = self.generation.cluster.map(ClusterName::replaced_id);
+        options.replaces = self.generation.cluster.map(PartialClusterId::replaced_id);
         options.restore.skipped_revisions = self.skip;
 
         let loaded =

@@ -15,7 +15,7 @@ use synod_protocol::{
 };
 
 use crate::error::RecoveryError;
-use crate::generations::{ClusterName, Generation, Stranger};
+use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
 use crate::survivors::{Candidate, LEFT_OUT, Source, Survivors};
 use crate::votes::{AcceptorVotes, has_quorum, loaded_revision};
 
@@ -118,12 +118,12 @@ impl Group {
     }
 
     /// The processes that have votes or a state.
-    fn holders(&self) -> impl Iterator<Item = &Process> {
+    fn with_data(&self) -> impl Iterator<Item = &Process> {
         self.processes.iter().filter(|process| process.has_data())
     }
 
     fn name(&self) -> String {
-        Vec::from_iter(self.holders().map(Process::name)).join(", ")
+        Vec::from_iter(self.with_data().map(Process::name)).join(", ")
     }
 }
 
@@ -176,7 +176,7 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
     let (mut groups, silent) = survey(file).await;
     note_silent(survivors, silent);
 
-    groups.retain(|group| group.holders().next().is_some());
+    groups.retain(|group| group.with_data().next().is_some());
     let own = choose_cluster(survivors, &groups);
     for group in groups {
         if group.cluster.is_none() || group.cluster == own {
@@ -188,18 +188,18 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
 
             // If no learner has reported a revision, look in the votes for the revision at which
             // the cluster was loaded.
-            for process in group.holders() {
+            for process in group.with_data() {
                 if let (None, NodeId::Acceptor(id)) = (generation.revision, process.node) {
                     let votes = fetch_votes(&process.file, id, Slot::ZERO).await.ok().flatten();
                     generation.revision = votes.as_ref().and_then(loaded_revision);
                 }
             }
 
-            let remaining =
-                group.holders().map(|it| it.node).filter(|node| !survivors.leaves_out_node(*node));
-            survivors.strangers.push(Stranger {
+            let not_excluded =
+                group.with_data().map(|it| it.node).filter(|node| !survivors.leaves_out_node(*node));
+            survivors.foreign_survivors.push(ForeignSurvivor {
                 name: group.name(),
-                remaining: remaining.map(|node| node.to_string()).collect(),
+                not_excluded: not_excluded.map(|node| node.to_string()).collect(),
                 generation,
                 is_running: true,
                 is_healthy: group.is_healthy(),
@@ -231,8 +231,9 @@ fn note_silent(survivors: &mut Survivors, silent: Silent) {
 /// settle the choice, because it may come from an earlier generation than the cluster that has just
 /// been lost.
 fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> {
-    let is_named = |group: &&Group| group.holders().any(|process| !survivors.leaves_out_node(process.node));
-    let is_of = |group: &Group, name| group.cluster.is_some_and(|id| ClusterName::from(id).matches(name));
+    let is_named = |group: &&Group| group.with_data().any(|process| !survivors.leaves_out_node(process.node));
+    let is_of =
+        |group: &Group, name| group.cluster.is_some_and(|id| PartialClusterId::from(id).matches(name));
     if let Some(named) = survivors.named_cluster() {
         return groups.iter().find(|group| is_of(group, named))?.cluster;
     }
@@ -279,7 +280,7 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
 /// Adds the states and votes of the old cluster's processes.
 async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), RecoveryError> {
     let mut acceptors = Vec::new();
-    for process in group.holders() {
+    for process in group.with_data() {
         let name = process.name();
         let label = process.node.to_string();
         if survivors.leaves_out_node(process.node) {
@@ -295,7 +296,7 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
             }
             (NodeId::Learner(id), Status::Learner(status)) => {
                 let address = process.file.address(process.node).unwrap_or_default();
-                let source = Source::Running(Box::new(only(id, address, &process.file)));
+                let source = Source::Running(Box::new(with_only_learner(id, address, &process.file)));
                 let state = Candidate {
                     hash: Some(status.chain),
                     label,
@@ -326,9 +327,9 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
     }
 
     // The cluster still works if it has a running quorum and a learner that can catch up.
-    let can_go_on =
+    let can_catch_up =
         |state: &Candidate| matches!(state.source, Source::Running(_)) && state.slot.next() >= floor;
-    if has_quorum(&survivors.acceptors[before..]) && survivors.states.iter().any(can_go_on) {
+    if has_quorum(&survivors.acceptors[before..]) && survivors.states.iter().any(can_catch_up) {
         return Err(RecoveryError::NotLost);
     }
     Ok(())
@@ -336,7 +337,7 @@ async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), Recov
 
 /// A copy of the cluster file that lists `learner` as the only learner, so that a backup is taken
 /// from that learner. For an observer, the file is returned unchanged.
-fn only(learner: LearnerId, address: &str, file: &Cluster) -> Cluster {
+fn with_only_learner(learner: LearnerId, address: &str, file: &Cluster) -> Cluster {
     if file.observers.contains_key(&learner) {
         return file.clone();
     }

@@ -19,7 +19,7 @@ use crate::base::Base;
 use crate::budget::Budget;
 use crate::conclusion::Conclusion;
 use crate::error::RecoveryError;
-use crate::generations::{ClusterName, Generation, Stranger};
+use crate::generations::{ForeignSurvivor, Generation, PartialClusterId};
 use crate::votes::{AcceptorVotes, find_dispute};
 
 /// The report's reason for a survivor that the operator has excluded.
@@ -156,7 +156,7 @@ pub(crate) struct Survivors {
     /// The running acceptors, each with its floor. An acceptor sends no votes below its floor.
     pub(crate) floors: Vec<(AcceptorId, Slot)>,
     /// The archives, each with its cluster.
-    pub(crate) archives: Vec<(String, ClusterName)>,
+    pub(crate) archives: Vec<(String, PartialClusterId)>,
     /// The processes whose directories were read.
     pub(crate) stopped: BTreeSet<NodeId>,
     /// The sites and priorities that operators have set on the old cluster.
@@ -165,7 +165,7 @@ pub(crate) struct Survivors {
     /// clusters from which that cluster descends.
     pub(crate) predecessors: Vec<(ClusterId, Predecessors)>,
     /// The survivors of other clusters.
-    pub(crate) strangers: Vec<Stranger>,
+    pub(crate) foreign_survivors: Vec<ForeignSurvivor>,
     /// The names of running processes whose cluster is new or still loading, with one entry per
     /// cluster.
     pub(crate) new_members: Vec<String>,
@@ -200,7 +200,7 @@ impl Survivors {
             stopped: BTreeSet::new(),
             placement: PlacementEdits::default(),
             predecessors: Vec::new(),
-            strangers: Vec::new(),
+            foreign_survivors: Vec::new(),
             new_members: Vec::new(),
             passed_over: Vec::new(),
             unnamed_backups: Vec::new(),
@@ -275,17 +275,18 @@ impl Survivors {
     }
 
     /// The cluster that data directories, running processes or archives have identified so far.
-    pub(crate) fn named_cluster(&self) -> Option<ClusterName> {
-        self.cluster_id().map(ClusterName::from).or(self.archives.first().map(|(_, name)| *name))
+    pub(crate) fn named_cluster(&self) -> Option<PartialClusterId> {
+        self.cluster_id().map(PartialClusterId::from).or(self.archives.first().map(|(_, name)| *name))
     }
 
     /// Determines the old cluster, and returns it if any survivor names it.
     ///
     /// All archives must belong to that cluster. Backups of other clusters are moved from `states`
-    /// to `strangers`. If only backups have survived, those of the newest generation must all name
+    /// to `foreign_survivors`. If only backups have survived, those of the newest generation must all name
     /// the same cluster.
-    pub(crate) fn check_cluster(&mut self) -> Result<Option<ClusterName>, RecoveryError> {
-        let named = self.cluster.as_ref().map(|(cluster, name)| (name.clone(), ClusterName::from(*cluster)));
+    pub(crate) fn check_cluster(&mut self) -> Result<Option<PartialClusterId>, RecoveryError> {
+        let named =
+            self.cluster.as_ref().map(|(cluster, name)| (name.clone(), PartialClusterId::from(*cluster)));
         let mut named = Vec::from_iter(named.into_iter().chain(self.archives.iter().cloned()));
         let in_files = |state: &Candidate| Some((state.name.clone(), state.generation.cluster?));
         if named.is_empty() {
@@ -307,10 +308,10 @@ impl Survivors {
         for Candidate { name, label, generation, .. } in
             Vec::from_iter(self.states.extract_if(.., is_foreign))
         {
-            let remaining = vec![label];
-            self.strangers.push(Stranger {
+            let not_excluded = vec![label];
+            self.foreign_survivors.push(ForeignSurvivor {
                 name,
-                remaining,
+                not_excluded,
                 generation,
                 is_running: false,
                 is_healthy: false,
@@ -319,7 +320,7 @@ impl Survivors {
 
         let id = own.id.or(self.states.iter().find_map(|state| state.generation.cluster?.id));
         self.cluster = self.cluster.take().or(id.map(|id| (id, first)));
-        Ok(Some(ClusterName { id, ..own }))
+        Ok(Some(PartialClusterId { id, ..own }))
     }
 
     /// Checks that learners at the same slot have the same state (S7), and that no two acceptors
