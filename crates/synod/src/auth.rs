@@ -133,7 +133,7 @@ impl User {
             User::Take { user, role } => RightsChange::Take { user, role },
             User::Login { required } => Client::login_switch(matches!(required, Switch::On)),
         };
-        make(invocation, change).await
+        submit(invocation, change).await
     }
 }
 
@@ -174,10 +174,10 @@ impl Role {
                 RightsChange::Grant { role, keys: keys.named_keys()?, access }
             }
             Role::Revoke { role, keys, listed } => {
-                RightsChange::Revoke { keys: revoked(invocation, &role, keys, listed).await?, role }
+                RightsChange::Revoke { keys: revoked_range(invocation, &role, keys, listed).await?, role }
             }
         };
-        make(invocation, change).await
+        submit(invocation, change).await
     }
 }
 
@@ -187,7 +187,7 @@ impl Role {
 /// keys and a trailing `--exact`. It may be given as one quoted argument or as several. `second` is
 /// the second positional argument. If it is present, it has the keys, and the first argument has
 /// the access.
-async fn revoked(
+async fn revoked_range(
     invocation: &Invocation,
     role: &str,
     mut key_args: KeyRangeArgs,
@@ -209,7 +209,6 @@ async fn revoked(
         return Ok(keys);
     }
 
-
     // The single argument contains a space. If it isn't literally a granted range, compare it with
     // the permissions as `role list` prints them.
     let named = key_args.named_keys();
@@ -227,7 +226,7 @@ async fn rights(invocation: &Invocation) -> anyhow::Result<Rights> {
 }
 
 /// Submits a change of users, roles or permissions, and reports whether it had any effect.
-async fn make(invocation: &Invocation, change: RightsChange) -> anyhow::Result<Exit> {
+async fn submit(invocation: &Invocation, change: RightsChange) -> anyhow::Result<Exit> {
     // The cluster accepts the following changes even if they have no effect, so read the state
     // first in order to report that. Other changes without effect are refused.
     let before = async || invocation.probing_client().rights().await.ok();

@@ -252,7 +252,6 @@ pub(crate) fn read(
             .try_for_each(|(key, record)| on_item(KeyValue { key, record }))?;
     }
 
-
     // Skip the first note, which only summarizes the contents of an etcd snapshot.
     reader.notes().iter().skip(1).for_each(|note| eprintln!("{note}"));
     Ok(reader.finish().with_context(name)?.summary.revision)

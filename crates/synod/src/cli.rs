@@ -69,10 +69,10 @@ impl Arguments {
     /// Builds the clap definition of all commands, with their aliases and the examples for
     /// `--help`.
     fn with_examples() -> clap::Command {
-        let apart = |flag: clap::Arg| {
+        let group_global_flag = |flag: clap::Arg| {
             if flag.is_global_set() { flag.help_heading("Options of all commands") } else { flag }
         };
-        let commands = aliases::below(Arguments::command().mut_args(apart));
+        let commands = aliases::below(Arguments::command().mut_args(group_global_flag));
         examples::below(examples::with(commands, "synod"), "")
     }
 

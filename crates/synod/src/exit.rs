@@ -100,8 +100,8 @@ fn call_error<'a>(cause: &'a (dyn std::error::Error + 'static)) -> Option<&'a Ca
 }
 
 fn exit_of(error: &anyhow::Error) -> Exit {
-    let asked = error.chain().find_map(|cause| cause.downcast_ref::<RpcError>());
-    if asked.is_some_and(RpcError::is_mismatch) || error.is::<Usage>() || error.is::<EscapeError>() {
+    let rpc_error = error.chain().find_map(|cause| cause.downcast_ref::<RpcError>());
+    if rpc_error.is_some_and(RpcError::is_mismatch) || error.is::<Usage>() || error.is::<EscapeError>() {
         return Exit::Usage;
     }
     match error.chain().find_map(call_error) {

@@ -115,11 +115,11 @@ enum Step {
     /// Above the quota, puts are refused; deletes and reads still work. A new cluster has no quota.
     Limit {
         /// The quota, such as 5000000, 500MB or 8GiB; 0 or `off` for none
-        #[arg(long, value_name = "BYTES", value_parser = size)]
+        #[arg(long, value_name = "BYTES", value_parser = parse_size)]
         total_bytes: Option<u64>,
         /// Raise the limit of one value, up to 4MiB. It can't be lowered again. Leave the cluster
         /// file as it is
-        #[arg(long, value_name = "BYTES", value_parser = value_size)]
+        #[arg(long, value_name = "BYTES", value_parser = parse_value_size)]
         value_bytes: Option<u64>,
         /// Output format
         #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
@@ -457,7 +457,7 @@ async fn report_spare_disks(cluster: &Cluster, has_data: bool) {
 }
 
 /// Parses a size such as `5000000`, `500MB` or `8GiB` into bytes. `off` means 0.
-fn size(text: &str) -> Result<u64, String> {
+fn parse_size(text: &str) -> Result<u64, String> {
     let lower = text.trim().to_ascii_lowercase().replace('_', "");
     let (number, unit) = lower.split_at(lower.find(|it: char| !it.is_ascii_digit()).unwrap_or(lower.len()));
     let power =
@@ -470,8 +470,8 @@ fn size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "write a whole number like 5000000, 500MB or 8GiB, or `off`".into())
 }
 
-fn value_size(text: &str) -> Result<u64, String> {
-    let bytes = size(text).ok().filter(|bytes| (1..=MAX_VALUE_BYTES).contains(bytes));
+fn parse_value_size(text: &str) -> Result<u64, String> {
+    let bytes = parse_size(text).ok().filter(|bytes| (1..=MAX_VALUE_BYTES).contains(bytes));
     bytes.ok_or_else(|| "write a whole number like 2000000, 1536KiB or 3MB, up to 4MiB".into())
 }
 

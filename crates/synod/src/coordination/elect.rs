@@ -41,8 +41,8 @@ impl Elect {
             return Ok(Exit::Ok);
         };
 
-        let standing = client.elect(name, text::unescape(&value)?, Duration::from_secs(self.ttl));
-        let Some(leadership) = stop.run_until_requested(standing).await else {
+        let campaign = client.elect(name, text::unescape(&value)?, Duration::from_secs(self.ttl));
+        let Some(leadership) = stop.run_until_requested(campaign).await else {
             return Ok(Exit::Failed);
         };
         let leadership = leadership?;

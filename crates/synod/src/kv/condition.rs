@@ -39,15 +39,15 @@ impl Condition {
     }
 
     /// The predicates, all of which must hold.
-    pub(crate) fn tests(&self) -> anyhow::Result<Vec<Predicate<Bytes>>> {
+    pub(crate) fn predicates(&self) -> anyhow::Result<Vec<Predicate<Bytes>>> {
         let value = self.if_value.as_deref().map(|typed| self.value(typed)).transpose()?;
-        let tests = [
+        let predicates = [
             self.if_absent.then_some(Predicate::ABSENT),
             value.map(|value| Predicate::Value(Comparison::Equal, value)),
             self.if_revision.map(|revision| Predicate::Modified(Comparison::Equal, Revision(revision))),
             self.if_version.map(|version| Predicate::Version(Comparison::Equal, version)),
         ];
-        Ok(tests.into_iter().flatten().collect())
+        Ok(predicates.into_iter().flatten().collect())
     }
 }
 
@@ -56,11 +56,11 @@ impl Condition {
 pub(crate) async fn change_if(
     client: &Client,
     key: Bytes,
-    tests: Vec<Predicate<Bytes>>,
+    predicates: Vec<Predicate<Bytes>>,
     change: Action<Bytes>,
 ) -> anyhow::Result<(Exit, Option<Revision>)> {
     let keys = KeyRange::one(key);
-    let txn = tests.iter().fold(Txn::new(), |txn, test| txn.when(keys.clone(), test.clone()));
+    let txn = predicates.iter().fold(Txn::new(), |txn, predicate| txn.when(keys.clone(), predicate.clone()));
     let Committed { held, revision, seen } =
         client.txn(txn.then(change).otherwise(Action::Read(keys))).await?.value;
 
@@ -68,7 +68,7 @@ pub(crate) async fn change_if(
         (Some(revision), _) => eprintln!("ok, revision {revision}"),
         _ if held => eprintln!("it wasn't there"),
         (None, Some([StepResult::Read(found)])) => {
-            eprintln!("nothing was done: {}", how(found.first(), &tests))
+            eprintln!("nothing was done: {}", describe_mismatch(found.first(), &predicates))
         }
         (None, _) => eprintln!("nothing was done: it has another version"),
     }
@@ -76,10 +76,10 @@ pub(crate) async fn change_if(
 }
 
 /// Explains why the conditions don't hold for the key that was `found`.
-fn how(found: Option<&KeyValue>, tests: &[Predicate<Bytes>]) -> String {
+fn describe_mismatch(found: Option<&KeyValue>, predicates: &[Predicate<Bytes>]) -> String {
     let Some(KeyValue { record, .. }) = found else { return "it isn't there".into() };
     let KeyMetadata { modified, version, .. } = record.stamp;
-    let other = tests.iter().find_map(|test| match test {
+    let other = predicates.iter().find_map(|predicate| match predicate {
         Predicate::Value(_, value) if *value != record.value => Some("it has another value".into()),
         Predicate::Modified(_, revision) if *revision != modified => {
             Some(format!("it was set by revision {modified}"))

@@ -122,10 +122,10 @@ impl Put {
 
         let (client, watch) = (invocation.client(), Stopwatch::start());
         let key = Bytes::from(text::unescape(&self.key)?);
-        let tests = self.condition.tests()?;
-        if !tests.is_empty() {
+        let predicates = self.condition.predicates()?;
+        if !predicates.is_empty() {
             let put = Action::Put { key: key.clone(), value, lease: self.lease };
-            let (exit, revision) = change_if(&client, key, tests, put).await?;
+            let (exit, revision) = change_if(&client, key, predicates, put).await?;
             self.output.receipt(&json!({ "revision": revision.map(|revision| revision.0) }));
             return Ok(exit);
         }
@@ -284,10 +284,10 @@ impl Delete {
             return delete_all(&client, KeyRange::prefix(key), self.output).await;
         }
 
-        let tests = self.condition.tests()?;
-        if !tests.is_empty() {
+        let predicates = self.condition.predicates()?;
+        if !predicates.is_empty() {
             let delete = Action::Delete(KeyRange::one(key.clone()));
-            let (exit, revision) = change_if(&client, key.into(), tests, delete).await?;
+            let (exit, revision) = change_if(&client, key.into(), predicates, delete).await?;
             self.output.receipt(&json!({ "deleted": u64::from(revision.is_some()) }));
             return Ok(exit);
         }
@@ -324,8 +324,8 @@ async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyh
         }
         let Some(last) = last else { break };
 
-        let KeyRange { end: behind, .. } = KeyRange::one(last);
-        let part = KeyRange { first: keys.first, end: behind.clone() };
+        let KeyRange { end: batch_end, .. } = KeyRange::one(last);
+        let part = KeyRange { first: keys.first, end: batch_end.clone() };
         let began = std::time::Instant::now();
         let ended = client.txn(Txn::new().then(Action::Delete(part))).await;
         let committed =
@@ -343,7 +343,7 @@ async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyh
             // to other clients.
             tokio::time::sleep(began.elapsed()).await;
         }
-        keys.first = behind.unwrap_or_default();
+        keys.first = batch_end.unwrap_or_default();
     }
 
     eprintln!("{deleted} deleted");

@@ -42,8 +42,13 @@ pub(super) fn read(
     from: Option<Source>,
     take: impl FnMut(Entry) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<String>> {
-    let mut reader =
-        Reader { from, take, notes: BTreeSet::new(), leased: BTreeSet::new(), doubts: Doubts::default() };
+    let mut reader = Reader {
+        from,
+        take,
+        notes: BTreeSet::new(),
+        leased: BTreeSet::new(),
+        evidence: MisreadEvidence::default(),
+    };
     let mut stream = Deserializer::from_str(input).into_iter::<Value>();
     loop {
         let start = input.len() - input[stream.byte_offset()..].trim_start().len();
@@ -60,7 +65,7 @@ pub(super) fn read(
     }
 
     if from.is_none() {
-        reader.doubts.check()?;
+        reader.evidence.check()?;
     }
 
     let mut notes = Vec::from_iter(reader.notes.into_iter().map(String::from));
@@ -80,13 +85,13 @@ struct Reader<F> {
     notes: BTreeSet<&'static str>,
     /// The keys that had a lease when they were exported.
     leased: BTreeSet<Vec<u8>>,
-    doubts: Doubts,
+    evidence: MisreadEvidence,
 }
 
 /// Evidence that the format was detected wrongly. It can only be judged after the whole input has
 /// been read.
 #[derive(Default)]
-struct Doubts {
+struct MisreadEvidence {
     /// The number of objects in etcd's format.
     etcd_keys: usize,
     /// How many of those objects have a value. etcd omits the field if the value is empty.
@@ -112,7 +117,7 @@ struct Doubts {
     quoted_is_evident: Option<bool>,
 }
 
-impl Doubts {
+impl MisreadEvidence {
     fn note_unmarked(&mut self, object: &Value) {
         let [key, value] = ["key", "value"].map(|field| object[field].as_str().unwrap_or("?"));
         let is_text =
@@ -196,8 +201,8 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
     }
 
     fn object(&mut self, object: &Value, source: Option<Source>) -> anyhow::Result<()> {
-        let source = source.or_else(|| writer(object)).unwrap_or_else(|| {
-            self.doubts.note_unmarked(object);
+        let source = source.or_else(|| detect_source(object)).unwrap_or_else(|| {
+            self.evidence.note_unmarked(object);
             Source::Synod
         });
 
@@ -231,14 +236,14 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
 
         let is_set = |field: &Value| !(field.is_null() || *field == 0 || *field == "0");
         if source == Source::Consul {
-            self.doubts.note_consuls(object);
+            self.evidence.note_consuls(object);
         }
         if source == Source::Consul && is_set(field("flags", "Flags")) {
             self.notes.insert("some keys have Consul's flags, which aren't copied");
         }
         if source == Source::Etcd {
-            self.doubts.etcd_keys += 1;
-            self.doubts.etcd_values += usize::from(has_any(object, &["value"]));
+            self.evidence.etcd_keys += 1;
+            self.evidence.etcd_values += usize::from(has_any(object, &["value"]));
         }
 
         // If a key occurs twice, the later entry wins.
@@ -265,7 +270,7 @@ fn has_any(object: &Value, fields: &[&str]) -> bool {
 ///
 /// Users add their own fields to Synod's exports. Synod's fields therefore take precedence, and the
 /// fields of etcd and Consul count only if they contain numbers.
-fn writer(object: &Value) -> Option<Source> {
+fn detect_source(object: &Value) -> Option<Source> {
     // etcd's JSON API writes numbers as strings, and so do some tools that convert exports.
     let is_number = |field: &str| {
         object[field].is_number()
