@@ -1,7 +1,7 @@
-//! The names of release 15f95a26, for programs that were written against it. No other code of this
-//! workspace uses them.
+//! Aliases for the public names that this crate had at commit 15f95a26, so that programs written
+//! against that release still compile. No other code in this workspace uses them.
 //!
-//! A module `in_x` holds the old names of the module `x`, which still exists and re-exports them.
+//! A module `in_x` holds the earlier names of items in the module `x`, which re-exports them.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,56 +20,56 @@ use crate::scenario::{Findings, Scenario};
 use crate::supervision::{ClusterState, Fleet, LeaderTracker, Observation, Supervisor};
 use crate::timeline::{Event, Timeline};
 
-/// The released path of parts of [`crate::scenario`].
+/// The earlier path of some items in [`crate::scenario`].
 pub mod demo {
     pub use crate::scenario::demo::{Demo, run};
 }
 
-/// The released path of parts of [`crate::scenario`].
+/// The earlier path of some items in [`crate::scenario`].
 pub mod soak {
     pub use crate::scenario::soak::{Soak, run};
 }
 
-/// The released path of parts of [`crate::supervision`].
+/// The earlier path of some items in [`crate::supervision`].
 pub mod fleet {
     pub use crate::supervision::{Fleet, ProcessCounts as Counts};
 }
 
-/// The released path of parts of [`crate::local_cluster`].
+/// The earlier path of some items in [`crate::local_cluster`].
 pub mod layout {
     pub use crate::local_cluster::{LayoutError, LocalCluster as Layout, unavailable_addresses as taken};
 }
 
-/// The released path of [`crate::resource_usage`].
+/// The earlier path of [`crate::resource_usage`].
 pub mod meter {
     pub use crate::resource_usage::{
         ResourceUsage as Holdings, Size, SizeLimits as Bounds, SizeMonitor as Meter,
     };
 }
 
-/// The released path of parts of [`crate::local_cluster`].
+/// The earlier path of some items in [`crate::local_cluster`].
 pub mod own {
     pub use crate::local_cluster::UserCluster as Own;
 }
 
-/// The released path of the chaos policy and the restart backoff.
+/// The earlier path of the chaos policy and the restart backoff.
 pub mod policy {
     pub use crate::fault::{Chaos, ChaosConfig as Wishes, ChaosError};
     pub use crate::local_cluster::RoleKind as Kind;
     pub use crate::supervision::{Backoff, Restart};
 }
 
-/// The released path of parts of [`crate::local_cluster`].
+/// The earlier path of some items in [`crate::local_cluster`].
 pub mod process {
     pub use crate::local_cluster::{Exit, Program, WatchedProcess as Running, spawn_watched as start};
 }
 
-/// The released path of parts of [`crate::supervision`].
+/// The earlier path of some items in [`crate::supervision`].
 pub mod session {
     pub use crate::supervision::{ClusterState as State, Supervisor as Session};
 }
 
-/// The released path of a scenario's setup.
+/// The earlier path of a scenario's setup.
 pub mod trial {
     pub use crate::local_cluster::EXAMPLE;
     pub use crate::scenario::{Scenario as Trial, default_dirs as folders, run_dir_name as folder_name};
@@ -78,12 +78,12 @@ pub mod trial {
     };
 }
 
-/// The released path of parts of [`crate::scenario`].
+/// The earlier path of some items in [`crate::scenario`].
 pub mod verdict {
     pub use crate::scenario::Findings;
 }
 
-/// The released path of parts of [`crate::supervision`].
+/// The earlier path of some items in [`crate::supervision`].
 pub mod watch {
     pub use crate::supervision::{LeaderTracker as Leadership, Observation, serves, start_polling as start};
 }
@@ -109,31 +109,31 @@ pub(crate) mod in_timeline {
 }
 
 impl LocalCluster {
-    /// The released name of [`LocalCluster::log_dir`].
+    /// The earlier name of [`LocalCluster::log_dir`].
     #[inline]
     pub fn logs(&self) -> PathBuf {
         self.log_dir()
     }
 
-    /// The released name of [`LocalCluster::rotate_logs`].
+    /// The earlier name of [`LocalCluster::rotate_logs`].
     #[inline]
     pub fn cut_logs(&self, bytes: u64) -> io::Result<()> {
         self.rotate_logs(bytes)
     }
 
-    /// The released name of [`LocalCluster::data_dir_of`].
+    /// The earlier name of [`LocalCluster::data_dir_of`].
     #[inline]
     pub fn data_of(&self, node: NodeId) -> PathBuf {
         self.data_dir_of(node)
     }
 
-    /// The released name of [`LocalCluster::set_disk_faults`].
+    /// The earlier name of [`LocalCluster::set_disk_faults`].
     #[inline]
     pub fn set_manners(&self, node: NodeId, manners: &str) -> io::Result<()> {
         self.set_disk_faults(node, manners)
     }
 
-    /// The released name of [`LocalCluster::mark_formed`].
+    /// The earlier name of [`LocalCluster::mark_formed`].
     #[inline]
     pub fn formed(&self) -> io::Result<()> {
         self.mark_formed()
@@ -141,43 +141,43 @@ impl LocalCluster {
 }
 
 impl Supervisor {
-    /// The released name of [`Supervisor::state`].
+    /// The earlier name of [`Supervisor::state`].
     #[inline]
     pub fn see(&self) -> MutexGuard<'_, ClusterState> {
         self.state()
     }
 
-    /// The released name of [`Supervisor::wait_for`].
+    /// The earlier name of [`Supervisor::wait_for`].
     #[inline]
     pub async fn until<T>(&self, look: impl FnMut(&ClusterState) -> Option<T>) -> T {
         self.wait_for(look).await
     }
 
-    /// The released name of [`Supervisor::wait_until_serving`].
+    /// The earlier name of [`Supervisor::wait_until_serving`].
     #[inline]
     pub async fn all_serve(&self, patience: Duration) -> bool {
         self.wait_until_serving(patience).await
     }
 
-    /// The released name of [`Supervisor::wait_for_learners_in_sync`].
+    /// The earlier name of [`Supervisor::wait_for_learners_in_sync`].
     #[inline]
     pub async fn level_learners(&self, patience: Duration) -> Option<BTreeMap<LearnerId, LearnerStatus>> {
         self.wait_for_learners_in_sync(patience).await
     }
 
-    /// The released name of [`Supervisor::restart`].
+    /// The earlier name of [`Supervisor::restart`].
     #[inline]
     pub fn release(&self, node: NodeId) {
         self.restart(node);
     }
 
-    /// The released name of [`Supervisor::restore_all`].
+    /// The earlier name of [`Supervisor::restore_all`].
     #[inline]
     pub fn release_all(&self) {
         self.restore_all();
     }
 
-    /// The released name of [`Supervisor::record`].
+    /// The earlier name of [`Supervisor::record`].
     #[inline]
     pub fn tell(&self, event: &Event) {
         self.record(event);
@@ -185,13 +185,13 @@ impl Supervisor {
 }
 
 impl Fleet {
-    /// The released name of [`Fleet::record`].
+    /// The earlier name of [`Fleet::record`].
     #[inline]
     pub fn tell(&mut self, event: &Event) {
         self.record(event);
     }
 
-    /// The released name of [`Fleet::restart`].
+    /// The earlier name of [`Fleet::restart`].
     #[inline]
     pub fn release(&mut self, node: NodeId) {
         self.restart(node);
@@ -199,7 +199,7 @@ impl Fleet {
 }
 
 impl Timeline {
-    /// The released name of [`Timeline::record`].
+    /// The earlier name of [`Timeline::record`].
     #[inline]
     pub fn tell(&mut self, event: &Event) {
         self.record(event);
@@ -207,7 +207,7 @@ impl Timeline {
 }
 
 impl LeaderTracker {
-    /// The released name of [`LeaderTracker::observe`].
+    /// The earlier name of [`LeaderTracker::observe`].
     #[inline]
     pub fn see(&mut self, observation: &Observation) -> Option<Option<Ballot>> {
         self.observe(observation)
@@ -215,7 +215,7 @@ impl LeaderTracker {
 }
 
 impl ResourceUsage {
-    /// The released name of [`ResourceUsage::excess_over`].
+    /// The earlier name of [`ResourceUsage::excess_over`].
     #[inline]
     pub fn beyond(&self, most: &ResourceUsage) -> impl Iterator<Item = String> {
         self.excess_over(most)
@@ -223,19 +223,19 @@ impl ResourceUsage {
 }
 
 impl SizeMonitor {
-    /// The released name of [`SizeMonitor::run`].
+    /// The earlier name of [`SizeMonitor::run`].
     #[inline]
     pub async fn watch(&mut self, session: &Supervisor) -> Infallible {
         self.run(session).await
     }
 
-    /// The released name of [`SizeMonitor::sample`].
+    /// The earlier name of [`SizeMonitor::sample`].
     #[inline]
     pub fn look(&mut self, session: &Supervisor) {
         self.sample(session);
     }
 
-    /// The released name of [`SizeMonitor::violations`].
+    /// The earlier name of [`SizeMonitor::violations`].
     #[inline]
     pub fn excesses(&self, bounds: &SizeLimits) -> Vec<String> {
         self.violations(bounds)
@@ -243,13 +243,13 @@ impl SizeMonitor {
 }
 
 impl Network {
-    /// The released name of [`Network::cluster_file_for`].
+    /// The earlier name of [`Network::cluster_file_for`].
     #[inline]
     pub fn view(&self, from: NodeId, cluster: &Cluster, text: &str) -> String {
         self.cluster_file_for(from, cluster, text)
     }
 
-    /// The released name of [`Network::set_admin_links_open`].
+    /// The earlier name of [`Network::set_admin_links_open`].
     #[inline]
     pub fn open_founder(&self, is_open: bool) {
         self.set_admin_links_open(is_open);
@@ -257,7 +257,7 @@ impl Network {
 }
 
 impl Scenario {
-    /// The released name of [`Scenario::prepare`].
+    /// The earlier name of [`Scenario::prepare`].
     #[inline]
     pub fn lay_out(&self) -> anyhow::Result<LocalCluster> {
         self.prepare()
@@ -265,7 +265,7 @@ impl Scenario {
 }
 
 impl Findings {
-    /// The released name of [`Findings::failures`].
+    /// The earlier name of [`Findings::failures`].
     #[inline]
     pub fn faults(&self) -> Vec<String> {
         self.failures()

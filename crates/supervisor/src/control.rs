@@ -1,6 +1,12 @@
-//! Faults by hand. A second `synod-supervisor` (`command`) sends one `request` through a `socket`
-//! in the data directory. The running one carries it out (`executor`), and replies when it has
-//! happened. `lookup` finds that directory among the `registration`s of the running supervisors.
+//! The commands with which a user controls a running supervisor and injects faults manually, such
+//! as `ps`, `kill` and `cut`.
+//!
+//! Each command runs as a second `synod-supervisor` process (`command`):
+//!
+//! 1. The command finds the supervisor's data directory (`lookup`), using the list of running
+//!    supervisors (`registration`).
+//! 2. The command sends one request (`request`) through a Unix socket in that directory (`socket`).
+//! 3. The supervisor executes the request (`executor`), and replies when it has taken effect.
 
 mod command;
 mod data_faults;

@@ -2,15 +2,15 @@
 //! tests all start their clusters with this module.
 //!
 //! 1. [`Ports`] claims free ports, and writes the member tables of a cluster file.
-//! 2. [`LocalCluster::create`] writes that file and makes the directories. For an existing file,
+//! 2. [`LocalCluster::create`] writes that file and creates the directories. For an existing file,
 //!    [`LocalCluster::check`] runs the preflight checks instead.
-//! 3. [`LocalCluster::command`] gives a daemon's command, to which the caller may add flags and
-//!    variables. A [`Program`] is the same as plain data, so that it can be pointed at another
-//!    release or cluster file, or run under a wrapper such as valgrind.
+//! 3. [`LocalCluster::command`] returns a daemon's command, to which the caller may add flags and
+//!    environment variables. A [`Program`] describes the same command as plain data, so that it can
+//!    be pointed at another release or cluster file, or run under a wrapper such as valgrind.
 //! 4. [`OwnedProcess::spawn`] starts a process that its owner polls and stops. [`spawn_watched`]
-//!    starts one whose exit is reported on a channel.
-//! 5. [`LocalCluster::form`] forms the cluster, and [`LocalCluster::wait_until_serving`] waits for
-//!    it.
+//!    starts a process whose exit is reported on a channel.
+//! 5. [`LocalCluster::form`] forms (bootstraps) the cluster, and
+//!    [`LocalCluster::wait_until_serving`] waits until the cluster serves requests.
 
 mod bootstrap;
 mod cluster_file;

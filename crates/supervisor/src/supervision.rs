@@ -1,5 +1,5 @@
-//! Process supervision: polls the status of a local cluster's processes, restarts those that die,
-//! and lets faults keep them down.
+//! Process supervision: polls the status of a local cluster's processes, and restarts those that
+//! die. An injected fault can keep a process down until the fault ends.
 //!
 //! [`Supervisor`] is the event loop. It owns the [`Fleet`] of processes, which delays restarts by a
 //! [`Backoff`], and it receives an [`Observation`] for each status poll.

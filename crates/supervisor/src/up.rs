@@ -1,4 +1,5 @@
-//! `up` and `chaos`: a supervised cluster that keeps its data, and takes its user's commands.
+//! The commands `up` and `chaos`. Both run a supervised cluster that keeps its data between runs,
+//! and accept control commands such as `ps` and `kill`. `chaos` also kills processes at random.
 
 mod detach;
 mod upkeep;
@@ -22,7 +23,7 @@ use crate::supervision::{
 use crate::timeline::Verbosity;
 use upkeep::Upkeep;
 
-/// Time for the daemons behind relays to listen.
+/// How long to wait for the daemons behind relays to listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster that is ready to be started.
@@ -30,13 +31,14 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Up {
     local: LocalCluster,
-    /// Random kills, and their seed.
+    /// The seed and the policy for random kills, if the command is `chaos`.
     pub chaos: Option<(u64, Chaos)>,
-    /// Time after which it stops by itself.
+    /// The time after which the supervisor stops by itself.
     pub lasts: Option<Duration>,
-    /// Whether it stops when standard input ends.
+    /// Whether the supervisor stops when its standard input is closed.
     pub has_lifeline: bool,
-    /// Whether connections pass through relays, so that they can be cut.
+    /// Whether connections pass through relays (TCP proxies), so that the user can partition the
+    /// cluster.
     pub has_relays: bool,
     /// Whether `synod` finds the cluster from any directory, without flags.
     pub is_found_by_synod: bool,
@@ -69,10 +71,11 @@ impl Up {
         })
     }
 
-    /// Runs this program's command in the background, and returns when the cluster serves.
+    /// Runs this program's command line again as a background process, and returns when the cluster
+    /// serves.
     ///
     /// # Errors
-    /// If the supervisor stops before that, or `timeout` passes.
+    /// If the supervisor stops before the cluster serves, or `timeout` passes.
     pub async fn detach(self, timeout: Duration) -> Result<ExitCode> {
         detach::start(&self.local, timeout).await
     }
@@ -85,17 +88,23 @@ impl Up {
         let chaos = self.chaos.take();
         let local = &self.local;
         let socket = self.open_socket().await?;
-        // Without it, commands still find the default directories and --data-dir.
+        // An error is tolerable: without the registration, commands still find this supervisor in a
+        // default directory, or through --data-dir.
         let _registration = Registration::publish(local).ok();
-        // The claim keeps a scenario that starts at the same moment off these ports. It may fail:
-        // whoever wrote the cluster file may hold the claim for this cluster.
+
+        // Claim the ports, so that a demo or test that starts at the same moment avoids them. The
+        // claim may fail, because the code that wrote the cluster file may already hold it for this
+        // cluster.
         let mut ports = Ports::default();
         ports.try_claim_cluster(&local.cluster);
-        // By this lock, `synod` finds the example of a clone. Without it, the user names the file.
+
+        // This lock lets `synod` find the example cluster of a clone. If locking fails, the user
+        // has to name the cluster file.
         let _lock = match local.cluster_file.parent() {
             Some(directory) if local.cluster_file.ends_with(EXAMPLE) => local_cluster::claim(directory).ok(),
             _ => None,
         };
+
         let upkeep = Upkeep::new(local, socket.as_ref()).context("nothing was started")?;
         let is_new = local.needs_formation().context("cannot mark the cluster as new")?;
 
@@ -117,6 +126,7 @@ impl Up {
             let Some(socket) = &socket else { return pending().await };
             socket.serve(&executor).await
         };
+
         let supervised = async {
             if self.has_relays {
                 wait_for_daemons(&supervisor).await;
@@ -132,6 +142,7 @@ impl Up {
             }
             self.supervise(&supervisor, &members, chaos).await
         };
+
         let work = async {
             let why = tokio::select! {
                 never = commands => match never {},
@@ -157,7 +168,8 @@ impl Up {
         Ok(if killed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    /// Some file systems have no sockets. The cluster runs there all the same.
+    /// Opens the control socket. Returns `None` if that is impossible, as on file systems that
+    /// don't support sockets. The cluster then runs without control commands.
     async fn open_socket(&self) -> Result<Option<ControlSocket>> {
         let socket = SocketPath::new(&self.local.data_dir, self.local.only);
         let path = socket.path();
@@ -179,7 +191,7 @@ impl Up {
         }
     }
 
-    /// Starts the processes, behind relays if the user wants them.
+    /// Starts the processes, behind relays if the user gave `--relays`.
     async fn start(&self, ports: &mut Ports, guests: Guests) -> Result<Supervisor> {
         let mut programs = self.local.programs();
         let mut relays = Relays::default();
@@ -202,7 +214,8 @@ impl Up {
         Ok(supervisor)
     }
 
-    /// Everything that goes on beside a formed cluster.
+    /// Runs the tasks that accompany a formed cluster: readiness messages, membership tracking,
+    /// gateways and random kills.
     async fn supervise(
         &self,
         supervisor: &Supervisor,
@@ -260,12 +273,13 @@ impl Up {
     }
 }
 
-/// A relay accepts connections before its daemon does, so a formation wouldn't know to wait.
+/// Waits until every daemon has answered or failed. This is needed with relays: a relay accepts
+/// connections before its daemon listens, so formation wouldn't recognize that it must wait.
 async fn wait_for_daemons(supervisor: &Supervisor) {
     let all_started = supervisor.wait_for(|state| {
         let has_started = |node| state.statuses.contains_key(&node) || state.fleet.failure(node).is_some();
         state.fleet.nodes().all(has_started).then_some(())
     });
-    // The formation names an acceptor that stays silent.
+    // Ignore a timeout, because formation reports any acceptor that still doesn't answer.
     let _ = tokio::time::timeout(LISTEN_TIMEOUT, all_started).await;
 }

@@ -1,4 +1,5 @@
-//! The commands that act on a running supervisor.
+//! The subcommands that control a running supervisor, such as `ps`, `kill` and `down`: their flags,
+//! and the client side of their execution.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -15,9 +16,9 @@ use super::lookup::{Lookup, WhichSupervisor};
 use super::request::{Request, Victim};
 use super::socket::{ask, peer};
 
-/// Time for a supervisor to exit after `down`.
+/// How long `down` waits for the supervisor to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between two checks whether it has exited.
+/// Time between two checks whether the supervisor has exited.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A command for the supervisor of `up` or `chaos`.
@@ -125,10 +126,10 @@ pub struct Exec {
 }
 
 impl ControlCommand {
-    /// Has the running supervisor carry out the command, and prints its reply.
+    /// Sends the command to the running supervisor, and prints the reply.
     ///
     /// # Errors
-    /// If no supervisor or several are found, or the command is refused or fails.
+    /// If no supervisor is found, if several are found, or if the command is refused or fails.
     pub async fn run(self) -> Result<()> {
         let (request, supervisor) = match self {
             ControlCommand::Down(supervisor) => return down(&supervisor).await,
@@ -152,16 +153,18 @@ impl ControlCommand {
     }
 }
 
-/// Returns when the supervisor has exited, so that its ports and locks are free.
+/// Stops the supervisor, and waits until its process has exited, so that its ports and locks are
+/// free. If that process isn't visible in `/proc`, this returns without waiting.
 async fn down(supervisor: &WhichSupervisor) -> Result<()> {
     let stream = match supervisor.find().await? {
         Lookup::Running { stream, .. } => stream,
-        // A cleanup script may repeat the command.
+        // This is not an error, because a cleanup script may repeat the command.
         Lookup::Absent { message, .. } => {
             eprintln!("{message}");
             return Ok(());
         }
     };
+
     let process = peer(&stream);
     let cluster = ask(stream, &Request::Down).await?;
 
@@ -175,7 +178,9 @@ async fn down(supervisor: &WhichSupervisor) -> Result<()> {
 }
 
 impl Exec {
-    /// Replaces this process with the command, which so keeps the process id that was placed.
+    /// Asks the supervisor to place this process on the named member's side of any partition, and
+    /// then replaces this process with the command. The supervisor recognizes the process by its
+    /// id, which `exec` preserves.
     async fn run(self) -> Result<()> {
         let file = ask(self.supervisor.connect().await?, &Request::Place(self.beside)).await?;
 

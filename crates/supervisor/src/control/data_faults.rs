@@ -1,4 +1,6 @@
-//! Faults that damage a process's data, and the check that the cluster can recover from them.
+//! Support for the commands `corrupt` and `wipe`: flips a bit in a data file of an acceptor or
+//! learner, and checks beforehand that the cluster can recover from the loss of that process's
+//! data.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,12 +22,14 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a learner's first checkpoint, which a timer triggers.
 const FILE_TIMEOUT: Duration = Duration::from_secs(15);
 const FILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The checksum of a journal segment's head. The rest of a segment may be preallocated space.
+/// The offset of the checksum in a journal segment's header. The bit is flipped there, because the
+/// rest of a segment may be unused, preallocated space.
 const SEGMENT_OFFSET: u64 = 72;
-/// Where that head has the number of the oldest segment that is still needed.
+/// The offset at which a segment's header stores the number of the oldest segment that is still
+/// needed.
 const OLDEST_SEGMENT_OFFSET: u64 = 48;
 
-/// What the acceptors and learners that answer say about their data.
+/// The status and the scrub report of each member that answered.
 pub(super) struct Survey {
     members: Cluster,
     replies: BTreeMap<NodeId, (Status, ScrubReport)>,
@@ -49,20 +53,22 @@ struct Flip {
     node: NodeId,
     path: PathBuf,
     offset: u64,
-    /// The byte after the flip.
+    /// The value of the byte after the flip.
     byte: u8,
-    /// How many corrupt files the process had found before, if it answered.
+    /// The number of corrupt files that the process's scrubs had found before the flip. `None` if
+    /// the process didn't answer at that time.
     found_before: Option<u64>,
 }
 
 impl Flip {
-    /// Whether it is still in a file in use.
+    /// Whether the flipped bit is still on disk, in a file that the process uses.
     fn is_present(&self) -> bool {
         read_at(&self.path, self.offset) == Some([self.byte]) && is_dropped_segment(&self.path) != Some(true)
     }
 }
 
-/// A dropped segment keeps its name until it is recycled. Returns `None` outside of a journal.
+/// Whether `path` is a journal segment that log truncation has dropped. A dropped segment keeps its
+/// file name until it is recycled. Returns `None` if the file isn't in a journal's directory.
 fn is_dropped_segment(path: &Path) -> Option<bool> {
     let segments = numbered(path.parent()?, "segment-");
     let (_, newest) = segments.last_key_value()?;
@@ -76,13 +82,15 @@ fn read_at<const N: usize>(path: &Path, offset: u64) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// The corruption that this supervisor has caused. Its victims don't know of it until they scrub.
+/// The bits that this supervisor has flipped. The supervisor must remember them, because the
+/// affected processes report no corruption until their next scrub.
 #[derive(Default)]
 pub(super) struct Corruptions(Vec<Flip>);
 
 impl Corruptions {
-    /// Whether `node` has a flip that its report doesn't cover yet. The files alone don't show
-    /// every repair, because a journal can drop a segment without writing a new head.
+    /// Whether `node` has a flipped bit that its scrub report doesn't cover yet. The report is
+    /// needed because the files alone don't show every repair: a journal can drop a segment without
+    /// writing a new header.
     fn is_undetected(&self, node: NodeId, scrub: &ScrubReport) -> bool {
         let is_found = |flip: &Flip| flip.found_before.is_some_and(|before| scrub.found_total > before);
         self.0.iter().any(|flip| flip.node == node && flip.is_present() && !is_found(flip))
@@ -97,6 +105,7 @@ impl Corruptions {
         });
         let advice = "nothing was done; start or repair the others (`synod status`, `synod admin scrub`), or add --force";
 
+        // The other acceptors must be a quorum for both phases.
         if matches!(victim, NodeId::Acceptor(_)) {
             let needed = survey.members.quorums.phase1().max(survey.members.quorums.phase2());
             let voters = intact.filter(|status| matches!(status, Status::Acceptor(_))).count();
@@ -122,7 +131,8 @@ impl Corruptions {
         Ok(())
     }
 
-    /// Flips a bit that a checksum covers, and says what follows.
+    /// Flips a bit at `target`. Returns text for the user that says where the bit is, and what will
+    /// happen next.
     pub(super) fn corrupt(
         &mut self,
         node: NodeId,
@@ -164,15 +174,16 @@ fn flip_bit(path: &Path, offset: u64) -> std::io::Result<u8> {
     Ok(byte[0])
 }
 
-/// A byte that a process relies on.
+/// The byte to corrupt. A checksum covers it, and it is in a file that the process uses.
 pub(super) struct Target {
     path: PathBuf,
     offset: u64,
-    /// How the process repairs it.
+    /// A phrase for the user that describes how the process repairs the corruption.
     repair: &'static str,
 }
 
 impl Target {
+    /// Waits until the data `directory` of `node` contains a file that can be corrupted.
     pub(super) async fn wait_for(node: NodeId, directory: &Path) -> Result<Target> {
         let deadline = Instant::now() + FILE_TIMEOUT;
         loop {
@@ -188,14 +199,15 @@ impl Target {
     }
 
     fn find(directory: &Path) -> Option<Target> {
-        // Older segments may only be waiting to be recycled.
+        // For an acceptor, use the newest segment. Older ones may only be waiting to be recycled.
         if let Some((_, path)) = numbered(directory, "segment-").pop_last() {
             let repair =
                 "keeps voting, and has log truncation drop that segment; it can't restart until then";
             return Some(Target { path, offset: SEGMENT_OFFSET, repair });
         }
 
-        // A newer store or table may be unfinished, and a newer checkpoint is soon replaced.
+        // For a learner, use the oldest table of the disk engine, or else the oldest checkpoint. A
+        // newer store or table may be unfinished, and a newer checkpoint is soon replaced.
         let ((_, path), repair) = match numbered(directory, "store-").pop_first() {
             Some((_, store)) => {
                 (numbered(&store.join("tables"), "").pop_first()?, "fetches the state from another learner")
@@ -207,8 +219,8 @@ impl Target {
     }
 }
 
-/// The entries whose names are `prefix` and a number. Decimal numbers keep their order if they are
-/// read as hexadecimal.
+/// The entries of `directory` whose names consist of `prefix` and a number, ordered by that number.
+/// All numbers are parsed as hexadecimal, which also preserves the order of decimal numbers.
 fn numbered(directory: &Path, prefix: &str) -> BTreeMap<u64, PathBuf> {
     let entries = directory.read_dir().into_iter().flatten().flatten();
     let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();

@@ -1,5 +1,8 @@
-//! Carries out the user's requests with the torture's faults, one request at a time. All names are
-//! checked before anything is done, and a request may be repeated.
+//! Executes control requests, such as `kill a1` or `cut p1`, inside the running supervisor.
+//! Processes are killed and paused with the same fault types that the torture test uses.
+//!
+//! Requests that inject or undo a fault run one at a time. All process names in a request are
+//! validated before it acts on any of them, and the user may repeat a request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,20 +24,20 @@ use crate::network::{Guests, Partition};
 use crate::supervision::{ClusterState, Hold, MemberTracker, Supervisor, Tolerance, serves};
 use crate::timeline::Notice;
 
-/// Time that the name `leader` waits for an election.
+/// How long to wait for a leader to be elected, when the user has typed the name `leader`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a process to answer after its start, or to stop after SIGSTOP.
+/// How long a process may take to answer after it was started, or to stop after SIGSTOP.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time that a fault by hand waits for the victims of chaos to answer again.
+/// How long a manual fault waits for the processes that `chaos` has killed to answer again.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time that `ps` waits for the formation, before it shows a cluster that isn't formed.
+/// How long `ps` waits for the cluster to be formed, before it shows the unformed cluster.
 const PS_FORMATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time that a fault waits for the formation, which needs every acceptor.
+/// How long a fault waits for the cluster to be formed. Formation needs every acceptor.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Acts on a supervised cluster for its user.
+/// Executes the user's control requests on a supervised cluster.
 pub(crate) struct Executor<'a> {
     supervisor: &'a Supervisor,
     local: &'a LocalCluster,
@@ -42,7 +45,9 @@ pub(crate) struct Executor<'a> {
     has_relays: bool,
     guests: Guests,
     is_formed: watch::Sender<bool>,
+    /// Notified when the user runs `down`.
     down: Notify,
+    /// Held while a request injects or undoes a fault, so that these requests don't overlap.
     turn: Mutex<()>,
     corruptions: Mutex<Corruptions>,
 }
@@ -68,17 +73,18 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Admits the requests that need a formed cluster.
+    /// Unblocks the requests that wait for the cluster to be formed.
     pub(crate) fn on_formed(&self) {
         self.is_formed.send_replace(true);
     }
 
-    /// Completes when the user asks for `down`.
+    /// Completes when the user runs `down`.
     pub(crate) async fn down_requested(&self) {
         self.down.notified().await;
     }
 
-    /// Carries out the request of the process `sender`, and returns the reply.
+    /// Executes `request`, and returns the text of the reply. `sender` is the process that sent the
+    /// request, if it is visible in `/proc`.
     pub(super) async fn execute(&self, request: Request, sender: Option<ProcessStat>) -> Result<String> {
         let _turn = self.prepare(&request).await?;
         let cluster = format!("cluster {:?} in {}", self.local.cluster.name, self.local.data_dir.display());
@@ -130,7 +136,8 @@ impl<'a> Executor<'a> {
             Request::Heal => self.heal(),
         };
 
-        // The assessment would count a corrupt copy that no scrub has found yet.
+        // Append how many more failures the cluster tolerates, except after `corrupt`: the
+        // assessment would count the corrupt copy as intact until a scrub finds it.
         let what = if matches!(request, Request::Corrupt(_)) {
             done
         } else {
@@ -141,14 +148,15 @@ impl<'a> Executor<'a> {
         Ok(format!("{what} ({cluster}){details}"))
     }
 
-    /// Waits until `request` can be carried out. A fault holds the returned lock meanwhile.
+    /// Waits until `request` can be executed. For a request that injects or undoes a fault, returns
+    /// the lock that excludes other such requests. The caller holds it during the execution.
     async fn prepare(&self, request: &Request) -> Result<Option<MutexGuard<'_, ()>>> {
         let is_formed_within = async |limit| {
             timeout(limit, self.is_formed.subscribe().wait_for(|is_formed| *is_formed)).await.is_ok()
         };
         let turn = match request {
             Request::Down | Request::Place(_) => return Ok(None),
-            // `ps` changes nothing, and so doesn't wait for a slow start.
+            // `ps` changes nothing, so it goes ahead even if the cluster is slow to form.
             Request::Ps | Request::PsJson => {
                 is_formed_within(PS_FORMATION_TIMEOUT).await;
                 None
@@ -161,10 +169,12 @@ impl<'a> Executor<'a> {
                 Some(self.turn.lock().await)
             }
         };
+
         self.members.refresh().await;
         self.supervisor.wait_for(|state| state.has_polled_all().then_some(())).await;
 
-        // What the user is told would be untrue a moment later, when chaos brings its victims back.
+        // Restart the processes that `chaos` has killed. Otherwise the reply would count them as
+        // down, which would be wrong a moment later, when `chaos` restarts them.
         if matches!(
             request,
             Request::Kill(_) | Request::Pause(_) | Request::Cut(_) | Request::Corrupt(_) | Request::Wipe(_)
@@ -174,6 +184,8 @@ impl<'a> Executor<'a> {
         Ok(turn)
     }
 
+    /// Implements `exec`: partitions will treat the process `sender` like the member `name`.
+    /// Returns the path of the cluster file.
     async fn place(&self, name: &str, sender: Option<ProcessStat>) -> Result<String> {
         let [node] = self.resolve(&[name.into()]).await?[..] else {
             bail!("name one process; nothing was done")
@@ -183,13 +195,14 @@ impl<'a> Executor<'a> {
         Ok(self.supervisor.state().cluster_file().display().to_string())
     }
 
+    /// The groups of members that can reach each other under the current partition.
     fn sides(&self) -> BTreeSet<Vec<NodeId>> {
         let state = self.supervisor.state();
         let members = Vec::from_iter(state.members().nodes().map(|(node, _)| node));
         state.partition().borrow().sides(&members)
     }
 
-    /// A line for each side, with the command that places a client there.
+    /// A line for each side of the partition, with the command that runs a client on that side.
     fn describe_sides(&self) -> String {
         let exec = format!("synod-supervisor exec --data-dir {}", self.local.data_dir.display());
         let line =
@@ -197,8 +210,9 @@ impl<'a> Executor<'a> {
         self.sides().iter().map(line).collect()
     }
 
-    /// Replaces the name `all` with the supervised members, except those that the command would
-    /// refuse. If it would refuse them all, they stay, so that the user learns why.
+    /// Replaces the name `all` in `typed` with the names of the supervised members. Members for
+    /// which `is_unfit` is true are left out, because the command would refuse them. If every
+    /// member is unfit, none is left out, so that the user sees the reason for the refusal.
     fn expand_all(&self, typed: &[String], is_unfit: fn(&ClusterState, NodeId) -> bool) -> Vec<String> {
         let state = self.supervisor.state();
         let mut all = Vec::from_iter(state.fleet.nodes().filter(|node| state.is_supervised(*node)));
@@ -216,7 +230,9 @@ impl<'a> Executor<'a> {
         typed.iter().flat_map(expand).collect()
     }
 
-    /// Says which of `nodes` a command is about to change, and which of them it leaves as they are.
+    /// Describes which of `nodes` a command is about to change, and which it leaves unchanged.
+    /// Nodes for which `changes` is true are described as `done`, and the rest as `otherwise`. For
+    /// example: "a1 is killed; a2 is down already".
     fn describe(
         &self,
         nodes: &[NodeId],
@@ -231,7 +247,7 @@ impl<'a> Executor<'a> {
         Vec::from_iter(groups.map(|(group, what)| format!("{} {what}", names_with_verb(&group)))).join("; ")
     }
 
-    /// Starts what chaos has killed, and waits for it.
+    /// Restarts the processes that `chaos` has killed, and waits briefly for them to answer.
     async fn end_random_kills(&self) {
         let is_victim = |state: &ClusterState, node| {
             state.is_supervised(node)
@@ -245,12 +261,14 @@ impl<'a> Executor<'a> {
         };
         victims.iter().for_each(|node| self.supervisor.restart(*node));
 
-        // One that doesn't come back is counted as down, and must not hold up the user's fault.
+        // A process that doesn't answer in time counts as down. It must not delay the user's fault
+        // any further.
         let _ = timeout(RETURN_TIMEOUT, self.wait_for_answers(&victims)).await;
     }
 
-    /// For a command that undoes `hold`, `leader` names the proposers that are held so: by then
-    /// another one leads.
+    /// Resolves the names for a command that undoes `hold`, such as `start` or `resume`. Here
+    /// `leader` means the proposers that have this hold, if there are any. After `kill leader`,
+    /// another proposer leads, but `start leader` should start the one that was killed.
     async fn resolve_held(&self, typed: &[String], hold: Hold) -> Result<Vec<NodeId>> {
         let held = {
             let fleet = &self.supervisor.state().fleet;
@@ -265,7 +283,8 @@ impl<'a> Executor<'a> {
         self.resolve(&typed).await
     }
 
-    /// The supervisor's processes with these names.
+    /// Resolves the names that the user has typed. Fails unless each of them names a process of
+    /// this supervisor.
     async fn resolve(&self, typed: &[String]) -> Result<Vec<NodeId>> {
         let typed = self.expand_all(typed, |_, _| false);
         let own = Vec::from_iter(self.supervisor.state().fleet.nodes());
@@ -273,7 +292,7 @@ impl<'a> Executor<'a> {
         let known = || members.nodes().map(|(node, _)| node).chain(own.iter().copied());
 
         let mut nodes = BTreeSet::new();
-        // `a1, a2` comes with an empty name in the middle.
+        // The arguments `a1, a2` are split into three names, of which the second is empty.
         for name in typed.iter().map(|name| name.trim()).filter(|name| !name.is_empty()) {
             let node = match name {
                 "leader" => self.leader().await?,
@@ -290,11 +309,13 @@ impl<'a> Executor<'a> {
             ensure!(own.contains(&node), "{node} wasn't started by this supervisor; nothing was done");
             nodes.insert(node);
         }
+
         ensure!(!nodes.is_empty(), "no process is named; nothing was done");
         Ok(nodes.into_iter().collect())
     }
 
-    /// The named process, if its data may be destroyed.
+    /// Resolves the name of the acceptor or learner whose data is to be destroyed. Without
+    /// `--force`, fails if the other members couldn't replace that data.
     async fn resolve_victim(&self, victim: &Victim) -> Result<NodeId> {
         let nodes = self.resolve(std::slice::from_ref(&victim.name)).await?;
         let [node @ (NodeId::Acceptor(_) | NodeId::Learner(_))] = nodes[..] else {
@@ -309,7 +330,8 @@ impl<'a> Executor<'a> {
         Ok(node)
     }
 
-    /// Restarts `node` with an empty directory, and says what follows.
+    /// Restarts `node` with an empty data directory. Returns text for the user that says what
+    /// happens next.
     async fn wipe(&self, node: NodeId) -> Result<String> {
         self.kill(&[node]).await;
         let directory = self.local.data_dir_of(node);
@@ -330,7 +352,8 @@ impl<'a> Executor<'a> {
         })
     }
 
-    /// Asks the proposers, because the last poll of an idle supervisor may be seconds old.
+    /// Finds the current leader by querying the proposers that aren't paused. The supervisor's own
+    /// view won't do, because the last poll of an idle supervisor may be seconds old.
     async fn leader(&self) -> Result<NodeId> {
         let mut cluster = self.supervisor.state().members();
         cluster.proposers.retain(|id, _| !is_paused(&self.supervisor.state(), (*id).into()));
@@ -360,7 +383,8 @@ impl<'a> Executor<'a> {
         Ok(format!("{done}{}", self.caveats(nodes)))
     }
 
-    /// Why some of these processes are of no use, although they run.
+    /// Clauses for the reply that explain why some of `nodes` don't serve, although they are
+    /// running.
     fn caveats(&self, nodes: &[NodeId]) -> String {
         let state = self.supervisor.state();
         let caveat = |node: &NodeId| match state.statuses.get(node) {
@@ -383,7 +407,8 @@ impl<'a> Executor<'a> {
 
     async fn pause(&self, nodes: &[NodeId]) -> Result<String> {
         self.refuse(nodes, stays_down, "down; nothing was done; use `start`")?;
-        // Chaos may have killed one a moment ago, which the user can't know.
+        // `chaos` may have just killed one of these processes without the user's knowledge, so
+        // restart them first.
         Kill::new(self.supervisor, nodes.to_vec()).end().await;
         self.wait_for_all(nodes, |state, node| state.fleet.is_up(node)).await?;
 
@@ -436,7 +461,8 @@ impl<'a> Executor<'a> {
         nodes.iter().for_each(|node| self.supervisor.set_hold(*node, hold));
     }
 
-    /// Fails with "a1 is `what`" if one of the nodes is unfit.
+    /// Fails if `is_unfit` is true for any of `nodes`. The message names those nodes and ends with
+    /// `what`, as in "a1 is paused; nothing was done".
     fn refuse(
         &self,
         nodes: &[NodeId],
@@ -449,6 +475,7 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
+    /// Waits until each of `nodes` answers status requests. Fails if a process doesn't start.
     async fn wait_for_answers(&self, nodes: &[NodeId]) -> Result<()> {
         for node in nodes {
             if self.supervisor.state().is_supervised(*node) {
@@ -459,7 +486,8 @@ impl<'a> Executor<'a> {
                 continue;
             }
 
-            // Only members are polled. This one waits to be added, or exits because it was removed.
+            // The supervisor polls only members, so query this process directly. It is either
+            // waiting to be added to the cluster, or will exit because it was removed.
             let answer = self.local.wait_for("its answer", PROCESS_TIMEOUT, || self.local.status(*node));
             tokio::select! {
                 answer = answer => drop(answer?),
@@ -469,7 +497,8 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// Waits until `is_done` holds for all nodes at once, or one of them fails.
+    /// Waits until `is_done` is true for all `nodes` at the same time. Fails if one of them doesn't
+    /// start, or after `PROCESS_TIMEOUT`.
     async fn wait_for_all(&self, nodes: &[NodeId], is_done: fn(&ClusterState, NodeId) -> bool) -> Result<()> {
         let outcome =
             self.supervisor.wait_for(|state| match nodes.iter().find_map(|node| failure(state, *node)) {
@@ -490,6 +519,7 @@ fn is_paused(state: &ClusterState, node: NodeId) -> bool {
     state.fleet.hold(node) == Some(Hold::Paused)
 }
 
+/// Whether the user has killed `node`, or it has failed so that another start is unlikely to help.
 fn stays_down(state: &ClusterState, node: NodeId) -> bool {
     state.fleet.hold(node) == Some(Hold::Killed) || state.fleet.failure(node).is_some()
 }

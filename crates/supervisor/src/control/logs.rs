@@ -1,5 +1,5 @@
-//! `logs`: a k-way merge of the daemons' log files by their timestamps. It holds one line of each
-//! file in memory, and needs no running supervisor.
+//! The `logs` command, which prints the daemons' log files merged by timestamp (a k-way merge). It
+//! holds one line of each file in memory, and needs no running supervisor.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,7 +18,8 @@ use super::socket::peer;
 
 /// Time between two checks for new lines.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
-/// The log of a detached supervisor. It has no timestamps, so it is shown only on request.
+/// The name of a detached supervisor's own log. That log has no timestamps, so it is shown only if
+/// the user names it.
 const SUPERVISOR: &str = "supervisor";
 
 #[doc(hidden)]
@@ -41,7 +42,8 @@ impl Logs {
             Lookup::Absent { data_dirs, message } => match &data_dirs[..] {
                 [] => bail!("found no logs (--data-dir names those of a stopped cluster), and {message}"),
                 [data_dir] => {
-                    // The default cluster may not be the one that the user has just stopped.
+                    // Name the directory, because the default cluster may not be the one that the
+                    // user has just stopped.
                     let directory = data_dir.join("logs");
                     eprintln!("showing the logs of a stopped cluster, from {}", directory.display());
                     (directory, None)
@@ -59,7 +61,8 @@ impl Logs {
 
         let mut readers = BTreeMap::new();
         loop {
-            // This comes first, so that the last pass sees the lines of the shutdown.
+            // Check the supervisor before reading the files, so that the last pass includes the
+            // lines that were written during the shutdown.
             let is_last = !(self.follow && supervisor.is_some_and(|process| process.is_alive()));
             self.open_new_files(&directory, &mut readers)?;
 
@@ -72,6 +75,7 @@ impl Logs {
         }
     }
 
+    /// Opens each requested log that has no reader yet, and reopens each log that was rotated.
     fn open_new_files(&self, directory: &Path, readers: &mut BTreeMap<String, LogReader>) -> Result<()> {
         let wants_all = self.names.is_empty() || self.names.iter().any(|name| name == "all");
         for (name, path) in log_files(directory) {
@@ -97,8 +101,8 @@ fn log_files(directory: &Path) -> BTreeMap<String, PathBuf> {
         .collect()
 }
 
-/// Prints the lines that the files have now, oldest first. An unfinished line waits for its end,
-/// unless this pass is the last.
+/// Prints all lines that are currently available in the files, oldest first. An incomplete line is
+/// held back until its newline has been written, unless this pass is the last.
 fn merge(
     readers: &mut BTreeMap<String, LogReader>,
     is_last: bool,
@@ -120,9 +124,10 @@ fn merge(
 
 struct LogReader {
     file: BufReader<File>,
-    /// The next line, as far as it has been written.
+    /// The next line to print, which may still be incomplete.
     line: Vec<u8>,
-    /// The latest timestamp. A line without one, as in a panic, stays with the line before it.
+    /// The most recent timestamp in this file. A line without a timestamp, such as a panic message,
+    /// thus stays together with the line before it.
     time: String,
 }
 
@@ -143,7 +148,8 @@ impl LogReader {
     }
 }
 
-/// The time of a text or JSON line. It is UTC with a fixed width, so it sorts as text.
+/// The timestamp of a log line in text or JSON format. Timestamps are in UTC and have a fixed
+/// width, so they can be compared as strings.
 fn timestamp(line: &str) -> Option<&str> {
     let time = line.strip_prefix(r#"{"timestamp":""#).unwrap_or(line).split([' ', '"']).next()?;
     (time.get(10..11) == Some("T") && time.ends_with('Z')).then_some(time)

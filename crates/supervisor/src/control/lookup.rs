@@ -1,5 +1,8 @@
-//! Finds the supervisor of the cluster that `synod` would use with the same flags, variables and
-//! working directory. It never falls back to another cluster, and never guesses among several.
+//! Finds the running supervisor to which a control command, such as `ps` or `kill`, is sent.
+//!
+//! The command selects the cluster that `synod` would use with the same flags, environment
+//! variables and working directory. The search never falls back to another cluster, and fails if
+//! several supervisors match.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,7 +19,8 @@ use super::registration::{Registration, resolved};
 use super::socket::SocketPath;
 use crate::scenario::default_dirs;
 
-/// Time for a supervisor that is just starting, or whose socket was deleted, to listen.
+/// How long the search is repeated. A supervisor that is just starting, or whose socket was
+/// deleted, needs some time to listen.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -38,21 +42,21 @@ pub struct WhichSupervisor {
     only: Option<u16>,
 }
 
-/// The result of a search.
+/// The result of a search for a supervisor.
 pub(super) enum Lookup {
     Running {
         data_dir: PathBuf,
         stream: UnixStream,
     },
     Absent {
-        /// The data directories that an earlier supervisor of the cluster has left.
+        /// The data directories that earlier supervisors of the cluster have left behind.
         data_dirs: Vec<PathBuf>,
-        /// What was searched for, and what the user can do.
+        /// A message that says where the search looked, and what the user can do.
         message: String,
     },
 }
 
-/// Where a supervisor may listen. It prints as the flags that select it.
+/// A place where a supervisor may be listening. It is displayed as the flags that select it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     data_dir: PathBuf,
@@ -80,7 +84,8 @@ impl WhichSupervisor {
         }
     }
 
-    /// Whether a flag overrides the variables that name a cluster.
+    /// Whether the user has selected the cluster with a flag, which overrides the environment
+    /// variables.
     pub(super) fn has_flag(&self) -> bool {
         self.data_dir.is_some() || self.cluster.is_some() || self.endpoints.is_some()
     }
@@ -103,6 +108,8 @@ impl WhichSupervisor {
         }
     }
 
+    /// The cluster file or the endpoints that `synod` would use. `None` if `--data-dir` is given,
+    /// or if no cluster is found.
     fn source(&self) -> Result<Option<ClusterSource>> {
         if self.data_dir.is_some() {
             return Ok(None);
@@ -111,13 +118,15 @@ impl WhichSupervisor {
         Ok(named.or_else(|| local_cluster::find().map(ClusterSource::File)))
     }
 
+    /// The places where the supervisor of the selected cluster may be listening.
     fn candidates(&self, source: Option<&ClusterSource>) -> Result<BTreeSet<Candidate>> {
         let candidate = |directory: &PathBuf| Candidate { data_dir: resolved(directory), only: self.only };
         if let Some(directory) = &self.data_dir {
             return Ok([candidate(directory)].into());
         }
         let Some(source) = source else {
-            // `synod` finds no cluster here, so the only one in a default directory must be meant.
+            // `synod` finds no cluster here, so try all default data directories. The search
+            // succeeds if exactly one of them has a running supervisor.
             let entries =
                 default_parents()?.into_iter().flat_map(|parent| parent.read_dir()).flatten().flatten();
             return Ok(entries.map(|entry| candidate(&entry.path())).collect());
@@ -128,6 +137,8 @@ impl WhichSupervisor {
         own.retain(|supervisor| self.only.is_none() || supervisor.only == self.only);
         match source {
             // A supervisor isn't registered if it has stopped, or belongs to an earlier release.
+            // Try the file's default data directories, except those that a registered supervisor
+            // uses.
             ClusterSource::File(file) if own.is_empty() => {
                 let is_unclaimed =
                     |it: &Candidate| registered.iter().all(|other| other.data_dir != it.data_dir);
@@ -139,6 +150,8 @@ impl WhichSupervisor {
         }
     }
 
+    /// The message for a search that found no supervisor. It lists the supervisors that do run.
+    /// Fails if the selected cluster file can't be read.
     fn explain_absence(&self, source: Option<&ClusterSource>) -> Result<String> {
         let place = match (&self.data_dir, source) {
             (Some(directory), _) => format!("in {}", directory.display()),
@@ -163,7 +176,7 @@ impl WhichSupervisor {
     }
 }
 
-/// The supervisors whose daemons a client of `source` reaches.
+/// The registered supervisors whose daemons a client would reach if it used `source`.
 fn supervisors_of<'a>(source: &ClusterSource, all: &'a [Registration]) -> Vec<&'a Registration> {
     let select = |fits: &dyn Fn(&Registration) -> bool| Vec::from_iter(all.iter().filter(|it| fits(it)));
     let file = match source {
@@ -182,10 +195,12 @@ fn supervisors_of<'a>(source: &ClusterSource, all: &'a [Registration]) -> Vec<&'
         }
     }
 
-    // The file may have been edited or deleted since the start.
+    // The file may have been edited or deleted since the supervisor started, so compare its path.
     select(&|it| it.cluster_file == resolved(file))
 }
 
+/// Connects to the only candidate at which a supervisor listens. Returns `None` if there is no such
+/// candidate, and fails if there are several.
 async fn connect_to_one(candidates: &BTreeSet<Candidate>) -> Result<Option<Lookup>> {
     let mut running = Vec::new();
     let mut refusal = None;
@@ -210,9 +225,11 @@ async fn connect_to_one(candidates: &BTreeSet<Candidate>) -> Result<Option<Looku
     }
 }
 
-/// Where `up` may have put the data of this file's cluster without `--data-dir`.
+/// The directories in which `up`, without `--data-dir`, may have put the data of the cluster that
+/// `file` describes.
 fn default_directories(file: &Path) -> Result<Vec<PathBuf>> {
-    // A generated file is in its data directory, and its name says nothing.
+    // A cluster file that `up` has generated is inside the data directory, which needn't be named
+    // after the cluster.
     if file.ends_with(local_cluster::FILE) && file.with_file_name("timeline.jsonl").exists() {
         return Ok(vec![file.with_file_name(".")]);
     }
@@ -221,8 +238,9 @@ fn default_directories(file: &Path) -> Result<Vec<PathBuf>> {
     Ok(default_parents()?.iter().map(|parent| parent.join(&cluster.name)).collect())
 }
 
-/// The directories that hold default data directories. The supervisor may be installed while this
-/// program is in a clone, or the reverse.
+/// The directories that contain default data directories. An installed supervisor and one that was
+/// built in a clone have different defaults. Both are included, because the running supervisor may
+/// be of the other kind than this program.
 fn default_parents() -> Result<Vec<PathBuf>> {
     let bases = [PathBuf::new()].into_iter().chain(local_cluster::surrounding_clone());
     let parents = bases.flat_map(|base| [base.join("target/synod"), base.join("synod-data")]);

@@ -1,4 +1,4 @@
-//! The table that `ps` prints.
+//! The output of the `ps` command: one row for each process, as a table or as JSON lines.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use synod_protocol::message::Status;
 use crate::local_cluster::LocalCluster;
 use crate::supervision::{ClusterState, Hold, serves};
 
-/// One process. Its fields are those of `ps --output json`.
+/// The row of one process. Its fields are those of `ps --output json`.
 #[derive(Serialize)]
 struct Row {
     id: String,
@@ -40,9 +40,11 @@ fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".into(), |value| value.to_string())
 }
 
-/// A row for each process and each other member.
+/// A row for each of the supervisor's daemons and gateways, and for each member that this
+/// supervisor doesn't run.
 fn rows(state: &ClusterState, local: &LocalCluster) -> Vec<Row> {
-    // A process goes on writing to a deleted log, and this path leads there.
+    // A process keeps writing to its log after the file was deleted. The log can then still be read
+    // through `/proc`.
     let log = |pid: Option<u32>, log: &Path| match pid {
         Some(pid) if !log.exists() => format!("/proc/{pid}/fd/2"),
         _ => log.display().to_string(),
@@ -58,6 +60,7 @@ fn rows(state: &ClusterState, local: &LocalCluster) -> Vec<Row> {
         address: local.cluster.address(node).unwrap_or_default().into(),
         log: Some(log(state.fleet.pid(node), &local.log_of(node))),
     });
+
     let gateways = state.gateways().iter().map(|(address, gateway)| Row {
         id: "gateway".into(),
         pid: gateway.pid,
@@ -68,6 +71,7 @@ fn rows(state: &ClusterState, local: &LocalCluster) -> Vec<Row> {
         address: address.clone(),
         log: Some(log(gateway.pid, &local.gateway_log())),
     });
+
     let members = state.members();
     let others = members.nodes().filter(|(node, _)| !state.is_supervised(*node)).map(|(node, address)| Row {
         id: node.to_string(),
@@ -79,6 +83,7 @@ fn rows(state: &ClusterState, local: &LocalCluster) -> Vec<Row> {
         address: address.into(),
         log: None,
     });
+
     daemons.chain(gateways).chain(others).collect()
 }
 
@@ -101,7 +106,7 @@ pub(super) fn process_table(state: &ClusterState, local: &LocalCluster) -> Strin
     rows.iter().map(line).collect()
 }
 
-/// The state of one of the supervisor's own processes.
+/// The value of the `state` column for one of the supervisor's own processes.
 fn condition(state: &ClusterState, node: NodeId) -> &'static str {
     match state.fleet.hold(node) {
         _ if !state.is_supervised(node) => "no member",
@@ -113,7 +118,7 @@ fn condition(state: &ClusterState, node: NodeId) -> &'static str {
     }
 }
 
-/// What a member's status says.
+/// The value of the `state` column that follows from a member's latest status reply.
 fn service(state: &ClusterState, node: NodeId) -> &'static str {
     match state.statuses.get(&node) {
         None => "silent",

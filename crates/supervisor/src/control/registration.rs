@@ -1,8 +1,12 @@
-//! Lets a user's commands list the running supervisors, wherever their data directories are.
+//! Lets the control commands list the user's running supervisors, wherever their data directories
+//! are.
 //!
-//! A supervisor describes itself in an anonymous file, and binds an abstract socket whose name
-//! leads to that file. `/proc/net/unix` lists those names. Unlike a PID file, this needs no agreed
-//! directory, ends with its process, and has the same network namespace as the cluster's ports.
+//! A supervisor describes itself in an anonymous file (a memfd). It then binds an abstract Unix
+//! socket whose name contains its process id and that file's descriptor. A command finds these
+//! names in `/proc/net/unix`, and reads each file through `/proc/PID/fd`.
+//!
+//! Unlike a PID file, a registration needs no well-known directory, and disappears when its process
+//! exits. It is also in the same network namespace as the cluster's ports.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,12 +22,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::local_cluster::LocalCluster;
 
-/// The name of the file, and the prefix of the socket's name.
+/// The name of the anonymous file, and the prefix of the socket's name.
 const NAME: &str = "synod-supervisor";
 
-/// What a running supervisor says about itself. The paths are [`resolved`].
+/// The description that a running supervisor publishes. The paths are [`resolved`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Registration {
+    /// The name of the cluster.
     pub(super) name: String,
     pub(super) cluster_file: PathBuf,
     pub(super) data_dir: PathBuf,
@@ -54,11 +59,13 @@ impl Registration {
         String::from_utf8_lossy(&sockets).lines().filter_map(Registration::read).collect()
     }
 
+    /// Reads the registration to which a line of `/proc/net/unix` refers, if any.
     fn read(socket: &str) -> Option<Registration> {
         let (pid, descriptor) = socket.split_once(&format!(" @{NAME}/"))?.1.split_once('/')?;
         let path = format!("/proc/{}/fd/{}", pid.parse::<u32>().ok()?, descriptor.parse::<u32>().ok()?);
 
-        // Anybody can bind such a name, so it proves nothing about the file.
+        // Any user can bind a socket with such a name, so check that the file belongs to this user
+        // and is a supervisor's anonymous file.
         let is_own = fs::symlink_metadata(&path).ok()?.uid() == geteuid().as_raw();
         if !is_own || !fs::read_link(&path).ok()?.to_str()?.starts_with(&format!("/memfd:{NAME}")) {
             return None;
@@ -66,17 +73,19 @@ impl Registration {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 
-    /// Whether a member of its cluster has this address.
+    /// Whether a member of this supervisor's cluster has `address`.
     pub(super) fn has_address(&self, address: &str) -> bool {
         self.addresses.contains(&numeric(address))
     }
 }
 
+/// Replaces `localhost` with `127.0.0.1`, so that addresses can be compared as strings.
 fn numeric(address: &str) -> String {
     address.trim().replace("localhost:", "127.0.0.1:")
 }
 
-/// A path in a form that can be compared, even if its file was deleted.
+/// The canonical form of `path`, for comparisons. If the file was deleted, the path is only made
+/// absolute.
 pub(super) fn resolved(path: &Path) -> PathBuf {
     path.canonicalize().or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.into())
 }

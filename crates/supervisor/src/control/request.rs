@@ -1,8 +1,10 @@
-//! What passes through the control socket: one request and one reply, each as JSON.
+//! The messages of the supervisor's control socket. Each connection carries one request and one
+//! reply, both as JSON.
 
 use serde::{Deserialize, Serialize};
 
-/// What the user asks for. Processes have the names that the user has typed.
+/// A command for the running supervisor. Processes are identified by the names that the user has
+/// typed, such as `a1` or `leader`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
@@ -16,18 +18,21 @@ pub(super) enum Request {
     Heal,
     PsJson,
     Down,
-    /// Places the sender's process beside a member. The reply is the path of the cluster file.
+    /// For `exec`: partitions shall treat the sending process like the named member. The reply is
+    /// the path of the cluster file.
     Place(String),
     Corrupt(Victim),
     Wipe(Victim),
 }
 
-/// The process whose data is to be damaged.
+/// The process whose data is to be corrupted or wiped.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Victim {
     pub(super) name: String,
+    /// Whether the user gave `--force`, which skips the check that the cluster can recover the
+    /// data.
     pub(super) is_forced: bool,
 }
 
-/// The text to print, or the error.
+/// The text to print, or an error message.
 pub(super) type Reply = Result<String, String>;

@@ -1,4 +1,5 @@
-//! The control socket: a Unix socket in the data directory, which only its owner can use.
+//! The control socket, through which commands such as `ps` and `kill` reach a running supervisor.
+//! It is a Unix socket in the data directory, and only the user who owns it can connect.
 
 use std::convert::Infallible;
 use std::fs::{self, File, Permissions};
@@ -21,14 +22,15 @@ use super::executor::Executor;
 use super::request::{Reply, Request};
 use crate::local_cluster::ProcessStat;
 
-/// Bytes of a request that are read, at most.
+/// The maximum number of bytes that are read from a request.
 const MAX_REQUEST_BYTES: u64 = 64 << 10;
-/// Time for a reply. It covers a formation and a slow start.
+/// How long a command waits for the reply. This is enough for the cluster to be formed, and for a
+/// slow process to start.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause after a failed accept, for instance when this process has no more file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Where a control socket is.
+/// The location of a control socket.
 #[derive(Clone, Debug)]
 pub(crate) struct SocketPath {
     data_dir: PathBuf,
@@ -36,7 +38,8 @@ pub(crate) struct SocketPath {
 }
 
 impl SocketPath {
-    /// Supervisors with different `--only` may share a data directory.
+    /// The socket in `data_dir`. Its name includes the value of `--only`, because supervisors with
+    /// different values may share a data directory.
     pub(crate) fn new(data_dir: &Path, only: Option<u16>) -> SocketPath {
         let name = only.map_or_else(|| "supervisor.sock".into(), |id| format!("supervisor-{id}.sock"));
         SocketPath { data_dir: data_dir.into(), name }
@@ -46,12 +49,13 @@ impl SocketPath {
         self.data_dir.join(&self.name)
     }
 
-    /// A socket's address has room for only 107 bytes, so it goes through the open `directory`.
+    /// The address to bind or connect to. The address of a Unix socket is limited to 107 bytes, so
+    /// it refers to the descriptor of the open data `directory` instead of its full path.
     fn address(&self, directory: &File) -> String {
         format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), self.name)
     }
 
-    /// None if no supervisor listens there.
+    /// Connects to the socket. Returns `None` if no supervisor listens on it.
     pub(crate) async fn connect(&self) -> io::Result<Option<UnixStream>> {
         let connect = async {
             let directory = File::open(&self.data_dir)?;
@@ -73,7 +77,7 @@ impl SocketPath {
             fs::remove_file(self.path())?;
         }
 
-        // The program's umask keeps others out from the first moment.
+        // The program's umask denies other users access even before the permissions are set.
         let directory = File::open(&self.data_dir)?;
         let listener = UnixListener::bind(self.address(&directory))?;
         fs::set_permissions(self.path(), Permissions::from_mode(0o600))?;
@@ -81,7 +85,7 @@ impl SocketPath {
     }
 }
 
-/// The listening end. Dropping it removes the file.
+/// The listening end of the control socket. Dropping it removes the socket's file.
 pub(crate) struct ControlSocket {
     path: SocketPath,
     listener: watch::Sender<Arc<UnixListener>>,
@@ -96,13 +100,14 @@ impl ControlSocket {
         self.path.path()
     }
 
-    /// Makes the socket again after it was deleted.
+    /// Recreates the socket after its file was deleted.
     pub(crate) async fn restore(&self) -> io::Result<()> {
         self.listener.send_replace(self.path.listen().await?);
         Ok(())
     }
 
-    /// Answers requests. One that has arrived is carried out even if its sender leaves.
+    /// Answers requests forever. A request that has been received is executed even if its sender
+    /// disconnects.
     pub(crate) async fn serve(&self, executor: &Executor<'_>) -> Infallible {
         let mut listeners = self.listener.subscribe();
         let mut answers = FuturesUnordered::new();
@@ -113,7 +118,7 @@ impl ControlSocket {
                     Ok((stream, _)) => answers.push(answer(stream, executor)),
                     Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
                 },
-                // An error only means that the sender has left.
+                // An error only means that the sender has disconnected.
                 Some(_) = answers.next() => {}
                 _ = listeners.changed() => {}
             }
@@ -123,7 +128,7 @@ impl ControlSocket {
 
 impl Drop for ControlSocket {
     fn drop(&mut self) {
-        // The next supervisor replaces a socket that stays.
+        // An error is harmless, because the next supervisor replaces a stale socket.
         let _ = fs::remove_file(self.path());
     }
 }
@@ -141,12 +146,13 @@ async fn answer(mut stream: UnixStream, executor: &Executor<'_>) -> io::Result<(
     stream.write_all(&serde_json::to_vec(&reply)?).await
 }
 
-/// The process at the other end, unless it is hidden in another PID namespace.
+/// The process at the other end of `stream`. `None` if it isn't visible, as in another PID
+/// namespace.
 pub(super) fn peer(stream: &UnixStream) -> Option<ProcessStat> {
     ProcessStat::read(stream.peer_cred().ok()?.pid()?.try_into().ok()?)
 }
 
-/// Sends a request, and waits until the supervisor has carried it out.
+/// Sends a request, waits until the supervisor has executed it, and returns the reply.
 pub(super) async fn ask(mut stream: UnixStream, request: &Request) -> Result<String> {
     let exchange = async {
         stream.write_all(&serde_json::to_vec(request)?).await?;

@@ -1,5 +1,5 @@
 //! The chaos policy, after Netflix's Chaos Monkey: which process is killed next, when, and for how
-//! long. By default, no more processes are down than the quorums survive.
+//! long. By default, it never takes down more processes than the cluster can tolerate.
 //!
 //! The policy is pure and seeded: the same seed and the same observations give the same kills. It
 //! uses no process, clock or signal.
@@ -21,14 +21,15 @@ pub struct ChaosConfig {
     pub downtime_ms: (u64, u64),
     /// The roles whose processes may be killed.
     pub kinds: BTreeSet<RoleKind>,
-    /// Maximum number of processes down at once. By default, as many as the quorums survive of the
-    /// acceptors.
+    /// Maximum number of processes that are down at once. The default is the number of acceptor
+    /// failures that the quorums tolerate. It is raised to at least 1, and limited to the number of
+    /// processes of the chosen roles that may be down.
     pub at_once: Option<usize>,
-    /// Whether more processes may be down than the quorums survive.
+    /// Whether more processes may be down than the cluster can tolerate.
     pub beyond_quorum: bool,
 }
 
-/// Why chaos was refused.
+/// The reason why the settings for chaos were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChaosError {
     /// No process could ever be killed.
@@ -40,15 +41,15 @@ pub enum ChaosError {
         /// The roles that were chosen.
         kinds: String,
     },
-    /// More processes down at once than the quorums survive.
+    /// `at_once` exceeds the number of failures that the cluster can tolerate.
     #[error(
         "--at-once {at_once} is more than the {most} that this cluster's quorums survive; nothing was started; use {most} or \
          less, or add --beyond-quorum if the cluster may stop serving"
     )]
     TooMany {
-        /// The number asked for.
+        /// The requested number.
         at_once: usize,
-        /// The maximum that the quorums survive.
+        /// The maximum that the cluster can tolerate.
         most: usize,
     },
 }
@@ -62,21 +63,23 @@ pub struct Chaos {
     max_down: BTreeMap<RoleKind, usize>,
     at_once: usize,
     nodes: BTreeSet<NodeId>,
-    /// Those of the nodes that have left the cluster, or run elsewhere.
+    /// The nodes that are never killed, because they have left the cluster or this supervisor
+    /// doesn't run them.
     spared: BTreeSet<NodeId>,
 }
 
 impl Chaos {
-    /// Chaos over the processes of `cluster`, drawn from `seed`.
+    /// Creates a policy for the processes of `cluster`. `seed` determines its random choices.
     ///
     /// # Errors
-    /// If the settings exceed what the quorums survive without allowing it, or if no process could
-    /// ever be killed.
+    /// If the settings exceed what the cluster can tolerate and `beyond_quorum` isn't set, or if no
+    /// process could ever be killed.
     pub fn new(seed: u64, config: ChaosConfig, cluster: &Cluster) -> Result<Chaos, ChaosError> {
         let nodes: BTreeSet<_> = cluster.nodes().map(|(node, _)| node).collect();
         let max_down = max_down(&config, cluster);
         let max_at_once = max_down.values().sum();
         let at_once = at_once(&config, cluster);
+
         if max_at_once == 0 || at_once == 0 {
             let kinds = config.kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", ");
             return Err(ChaosError::Nothing { kinds });
@@ -84,6 +87,7 @@ impl Chaos {
         if at_once > max_at_once {
             return Err(ChaosError::TooMany { at_once, most: max_at_once });
         }
+
         Ok(Chaos {
             random: StdRng::seed_from_u64(seed),
             config,
@@ -94,7 +98,8 @@ impl Chaos {
         })
     }
 
-    /// Fits the limits to the present `members`, of which it kills only those that are supervised.
+    /// Adapts the limits to the current `members`. From here on, only nodes for which
+    /// `is_supervised` is true are killed.
     pub(super) fn follow(&mut self, members: &Cluster, is_supervised: impl Fn(NodeId) -> bool) {
         self.max_down = max_down(&self.config, members);
         self.at_once = at_once(&self.config, members);
@@ -106,20 +111,21 @@ impl Chaos {
         self.at_once
     }
 
-    /// Milliseconds until the next kill: between half and one and a half of the interval.
+    /// Milliseconds until the next kill: a random time between 0.5 and 1.5 times the interval.
     pub fn next_ms(&mut self) -> u64 {
         let interval = self.config.interval_ms.max(1);
         self.random.random_range(interval.div_ceil(2)..=interval + interval / 2)
     }
 
-    /// The process to kill, and for how many milliseconds. `down` are the nodes that don't serve,
-    /// for whatever reason. `None` if the limits are reached.
+    /// Picks the process to kill, and its downtime in milliseconds. `down` contains the nodes that
+    /// don't serve, for whatever reason. Returns `None` if the limits allow no further kill.
     pub fn pick(&mut self, down: &BTreeSet<NodeId>) -> Option<(NodeId, u64)> {
         let down_of = |kind| down.iter().filter(|node| RoleKind::of(**node) == Some(kind)).count();
         let total_down: usize = self.max_down.keys().map(|kind| down_of(*kind)).sum();
         if total_down >= self.at_once {
             return None;
         }
+
         let is_candidate = |node: &NodeId| {
             let kind = RoleKind::of(*node).and_then(|kind| Some((kind, *self.max_down.get(&kind)?)));
             kind.is_some_and(|(kind, max)| down_of(kind) < max) && !down.contains(node)
@@ -128,12 +134,14 @@ impl Chaos {
         if candidates.is_empty() {
             return None;
         }
+
         let node = candidates[self.random.random_range(0..candidates.len())];
         let (min, max) = self.config.downtime_ms;
         Some((node, self.random.random_range(min..=max.max(min))))
     }
 }
 
+/// For each chosen role, the maximum number of its processes that may be down at once.
 fn max_down(config: &ChaosConfig, cluster: &Cluster) -> BTreeMap<RoleKind, usize> {
     let count = |kind| cluster.nodes().filter(|(node, _)| RoleKind::of(*node) == Some(kind)).count();
     let max_down_of =
@@ -141,6 +149,7 @@ fn max_down(config: &ChaosConfig, cluster: &Cluster) -> BTreeMap<RoleKind, usize
     config.kinds.iter().map(|kind| (*kind, max_down_of(*kind))).collect()
 }
 
+/// The configured maximum number of processes that are down at once, or else its default.
 fn at_once(config: &ChaosConfig, cluster: &Cluster) -> usize {
     let most = max_down(config, cluster).values().sum();
     config.at_once.unwrap_or(cluster.quorums.failures_survived().max(1).min(most))

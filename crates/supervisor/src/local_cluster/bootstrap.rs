@@ -1,4 +1,5 @@
-//! Brings a new local cluster into service: its files, TLS, formation, and the wait for a leader.
+//! Brings a new local cluster into service: creates its files, enables TLS, forms (bootstraps) the
+//! cluster, and waits for a leader.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LocalCluster {
-    /// Makes `data_dir`, and writes `text` to its `cluster.toml`. Starts nothing.
+    /// Creates `data_dir`, and writes `text` to the file `cluster.toml` in it. Starts no process.
     ///
     /// # Errors
     /// If `text` isn't a valid cluster file, or the directory can't be written.
@@ -35,8 +36,8 @@ impl LocalCluster {
         Ok(local)
     }
 
-    /// Makes certificates in the directory `keys` beside the cluster file, and names it in that
-    /// file. Processes that start afterwards use TLS.
+    /// Creates certificates in the directory `keys` next to the cluster file, and sets `tls` in the
+    /// cluster file to that directory. Processes that start afterwards use TLS.
     ///
     /// # Errors
     /// If the certificates or the cluster file can't be written.
@@ -50,10 +51,11 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Forms the running acceptors into a cluster, like `synod admin form`. Returns its id.
+    /// Forms the running acceptors into a cluster, like `synod admin form`. Returns the cluster's
+    /// id.
     ///
     /// # Errors
-    /// If they can't be formed within `timeout`. The processes keep running.
+    /// If the cluster can't be formed within `timeout`. The processes keep running.
     pub async fn form(&self, timeout: Duration) -> Result<ClusterId> {
         Ok(bootstrap::form(&self.cluster, timeout, |_, _| {}).await?.cluster)
     }
@@ -63,8 +65,8 @@ impl LocalCluster {
         rpc::status(&self.cluster, node, STATUS_TIMEOUT).await.ok()
     }
 
-    /// The leader and its status. A deposed leader may still claim to lead, so the highest ballot
-    /// counts.
+    /// The leader and its status. A deposed leader may still claim to lead, so this returns the
+    /// proposer with the highest ballot among those that make that claim.
     pub async fn leader(&self) -> Option<(ProposerId, ProposerStatus)> {
         leader_among(
             self.proposer_poller().once(|mut connection| async move { connection.status().await }).await,
@@ -78,7 +80,7 @@ impl LocalCluster {
     /// Polls until there is a [leader](LocalCluster::leader).
     ///
     /// # Errors
-    /// If there is none within `timeout`.
+    /// If there is no leader within `timeout`.
     pub async fn wait_for_leader(&self, timeout: Duration) -> Result<(ProposerId, ProposerStatus)> {
         let leader = self.proposer_poller().until(POLL_INTERVAL, deadline_after(timeout), leader_among).await;
         leader.with_context(|| self.timeout_message("a leader", timeout))
@@ -122,7 +124,7 @@ impl LocalCluster {
     }
 }
 
-/// Of the proposers that claim to lead, the one with the highest ballot.
+/// The proposer with the highest ballot among those that claim to lead.
 fn leader_among(
     replies: Vec<(ProposerId, Result<Status, RpcError>)>,
 ) -> Option<(ProposerId, ProposerStatus)> {
@@ -133,7 +135,8 @@ fn leader_among(
     leaders.max_by_key(|(_, status)| status.ballot)
 }
 
-/// The time at which `timeout` ends. It is capped at over a century, so the sum can't overflow.
+/// The time at which `timeout` ends. The timeout is capped at about 136 years, so that the sum
+/// can't overflow.
 fn deadline_after(timeout: Duration) -> Instant {
     Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into()))
 }

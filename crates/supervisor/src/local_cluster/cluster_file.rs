@@ -1,5 +1,5 @@
-//! Cluster files for new local clusters: the built-in example, copies on other ports, and the
-//! atomic write.
+//! Produces the cluster files of new local clusters: reads an existing file or the built-in
+//! example, moves a copy to free ports, and writes the result atomically.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,18 +13,20 @@ use synod_protocol::cluster::Protection;
 use super::ports::{Ports, loopback_address};
 use super::preflight::{unavailable_addresses, without_unbuilt_gateways};
 
-/// The path of the example cluster file in a checkout. If it is missing, a built-in copy is used.
+/// The path of the example cluster file in a clone of the repository. If that file is missing, a
+/// built-in copy is used.
 pub const EXAMPLE: &str = local_cluster::EXAMPLE;
 const EXAMPLE_TEXT: &str = include_str!("../../local.toml");
 
-/// Reads a cluster file. In its text, paths of certificates become absolute, so that a copy works
-/// in any directory.
+/// Reads a cluster file, and returns it both parsed and as text. The paths of certificates in the
+/// text are made absolute, so that a copy works in any directory.
 pub(crate) fn read_for_copy(original: &Path) -> Result<(Cluster, String)> {
     let (cluster, mut text) = if original == Path::new(EXAMPLE) && !original.exists() {
         (Cluster::parse(EXAMPLE_TEXT, &[])?, EXAMPLE_TEXT.to_string())
     } else {
         cluster::read(original, &[])?
     };
+
     let certificates = |cluster: &Cluster| match &cluster.protection {
         Protection::Tls(directory) => [Some(directory.clone()), cluster.gateway_tls.clone()],
         Protection::OwnHost | Protection::Insecure => [None, cluster.gateway_tls.clone()],
@@ -36,9 +38,12 @@ pub(crate) fn read_for_copy(original: &Path) -> Result<(Cluster, String)> {
     Ok((cluster, text))
 }
 
-/// The text for a copy of the cluster file `original`, whose ports are claimed in `ports`, which
-/// must be empty. If one of the original ports is in use or claimed, the copy gets other ports.
-/// With a `bin_dir`, the copy only has to suit the programs there.
+/// Returns the text for a copy of the cluster file `original`, and claims the copy's ports in
+/// `ports`, which must be empty.
+///
+/// If one of the original ports is in use, or claimed by another cluster, the copy gets other
+/// ports. If `bin_dir` is given and the gateway's executable isn't built, the gateways' ports are
+/// ignored.
 pub(crate) fn copy_on_free_ports(
     original: &Path,
     bin_dir: Option<&Path>,
@@ -54,7 +59,8 @@ pub(crate) fn copy_on_free_ports(
     let is_claimed = ports.try_claim_cluster(&cluster);
     let taken = if is_claimed { unavailable_addresses(&cluster, None).len() } else { addresses.len() };
     if taken > 0 {
-        // Give back the claims on the original ports: their owner may need them.
+        // Release the claims on the original ports, because the cluster that uses those ports may
+        // need to claim them.
         *ports = Ports::default();
         let free = ports.claim(addresses.len())?;
         println!(
@@ -67,15 +73,15 @@ pub(crate) fn copy_on_free_ports(
     Ok(text)
 }
 
-/// Replaces addresses in the text of a cluster file. A new address is never replaced in its turn,
-/// even if it equals one of the old ones.
+/// Replaces addresses in the text of a cluster file. `pairs` contains each old address with its
+/// replacement. A new address is never replaced again, even if it equals one of the old ones.
 fn replace_addresses<'a>(text: &str, pairs: impl Iterator<Item = (&'a str, String)>) -> String {
     let new: BTreeMap<_, _> = pairs.collect();
     let pieces = text.split('"').map(|piece| new.get(piece).map_or(piece, String::as_str));
     pieces.collect::<Vec<_>>().join("\"")
 }
 
-/// Writes the cluster file of a data directory atomically.
+/// Atomically writes `text` as the cluster file in `data_dir`, and returns the file's path.
 pub(crate) fn write_cluster_file(text: &str, data_dir: &Path) -> Result<PathBuf> {
     std::fs::create_dir_all(data_dir).with_context(|| format!("cannot make {}", data_dir.display()))?;
     let file = data_dir.join(local_cluster::FILE);

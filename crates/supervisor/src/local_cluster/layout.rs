@@ -6,7 +6,7 @@
 //! | `logs/a1.log` | a process's output |
 //! | `logs/supervisor.log` | the output of a detached supervisor |
 //! | `timeline.jsonl` | the supervisor's events |
-//! | `supervisor.sock` | the socket for faults by hand |
+//! | `supervisor.sock` | the control socket, for commands such as `ps` and `kill` |
 //! | `forming` | present until formation has finished |
 
 use std::fmt::Write as _;
@@ -21,7 +21,8 @@ use synod_protocol::{AcceptorId, Cluster, NodeId};
 use super::ports::Ports;
 use super::program::{GATEWAY_PROGRAM, Program, attach};
 
-/// File that marks a data directory whose acceptors are new, and perhaps not formed yet.
+/// The name of the file that marks a data directory whose acceptors are new, and may not be formed
+/// yet.
 const FORMING_MARKER: &str = "forming";
 
 /// A cluster on this host, and the paths of its files.
@@ -29,7 +30,7 @@ const FORMING_MARKER: &str = "forming";
 pub struct LocalCluster {
     /// The content of the cluster file.
     pub cluster: Cluster,
-    /// Absolute path of its cluster file.
+    /// Absolute path of the cluster file.
     pub cluster_file: PathBuf,
     /// Directory of the executables.
     pub bin_dir: PathBuf,
@@ -39,8 +40,8 @@ pub struct LocalCluster {
     pub only: Option<u16>,
 }
 
-/// The addresses of the gateways that run on this host. With `only`, these are the gateways on
-/// loopback addresses or on that acceptor's host.
+/// The addresses of the gateways that run on this host. If `only` is set, these are the gateways on
+/// loopback addresses, and those on the host of the acceptor with that id.
 pub(super) fn gateways(cluster: &Cluster, only: Option<u16>) -> impl Iterator<Item = &str> {
     let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_string());
     let own_host =
@@ -49,6 +50,8 @@ pub(super) fn gateways(cluster: &Cluster, only: Option<u16>) -> impl Iterator<It
     cluster.gateways.iter().map(String::as_str).filter(runs_here)
 }
 
+/// Whether `node` runs on this host. If `only` is set, that is true only for the daemons with that
+/// id.
 pub(super) fn runs_here(node: NodeId, only: Option<u16>) -> bool {
     let id = match node {
         NodeId::Acceptor(id) => id.0,
@@ -60,7 +63,7 @@ pub(super) fn runs_here(node: NodeId, only: Option<u16>) -> bool {
 }
 
 impl LocalCluster {
-    /// The addresses of the gateways that run here.
+    /// The addresses of the gateways that run on this host.
     pub fn gateways(&self) -> Vec<String> {
         gateways(&self.cluster, self.only).map(String::from).collect()
     }
@@ -79,7 +82,8 @@ impl LocalCluster {
         for program in self.programs() {
             if program.log.metadata()?.len() > bytes {
                 std::fs::copy(&program.log, program.log.with_extension("older"))?;
-                // The process appends to the file, so its next line comes at the start.
+                // The process has opened the file for appending, so its next line is written at the
+                // start of the truncated file.
                 std::fs::File::options().write(true).open(&program.log)?.set_len(0)?;
             }
         }
@@ -91,14 +95,15 @@ impl LocalCluster {
         self.data_dir.join(node.to_string())
     }
 
-    /// The nodes that have a disk.
+    /// The nodes that have a disk: the acceptors and the learners.
     pub fn disks(&self) -> impl Iterator<Item = NodeId> + '_ {
         let acceptors = self.cluster.acceptors.keys().copied().map(NodeId::from);
         acceptors.chain(self.cluster.learners.keys().copied().map(NodeId::from))
     }
 
-    /// Configures a node's fault-injecting disk, in the journal's syntax. This takes effect only if
-    /// it was called at least once before the process started.
+    /// Configures a node's fault-injecting disk. `faults` has the syntax of the journal's
+    /// `DiskFaults`, such as `full` or `slow=20`. A process uses that disk only if this function
+    /// was called for it at least once before the process started.
     ///
     /// # Errors
     /// If the configuration file can't be written.
@@ -106,7 +111,7 @@ impl LocalCluster {
         std::fs::write(self.data_dir_of(node).with_extension("harsh"), faults)
     }
 
-    /// File of the timeline's JSON lines.
+    /// The file that holds the timeline (the supervisor's event log), as JSON lines.
     pub fn timeline(&self) -> PathBuf {
         self.data_dir.join("timeline.jsonl")
     }
@@ -139,11 +144,11 @@ impl LocalCluster {
         }
     }
 
-    /// The command that starts `node` in its own data directory. If `ports` has relocated the node,
-    /// it listens at its new address.
+    /// The command that starts `node` with its own data directory. If `ports` has relocated the
+    /// node, the node listens at its new address.
     ///
     /// # Errors
-    /// If its log can't be opened.
+    /// If the node's log can't be opened.
     pub fn command(&self, node: NodeId, ports: &Ports) -> io::Result<Command> {
         let mut command = self.program(node, &self.data_dir_of(node)).command()?;
         if let Some(address) = ports.relocated(node) {
@@ -157,19 +162,23 @@ impl LocalCluster {
         self.log_dir().join("gateway.log")
     }
 
-    /// The command that starts a gateway at `address`, with a lifeline like a daemon's.
+    /// The command that starts a gateway at `address`. Like a daemon, the gateway stops when its
+    /// standard input (the lifeline) is closed.
     ///
     /// # Errors
-    /// If its log can't be opened.
+    /// If the gateway's log can't be opened.
     pub fn gateway_command(&self, address: &str) -> io::Result<Command> {
         let mut command = Command::new(self.bin_dir.join(GATEWAY_PROGRAM));
         command.arg("--cluster").arg(&self.cluster_file).args(["--listen", address, "--lifeline"]);
         attach(command, &self.gateway_log())
     }
 
-    /// Whether the acceptors must be formed: their directories are new and no learner has data, or
-    /// an earlier formation didn't finish. If the acceptors run on several hosts, the first
-    /// acceptor's host forms them. A marker file keeps the answer in case this process is killed.
+    /// Whether the acceptors must be formed into a cluster. That is the case if no acceptor has a
+    /// data directory yet and no learner has data, or if an earlier formation didn't finish. If the
+    /// acceptors run on several hosts, only the first acceptor's host forms them.
+    ///
+    /// For a new cluster, this writes a marker file, so that formation is resumed if this process
+    /// is killed.
     ///
     /// # Errors
     /// If the marker can't be written.
@@ -177,10 +186,12 @@ impl LocalCluster {
         if self.data_dir.join(FORMING_MARKER).exists() {
             return Ok(true);
         }
+
         let first = self.cluster.acceptors.keys().next().copied();
         if first.is_some_and(|first| !runs_here(first.into(), self.only)) {
             return Ok(false);
         }
+
         let has_files = |id: &synod_protocol::LearnerId| {
             self.data_dir.join(id.to_string()).read_dir().is_ok_and(|mut all| all.next().is_some())
         };
@@ -206,7 +217,7 @@ impl LocalCluster {
         }
     }
 
-    /// Removes the data of acceptors and learners. Logs and timeline stay.
+    /// Removes the data of the acceptors and learners. The logs and the timeline are kept.
     ///
     /// # Errors
     /// If a directory can't be removed.
@@ -214,7 +225,8 @@ impl LocalCluster {
         self.disks().try_for_each(|node| std::fs::remove_dir_all(self.data_dir_of(node)))
     }
 
-    /// A table of all processes: id, pid, address and log; above it, the data directory.
+    /// Formats the path of the data directory, followed by a table with the id, pid, address and
+    /// log of each process.
     pub fn table(&self, pids: impl Fn(NodeId) -> Option<u32>) -> String {
         let mut table = format!("  data and logs in {}\n\n", self.data_dir.display());
         let mut row = |id: &str, pid: &str, address: &str, log: &str| {

@@ -1,8 +1,9 @@
 //! Port allocation for clusters that share a host.
 //!
-//! A port that is free now may be taken before its daemon listens, or while that daemon is down. So
-//! each TCP port is claimed by binding the UDP port with the same number. That is an advisory lock:
-//! it is atomic, it holds across processes, and the kernel releases it when its holder ends.
+//! Another cluster could take a free port before the daemon listens on it, or while the daemon is
+//! down. To prevent that, each TCP port is *claimed* by binding the UDP port with the same number.
+//! This is an advisory lock: it is atomic, it works across processes, and the kernel releases it
+//! when its holder exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -13,8 +14,8 @@ use rand::RngExt;
 use synod_protocol::cluster::tables;
 use synod_protocol::{Cluster, NodeId};
 
-/// The ports that are handed out. They lie below Linux's ephemeral range, because a process that
-/// dials an ephemeral port while nobody listens there can be connected to itself.
+/// The ports that are allocated. They are below Linux's ephemeral range, because a process that
+/// dials an ephemeral port without a listener can be connected to itself.
 const PORT_RANGE: Range<u16> = 12_000..32_000;
 /// How many random ranges are tried before a claim fails.
 const MAX_ATTEMPTS: usize = 100;
@@ -23,7 +24,7 @@ const MAX_ATTEMPTS: usize = 100;
 #[derive(Debug, Default)]
 pub struct Ports {
     locks: Vec<UdpSocket>,
-    /// The addresses of nodes that aren't in the cluster file, or that have moved.
+    /// The addresses of nodes that aren't in the cluster file, or that have moved to another port.
     relocated: BTreeMap<NodeId, String>,
 }
 
@@ -35,6 +36,7 @@ impl Ports {
     pub fn claim(&mut self, count: usize) -> Result<Range<u16>> {
         let count = u16::try_from(count).ok().filter(|count| *count < PORT_RANGE.end - PORT_RANGE.start);
         let count = count.context("more processes than ports")?;
+
         let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
         for _ in 0..MAX_ATTEMPTS {
             let first = rand::rng().random_range(PORT_RANGE.start..PORT_RANGE.end - count);
@@ -67,18 +69,19 @@ impl Ports {
     }
 
     /// Claims the ports of a cluster's daemons and gateways, all or none. Returns false if another
-    /// cluster has claimed one of them. Doesn't check whether somebody listens on them.
+    /// cluster has claimed one of them. Doesn't check whether any process listens on them.
     pub fn try_claim_cluster(&mut self, cluster: &Cluster) -> bool {
         let addresses = cluster.nodes().map(|(_, address)| address);
         let addresses = addresses.chain(cluster.gateways.iter().map(String::as_str));
-        // Everybody locks in ascending order, so one of two rivals gets all ports.
+        // All processes lock ports in ascending order, so if two compete for the same ports, one of
+        // them gets all.
         let ports: BTreeSet<u16> =
             addresses.filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).collect();
         lock_all(ports).map(|locks| self.locks.extend(locks)).is_some()
     }
 
-    /// The member tables of a cluster file with so many acceptors, proposers and learners, each on
-    /// a newly claimed port.
+    /// Returns the member tables of a cluster file, with each member on a newly claimed port.
+    /// `sizes` gives the numbers of acceptors, proposers and learners.
     ///
     /// # Errors
     /// As for [`Ports::claim`].
@@ -88,8 +91,8 @@ impl Ports {
         Ok(tables(sizes, |_| addresses.next().expect("one address was claimed for each member")))
     }
 
-    /// Gives `node` a new address, at which it listens from its next start on, whatever the cluster
-    /// file says.
+    /// Assigns a newly claimed address to `node`, and returns it. From its next start on, the node
+    /// listens there instead of at its address in the cluster file.
     ///
     /// # Errors
     /// As for [`Ports::claim`].
@@ -104,7 +107,7 @@ impl Ports {
         self.relocated.get(&node).map(String::as_str)
     }
 
-    /// Keeps the claims until this process ends.
+    /// Keeps the claims until this process exits.
     pub(crate) fn keep_until_exit(self) {
         std::mem::forget(self.locks);
     }

@@ -1,5 +1,5 @@
-//! Preflight checks for an existing cluster file: its hosts, the executables, the ports and the
-//! data directory.
+//! The checks that run before a local cluster is started from an existing cluster file. They cover
+//! the hosts in the file, the executables, the ports and the data directory.
 //!
 //! Every error says what is wrong, that nothing was started, and what to do.
 
@@ -17,10 +17,10 @@ use super::layout::{LocalCluster, absolute, gateways, runs_here};
 use super::program::gateway_dir;
 use super::role::RoleKind;
 
-/// Why the supervisor started nothing.
+/// The reason why a preflight check failed. No process was started.
 #[derive(Debug, thiserror::Error)]
 pub enum LayoutError {
-    /// The cluster file can't be read or is wrong.
+    /// The cluster file can't be read or is invalid.
     #[error("{0}")]
     Cluster(#[from] ClusterFileError),
     /// The cluster file has addresses of other hosts.
@@ -30,9 +30,9 @@ pub enum LayoutError {
         path.display()
     )]
     Remote {
-        /// The file.
+        /// The path of the cluster file.
         path: PathBuf,
-        /// The nodes on other hosts.
+        /// The nodes on other hosts, followed by "is" or "are".
         nodes: String,
     },
     /// Executables are missing.
@@ -41,9 +41,9 @@ pub enum LayoutError {
          directory with --bin-dir", bin_dir.display()
     )]
     Binaries {
-        /// The missing executables.
+        /// The names of the missing executables, followed by "is" or "are".
         missing: String,
-        /// The directory that should have them.
+        /// The directory in which they were expected.
         bin_dir: PathBuf,
     },
     /// Other processes use the cluster's ports.
@@ -53,12 +53,12 @@ pub enum LayoutError {
         path.display()
     )]
     Ports {
-        /// The file.
+        /// The path of the cluster file.
         path: PathBuf,
-        /// A line for each port.
+        /// One line for each unavailable address.
         taken: String,
     },
-    /// The data directory can't be made.
+    /// The data directory can't be created.
     #[error("data directory {}: {error}; nothing was started; make it writable, or name another with --data-dir", path.display())]
     Data {
         /// The directory.
@@ -72,7 +72,8 @@ pub enum LayoutError {
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LocalCluster {
-    /// Checks the cluster in `cluster_file`, and makes its directories.
+    /// Runs the preflight checks for the cluster in `cluster_file`, and creates its data and log
+    /// directories.
     ///
     /// # Errors
     /// If anything would keep the cluster from starting.
@@ -89,10 +90,12 @@ impl LocalCluster {
             let verb = if nodes.len() == 1 { "is" } else { "are" };
             return Err(LayoutError::Remote { path, nodes: format!("{} {verb}", nodes.join(", ")) });
         }
+
         let (cluster_file, data_dir) = (absolute(cluster_file), absolute(data_dir));
         let local = LocalCluster { cluster, cluster_file, bin_dir, data_dir, only };
         local.check_binaries()?;
 
+        // Retry for a while, because the daemons of a killed supervisor may still be exiting.
         let listening = without_unbuilt_gateways(&local.cluster, &local.bin_dir);
         let started_at = Instant::now();
         let taken = loop {
@@ -109,6 +112,7 @@ impl LocalCluster {
             }
             return Err(LayoutError::Ports { path, taken: lines });
         }
+
         std::fs::create_dir_all(local.log_dir())
             .map_err(|error| LayoutError::Data { path: local.data_dir.clone(), error })?;
         Ok(local)
@@ -131,7 +135,8 @@ impl LocalCluster {
     }
 }
 
-/// The cluster as it will listen: a gateway that isn't built needs no port.
+/// A copy of `cluster` without its gateways if the gateway's executable isn't built. Those gateways
+/// won't run, so they need no ports.
 pub(super) fn without_unbuilt_gateways(cluster: &Cluster, bin_dir: &Path) -> Cluster {
     let mut cluster = cluster.clone();
     if gateway_dir(bin_dir).is_none() {
@@ -147,8 +152,8 @@ fn listeners(cluster: &Cluster, only: Option<u16>) -> impl Iterator<Item = (Stri
     nodes.map(|(node, address)| (node.to_string(), address)).chain(gateways)
 }
 
-/// The daemons and gateways whose addresses other hosts could reach. Gateways with certificates of
-/// their own are exempt.
+/// The name and address of each daemon and gateway that isn't on a loopback address, and so could
+/// be reached from other hosts. Gateways with their own certificates are left out.
 fn remote_listeners(cluster: &Cluster) -> Vec<String> {
     let has_own_tls =
         |address| cluster.gateway_tls.is_some() && cluster.gateways.iter().any(|gateway| gateway == address);
@@ -157,7 +162,8 @@ fn remote_listeners(cluster: &Cluster) -> Vec<String> {
     remote_listeners.map(|(owner, address)| format!("{owner} ({address})")).collect()
 }
 
-/// The addresses that can't be listened on, as owner, address and error.
+/// The addresses of this host's daemons and gateways that can't be bound. Each entry has the name
+/// of the process, its address, and the error.
 pub fn unavailable_addresses(cluster: &Cluster, only: Option<u16>) -> Vec<(String, String, io::Error)> {
     let refused = |(owner, address): (String, &str)| {
         TcpListener::bind(address).err().map(|error| (owner, address.to_string(), error))

@@ -1,8 +1,9 @@
 //! Handles of running processes: [`OwnedProcess`] for an owner that polls, and [`WatchedProcess`]
 //! for an event loop that is notified of exits.
 //!
-//! Both hold the process's lifeline. Both signal a process only until it has been reaped, so a
-//! signal never reaches another process that has reused the process id.
+//! Both hold the process's lifeline, which is the pipe to its standard input. A daemon stops when
+//! that pipe is closed. Both signal a process only until it has been reaped, so a signal never
+//! reaches another process that has reused the process id.
 
 use std::io;
 use std::process::{self, ExitStatus};
@@ -19,7 +20,7 @@ use super::program::Program;
 /// Time between two checks whether a process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A child process. Dropping this kills the process, and blocks until it is gone.
+/// A child process. Dropping this kills the process, and blocks until it has exited.
 #[derive(Debug)]
 pub struct OwnedProcess {
     child: process::Child,
@@ -27,7 +28,7 @@ pub struct OwnedProcess {
 }
 
 impl OwnedProcess {
-    /// Starts `command`, which may be started again later.
+    /// Starts `command`. The command is only borrowed, so the caller can start it again later.
     ///
     /// # Errors
     /// If the executable can't be run.
@@ -40,7 +41,7 @@ impl OwnedProcess {
         self.child.id()
     }
 
-    /// Closes the lifeline, which asks a daemon to stop cleanly.
+    /// Closes the process's standard input (the lifeline), which asks a daemon to stop cleanly.
     pub fn close_lifeline(&mut self) {
         drop(self.child.stdin.take());
     }
@@ -62,7 +63,7 @@ impl OwnedProcess {
 
     fn signal(&self, signal: Signal) {
         if !self.is_reaped {
-            // A process that has exited needs no signal.
+            // An error means that the process has exited, so it needs no signal.
             let _exited = kill_process(Pid::from_child(&self.child), signal);
         }
     }
@@ -70,7 +71,7 @@ impl OwnedProcess {
     /// The exit status, or `None` while the process runs.
     ///
     /// # Errors
-    /// If the operating system can't report it.
+    /// If the operating system can't report the status.
     pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
         let status = self.child.try_wait()?;
         self.is_reaped = status.is_some();
@@ -103,18 +104,18 @@ impl Drop for OwnedProcess {
 /// The exit of a [`WatchedProcess`].
 #[derive(Debug)]
 pub struct Exit {
-    /// The node that it ran as.
+    /// The node that the process ran.
     pub node: NodeId,
-    /// Its process id.
+    /// The process id.
     pub pid: u32,
-    /// How it ended.
+    /// The exit status, or the error from waiting for the process.
     pub status: io::Result<ExitStatus>,
 }
 
-/// A running daemon. A task waits for its exit, and delivers the signals.
+/// A running daemon. A background task waits for its exit, and delivers signals to it.
 #[derive(Debug)]
 pub struct WatchedProcess {
-    /// Its process id.
+    /// The process id.
     pub pid: u32,
     signals: mpsc::UnboundedSender<Signal>,
 }
@@ -125,7 +126,7 @@ impl WatchedProcess {
         self.signal(Signal::TERM);
     }
 
-    /// Kills the process (SIGKILL), which to it is a crash.
+    /// Kills the process (SIGKILL), which simulates a crash.
     pub fn kill(&self) {
         self.signal(Signal::KILL);
     }
@@ -149,7 +150,7 @@ impl WatchedProcess {
 /// Starts `program`, and sends its exit to `exits`.
 ///
 /// # Errors
-/// If its log can't be opened, or the executable can't be run.
+/// If the program's log can't be opened, or its executable can't be run.
 pub fn spawn_watched(program: &Program, exits: &mpsc::UnboundedSender<Exit>) -> io::Result<WatchedProcess> {
     let child = Command::from(program.command()?).spawn().map_err(|error| {
         io::Error::new(error.kind(), format!("cannot run {}: {error}", program.binary.display()))
@@ -160,6 +161,7 @@ pub fn spawn_watched(program: &Program, exits: &mpsc::UnboundedSender<Exit>) -> 
     Ok(WatchedProcess { pid, signals })
 }
 
+/// Delivers signals to `child` until it exits, and then reports the exit.
 async fn watch(
     node: NodeId,
     pid: u32,
@@ -179,6 +181,7 @@ async fn watch(
             },
         }
     };
+
     drop(lifeline);
     // The receiver is gone only if the supervisor is shutting down.
     let _ending = exits.send(Exit { node, pid, status });

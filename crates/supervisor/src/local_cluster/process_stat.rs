@@ -1,4 +1,5 @@
-//! What `/proc/PID/stat` says about a process. See proc_pid_stat(5).
+//! Reads the parent, the state and the start time of a process from `/proc/PID/stat`. See
+//! proc_pid_stat(5).
 
 /// A process that hasn't exited.
 #[derive(Clone, Copy, Debug)]
@@ -7,17 +8,20 @@ pub(crate) struct ProcessStat {
     pub(crate) parent: u32,
     /// Whether SIGSTOP has taken effect.
     pub(crate) is_stopped: bool,
-    /// Clock ticks from the boot to its start. This tells it from a later process with its id.
+    /// The process's start time, in clock ticks since boot. It distinguishes the process from a
+    /// later one that reuses its id.
     started: u64,
 }
 
 impl ProcessStat {
+    /// Returns `None` if the process doesn't exist or has exited.
     pub(crate) fn read(pid: u32) -> Option<ProcessStat> {
         let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let fields = Vec::from_iter(text.rsplit_once(") ")?.1.split(' '));
         let state = *fields.first()?;
 
-        // A zombie keeps its files and locks until its last thread has exited.
+        // A zombie keeps its files and locks until its last thread has exited, so it counts as
+        // alive until then.
         let threads: u32 = fields.get(17)?.parse().ok()?;
         if matches!(state, "Z" | "X") && threads <= 1 {
             return None;

@@ -1,8 +1,8 @@
-//! The command line and environment of a daemon.
+//! Builds the command line and the environment with which a daemon of a local cluster is started.
 //!
-//! Each daemon runs in a process group of its own, so that Ctrl-C reaches only its parent. Its
-//! standard input is a pipe, the lifeline: when the parent ends, however it ends, the daemon reads
-//! the end of the pipe and stops.
+//! Each daemon runs in its own process group, so that Ctrl-C reaches only its parent. The daemon's
+//! standard input is a pipe, called the *lifeline*. When the parent exits for any reason, the
+//! daemon reads end-of-file from that pipe and stops.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -16,7 +16,7 @@ use synod_protocol::NodeId;
 /// The name of the gateway's executable.
 pub(crate) const GATEWAY_PROGRAM: &str = "synod-gateway";
 /// Environment variables that configure one particular process, and so aren't inherited by daemons.
-/// Those for tuning and logging are.
+/// The variables for tuning and logging are inherited.
 const PER_PROCESS_VARIABLES: [&str; 7] = [
     "SYNOD_CLUSTER",
     "SYNOD_ID",
@@ -27,25 +27,26 @@ const PER_PROCESS_VARIABLES: [&str; 7] = [
     "SYNOD_NEW_CLUSTER",
 ];
 
-/// How a daemon is started.
+/// The executable, arguments and log file with which a daemon is started.
 #[derive(Clone, Debug)]
 pub struct Program {
-    /// The node that it runs as.
+    /// The node that the daemon runs.
     pub node: NodeId,
-    /// The address where it listens.
+    /// The address at which the daemon listens.
     pub address: String,
     /// The executable.
     pub binary: PathBuf,
-    /// Its cluster file.
+    /// The daemon's cluster file.
     pub cluster_file: PathBuf,
-    /// Its other arguments.
+    /// The arguments other than `--cluster`.
     pub arguments: Vec<OsString>,
-    /// File that its output is appended to.
+    /// The file to which the daemon's output is appended.
     pub log: PathBuf,
 }
 
 impl Program {
-    /// The command that starts the daemon, with a lifeline, and with its output in its log.
+    /// The command that starts the daemon. Its standard input is a pipe (the lifeline), and its
+    /// output is appended to the log.
     ///
     /// # Errors
     /// If the log can't be opened.
@@ -72,8 +73,8 @@ impl Program {
     }
 }
 
-/// The directory of the gateway's executable: that of this program, or `bin_dir`. None if it isn't
-/// built.
+/// The directory that contains the gateway's executable: this program's own directory, or else
+/// `bin_dir`. `None` if the gateway is in neither.
 pub(crate) fn gateway_dir(bin_dir: &Path) -> Option<PathBuf> {
     let own = std::env::current_exe().map(|own| own.with_file_name(""));
     own.into_iter().chain([bin_dir.into()]).find(|dir| dir.join(GATEWAY_PROGRAM).is_file())
@@ -82,7 +83,8 @@ pub(crate) fn gateway_dir(bin_dir: &Path) -> Option<PathBuf> {
 /// Gives `command` a lifeline and a process group of its own, and appends its output to `log`.
 pub(super) fn attach(mut command: Command, log: &Path) -> io::Result<Command> {
     if let Some(directory) = log.parent() {
-        // It is there unless the user has deleted it. Any other error shows when the log is opened.
+        // The directory exists unless the user has deleted it. Any other error is reported when the
+        // log is opened.
         let _ = std::fs::create_dir(directory);
     }
     let log = File::options().create(true).append(true).open(log).map_err(|error| {

@@ -1,5 +1,6 @@
-//! Which nodes of a local cluster share a process. A server runs the roles that have one id, and
-//! its process goes by the name of the first of them. Every other node is a process of its own.
+//! Tracks which nodes of a local cluster share a process. A server (`synod-server`) runs all roles
+//! that have the same id, such as a1, p1 and l1. Its process is named after the first of those
+//! roles. Every other node runs as a separate daemon.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -13,18 +14,20 @@ use super::program::Program;
 /// The name of the server's executable.
 const SERVER_PROGRAM: &str = "synod-server";
 
-/// The roles of each server. The default is a cluster of daemons.
+/// The roles of each server. The default has no servers, so every node is a separate daemon.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Servers(Vec<Vec<NodeId>>);
 
 impl Servers {
-    /// Plans a server for each of `ids`, and makes its log that of each of its roles.
+    /// Plans a server for each of `ids`. The log files of a server's other roles become symbolic
+    /// links to the log of its first role.
     pub(crate) fn prepare(local: &LocalCluster, ids: &[u16]) -> Result<Servers> {
         ensure!(
             ids.is_empty() || local.bin_dir.join(SERVER_PROGRAM).is_file(),
             "{SERVER_PROGRAM} is not in {}; build it, or name its directory with --bin-dir",
             local.bin_dir.display()
         );
+
         let mut servers = Vec::new();
         for id in BTreeSet::from_iter(ids) {
             let nodes = local.cluster.nodes().map(|(node, _)| node);
@@ -59,7 +62,8 @@ impl Servers {
         self.process_of(one) != self.process_of(other)
     }
 
-    /// The program of each process. A server uses the directories that its roles' daemons would.
+    /// The program of each process. A server uses the same data directories that separate daemons
+    /// for its roles would use.
     pub(crate) fn programs(&self, local: &LocalCluster) -> Vec<Program> {
         let mut programs = local.programs();
         programs.retain(|program| self.process_of(program.node) == program.node);

@@ -1,5 +1,5 @@
-//! The user's default cluster, whose file `up` generates when none is named. [`synod_console::own`]
-//! lets other commands find it.
+//! The user's default cluster, whose cluster file `up` generates if the user names none. Other
+//! commands find this cluster through [`synod_console::own`].
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,13 @@ use synod_console::local_cluster::FILE;
 use super::cluster_file::{EXAMPLE, copy_on_free_ports, write_cluster_file};
 use super::ports::Ports;
 
-/// A cluster whose file the supervisor has generated. It is locked as running until this is
-/// dropped.
+/// A cluster whose file the supervisor has generated. Until this value is dropped, a lock on the
+/// directory marks the cluster as running.
 #[derive(Debug)]
 pub struct UserCluster {
-    /// Where its data and logs are.
+    /// The directory that holds the cluster's data and logs.
     pub directory: PathBuf,
-    /// Its cluster file.
+    /// The path of the cluster file.
     pub file: PathBuf,
     _lock: File,
     /// The claims on the ports of a cluster file that was just written.
@@ -25,8 +25,8 @@ pub struct UserCluster {
 }
 
 impl UserCluster {
-    /// Opens the cluster in `directory`, by default in the user's data directory. The first call
-    /// writes the cluster file.
+    /// Opens the cluster in `directory`, which by default is in the user's data directory. Writes
+    /// the cluster file if it doesn't exist yet. `is_dev` selects the small cluster of `up --dev`.
     ///
     /// # Errors
     /// If the cluster is already running, or its directory can't be written.
@@ -34,12 +34,14 @@ impl UserCluster {
         let advice = "nothing was started; name another directory with --data-dir";
         let directory = directory.or_else(|| local_cluster::directory(is_dev));
         let directory = directory.with_context(|| format!("this user has no home directory; {advice}"))?;
+
         let shown = directory.display();
         let claim =
             local_cluster::claim(&directory).with_context(|| format!("cannot make {shown}; {advice}"))?;
         let claim = claim.with_context(|| {
             format!("the cluster in {shown} runs already; {advice} for a second one, or stop it with `down`")
         })?;
+
         let file = directory.join(FILE);
         let mut ports = Ports::default();
         if !file.exists() {

@@ -1,6 +1,9 @@
-//! Which daemon has dialed a connection on this host. As for `ss -p`, the kernel gives the inode of
-//! the socket, and `/proc/PID/fd` its owner. That needs no root for the supervisor's own children,
-//! and works with TLS, which hides the caller's hello.
+//! Identifies the *caller* of a connection, which is the process on this host that has opened it. A
+//! relay needs to know the caller to decide whether a partition blocks the connection.
+//!
+//! The method is that of `ss -p`: the kernel reports the inode of the socket, and `/proc/PID/fd`
+//! shows which process owns that inode. This needs no root for the supervisor's own children. It
+//! also works with TLS, which hides the greeting in which a caller names itself.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,19 +16,19 @@ use super::guests::Guests;
 use super::shared_reading::SharedReading;
 use super::sockets::{Ends, Sockets};
 
-/// Who has dialed.
+/// The process that has opened a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Caller {
-    /// A member's daemon, or a client that was placed beside it.
+    /// A member's daemon, or a client that `exec` has placed on that member's side.
     Member(NodeId),
     /// Any other process.
     Client,
 }
 
-/// The id of each daemon's process.
+/// The process id of each daemon.
 pub(super) type Pids = BTreeMap<NodeId, u32>;
 
-/// Looks up callers.
+/// Looks up the callers of connections.
 pub(super) struct Callers {
     pids: Arc<dyn Fn() -> Pids + Send + Sync>,
     guests: Guests,
@@ -39,10 +42,11 @@ impl Callers {
         Callers { pids: Arc::new(pids), guests, owners: SharedReading::default(), sockets: Sockets::open() }
     }
 
-    /// None if the caller has closed its socket.
+    /// Finds the caller of the connection with these `ends`. Returns `None` if the caller has
+    /// closed its socket.
     pub(super) async fn find(&self, ends: Ends, accepted_at: Instant) -> Option<Caller> {
-        // The owners come first: a socket that a daemon closes in between must not pass for a
-        // client's.
+        // Read the owners before the inode. In the other order, a socket that a daemon closes
+        // between the two steps would have no owner, and be mistaken for a client's.
         let pids = Arc::clone(&self.pids);
         let guests = self.guests.clone();
         let owners = self.owners.after(accepted_at, move || read_owners(&pids(), &guests)).await?;
@@ -52,6 +56,7 @@ impl Callers {
     }
 }
 
+/// Maps the inode of each socket of a daemon, or of a placed client, to its member.
 fn read_owners(pids: &Pids, guests: &Guests) -> BTreeMap<u64, NodeId> {
     let mut members = guests.members();
     members.extend(pids.iter().map(|(node, pid)| (*pid, *node)));

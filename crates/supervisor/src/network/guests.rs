@@ -1,7 +1,8 @@
-//! The clients that `exec` has placed beside a member. A partition treats them as that member.
+//! Tracks the clients that `synod-supervisor exec` has placed on a member's side of a partition. A
+//! partition treats the connections of such a client (a *guest*) as if that member had opened them.
 //!
-//! A cluster file for each side wouldn't do, because a client learns the other addresses from the
-//! roster. So the relays recognize a client's process, as they do a daemon's.
+//! A separate cluster file for each side wouldn't work, because a client learns the other members'
+//! addresses from the roster. So the relays recognize a client by its process, as they do a daemon.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +11,7 @@ use synod_protocol::NodeId;
 
 use crate::local_cluster::ProcessStat;
 
-/// The placed processes. Clones share one list.
+/// The placed processes, each with its member. Clones share one list.
 #[derive(Clone, Default)]
 pub(crate) struct Guests(Arc<Mutex<Vec<(ProcessStat, NodeId)>>>);
 
@@ -19,7 +20,8 @@ impl Guests {
         self.living().push((process, beside));
     }
 
-    /// The member of each placed process and of its descendants, by process id.
+    /// Maps the id of each placed process, and of each of its descendants, to the member with which
+    /// it was placed.
     pub(super) fn members(&self) -> BTreeMap<u32, NodeId> {
         let mut members =
             BTreeMap::from_iter(self.living().iter().map(|(process, node)| (process.pid, *node)));
@@ -27,7 +29,7 @@ impl Guests {
             return members;
         }
 
-        // A descendant that was placed itself keeps its own member.
+        // Descendants inherit their parent's member, unless they were placed themselves.
         let mut others =
             Vec::from_iter(ProcessStat::all().filter(|process| !members.contains_key(&process.pid)));
         while let Some(index) = others.iter().position(|process| members.contains_key(&process.parent)) {
@@ -37,6 +39,7 @@ impl Guests {
         members
     }
 
+    /// Locks the list, and removes the processes that have exited.
     fn living(&self) -> MutexGuard<'_, Vec<(ProcessStat, NodeId)>> {
         let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         guests.retain(|(process, _)| process.is_alive());

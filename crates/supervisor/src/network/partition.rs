@@ -1,10 +1,11 @@
-//! A partition of the network, as the sum of the user's cuts.
+//! The network partition that results from all `cut` commands since the last `heal`.
 
 use std::collections::BTreeSet;
 
 use synod_protocol::NodeId;
 
-/// Each cut separates a set of members from all others. The default is a whole network.
+/// A set of cuts, each of which separates some members from all others. For example, `cut a1,a2`
+/// followed by `cut a2` leaves three sides: a1, a2, and the rest. The default has no cuts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Partition(BTreeSet<BTreeSet<NodeId>>);
 
@@ -28,7 +29,7 @@ impl Partition {
         nodes.iter().map(side_of).collect()
     }
 
-    /// Whether a cut has named `node`.
+    /// Whether `node` was named in a `cut` command.
     pub(crate) fn names(&self, node: NodeId) -> bool {
         self.0.iter().any(|side| side.contains(&node))
     }

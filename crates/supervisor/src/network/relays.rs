@@ -1,13 +1,16 @@
-//! Proxies for a cluster that stays. Each relay listens at a member's own address, and the member's
-//! daemon on another port.
+//! Relays: the TCP proxies that let the user partition a cluster that was started with `--relays`.
+//! Each relay listens at a member's address, and forwards to that member's daemon, which listens on
+//! another port.
 //!
-//! The torture gives each caller proxies of its own, and a roster of addresses that lead nowhere.
-//! That doesn't suit a cluster that was formed earlier, or whose clients learn the addresses from
-//! the roster. So a relay finds out who calls. A client reaches all sides of a partition, unless it
-//! is one of the [`Guests`].
+//! The torture test uses another design: each process has its own proxies, and the addresses in the
+//! roster are blocked. That doesn't suit a cluster that was formed earlier, or whose clients learn
+//! the addresses from the roster. So a relay instead identifies the process that has opened each
+//! connection (the *caller*). A client reaches all sides of a partition, unless it is one of the
+//! [`Guests`].
 //!
-//! Callers redial a daemon that is paused or starved, and such a daemon closes nothing. So only a
-//! bounded number of connections may outlast their callers.
+//! Callers keep reconnecting to a daemon that is paused or starved, and that daemon never closes
+//! the old connections. A relay therefore limits the number of connections that it keeps after
+//! their callers have closed them.
 
 use std::io;
 use std::sync::Arc;
@@ -25,11 +28,14 @@ use super::partition::Partition;
 use super::sockets::Ends;
 use super::{ACCEPT_RETRY_DELAY, Guests};
 
-/// Connections that a relay sets up at once. Further callers wait in the kernel's backlog.
+/// The maximum number of connections that a relay sets up at once. Further connections wait in the
+/// kernel's backlog.
 const MAX_OPENING: usize = 16;
-/// Connections that a relay keeps for a last reply, after their callers have finished sending.
+/// The maximum number of connections that a relay keeps open for the daemon's last reply, after
+/// their callers have finished sending.
 const MAX_HALF_CLOSED: usize = 8;
-/// How long a daemon may take to accept a connection, or to send that last reply.
+/// How long a daemon may take to accept a connection, or to send its last reply on a half-closed
+/// connection.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Relays that listen, but don't forward yet.
@@ -39,7 +45,7 @@ pub(crate) struct Relays(Vec<Relay>);
 struct Relay {
     node: NodeId,
     listener: TcpListener,
-    /// Where the daemon listens.
+    /// The address at which the daemon listens.
     target: String,
     half_closed: Semaphore,
 }
@@ -56,14 +62,15 @@ impl Relays {
         Ok(())
     }
 
-    /// Forwards what `partition` lets through, for as long as the runtime runs.
+    /// Starts forwarding all traffic that `partition` allows, until the runtime shuts down. `pids`
+    /// returns the current process id of each daemon.
     pub(crate) fn start(
         self,
         partition: &watch::Receiver<Partition>,
         guests: Guests,
         pids: impl Fn() -> Pids + Send + Sync + 'static,
     ) {
-        // Each connection of the whole cluster takes two descriptors here.
+        // Each connection in the whole cluster needs two file descriptors in this process.
         file_limit::raise_limit();
 
         let callers = Arc::new(Callers::new(guests, pids));
@@ -101,8 +108,8 @@ impl Relay {
         }
     }
 
-    /// Serves one connection. From a change of the partition on, no byte passes until it is known
-    /// whether that change concerns the caller.
+    /// Serves one connection. Whenever the partition changes, forwarding is suspended until it is
+    /// known whether the new partition separates the caller from this relay's member.
     async fn forward(
         self: Arc<Relay>,
         mut dialer: TcpStream,
@@ -124,8 +131,8 @@ impl Relay {
             }
         };
 
-        // A call across a cut is never answered. A cut may last for hours, so the socket is kept
-        // only until the caller gives up.
+        // A new connection across a partition is never answered. A partition may last for hours, so
+        // the socket is kept only until the caller gives up or the partition changes.
         let present = partition.borrow_and_update().clone();
         if is_cut_by(present).await? {
             drop(opening);
@@ -165,6 +172,9 @@ impl Relay {
         let requests = async {
             copy(&mut from_dialer, &mut to_daemon).await?;
             to_daemon.shutdown().await?;
+
+            // The caller has finished sending. Give the daemon time for a last reply, unless too
+            // many connections are already waiting for one.
             if let Ok(_permit) = self.half_closed.try_acquire() {
                 sleep(DAEMON_TIMEOUT).await;
             }

@@ -1,4 +1,5 @@
-//! A slow reading of the system's state, which all tasks that wait for it share.
+//! Lets concurrent tasks share the result of a slow, blocking read of the system's state, such as a
+//! scan of `/proc`, so that each task doesn't have to repeat it.
 
 use std::sync::Arc;
 
@@ -6,13 +7,13 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-/// The latest reading, and when it began.
+/// The result of the latest read, and the time at which that read began.
 #[derive(Default)]
 pub(super) struct SharedReading<T>(Mutex<Option<(Instant, Arc<T>)>>);
 
 impl<T: Send + Sync + 'static> SharedReading<T> {
-    /// A reading that began after `time`. If there is none, `read` makes one, and may block. The
-    /// result is None if the runtime is shutting down.
+    /// Returns the result of a read that began after `time`. If the latest read is older, this
+    /// calls `read`, which may block. Returns `None` if the runtime is shutting down.
     pub(super) async fn after(
         &self,
         time: Instant,

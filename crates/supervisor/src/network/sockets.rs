@@ -1,8 +1,9 @@
-//! Finds the inode of the socket that has dialed a TCP connection on this host.
+//! Finds the inode of the socket that has opened a given TCP connection on this host. The relays
+//! use the inode to identify the connecting process.
 //!
-//! Like `ss`, it asks the kernel through sock_diag(7), and falls back on `/proc/net/tcp`. Reading
-//! that file takes tens of milliseconds, because the kernel walks its whole hash table, whereas the
-//! query for one socket takes microseconds.
+//! Like `ss`, this module queries the kernel through sock_diag(7), and falls back on
+//! `/proc/net/tcp`. Reading that file takes tens of milliseconds, because the kernel walks its
+//! whole hash table, whereas the query for one socket takes microseconds.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +16,8 @@ use tokio::time::Instant;
 
 use super::shared_reading::SharedReading;
 
-/// The file may skip a socket while others come and go, so it is read this often.
+/// How many times `/proc/net/tcp` is searched for a socket. One read may skip a socket while other
+/// sockets are being opened and closed.
 const ATTEMPTS: usize = 3;
 
 // The values of these constants and the message layouts are those of sock_diag(7) and netlink(7).
@@ -33,7 +35,7 @@ const TYPE_OFFSET: usize = 4;
 const STATE_OFFSET: usize = 17;
 const INODE_OFFSET: usize = 84;
 
-/// The addresses of a connection.
+/// The addresses of the two ends of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ends {
     pub(super) caller: SocketAddr,
@@ -45,7 +47,7 @@ type Table = BTreeMap<(u16, u16), u64>;
 
 /// The sockets of this host.
 pub(super) struct Sockets {
-    /// None if this system doesn't allow netlink sockets.
+    /// `None` if this system doesn't allow netlink sockets.
     netlink: Option<Mutex<Socket>>,
     table: SharedReading<Table>,
 }
@@ -58,14 +60,14 @@ impl Sockets {
         Sockets { netlink: netlink.ok().map(Mutex::new), table: SharedReading::default() }
     }
 
-    /// The inode of the caller's socket, unless the caller has closed it.
+    /// The inode of the connecting process's socket. `None` if that process has closed the socket.
     pub(super) async fn inode(&self, ends: Ends) -> Option<u64> {
         if let Some(inode) = self.query(ends) {
             return Some(inode);
         }
 
-        // The query also misses if the kernel lacks tcp_diag, if NAT has changed an address, or if
-        // the socket is bound to a device.
+        // Fall back on `/proc`. The query also misses an open socket if the kernel lacks tcp_diag,
+        // if NAT has changed an address, or if the socket is bound to a device.
         for _ in 0..ATTEMPTS {
             let table = self.table.after(Instant::now(), read_table).await?;
             if let Some(inode) = table.get(&(ends.caller.port(), ends.listener.port())) {
@@ -75,9 +77,9 @@ impl Sockets {
         None
     }
 
-    /// Asks the kernel for the established socket with exactly these addresses.
+    /// Queries the kernel for the inode of the established socket with exactly these addresses.
     fn query(&self, ends: Ends) -> Option<u64> {
-        // The kernel queues its reply before the request returns.
+        // The kernel queues its reply before `send` returns, so the non-blocking read finds it.
         let mut netlink = self.netlink.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         netlink.send(&request(ends.caller, ends.listener)).ok()?;
         let mut buffer = [0; 512];
@@ -92,7 +94,7 @@ impl Sockets {
     }
 }
 
-/// The request for the one socket with these addresses.
+/// Encodes the sock_diag request for the socket with these addresses.
 fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
     let mut request = Vec::new();
 

@@ -1,5 +1,5 @@
-//! The demo: kills the acceptors of a new cluster under a workload, checks every answer, and prints
-//! a verdict.
+//! The `demo` command: starts a new cluster, kills acceptors at random while a workload runs,
+//! checks every response, and prints a verdict.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -21,9 +21,9 @@ const DOWNTIME_MS: (u64, u64) = (300, 1_500);
 /// Settings of a demo.
 #[derive(Clone, Debug)]
 pub struct Demo {
-    /// The new cluster.
+    /// The settings of the new cluster.
     pub trial: Scenario,
-    /// Seconds of workload.
+    /// Duration of the workload, in seconds.
     pub seconds: u64,
     /// Number of concurrent clients.
     pub clients: u64,
@@ -31,7 +31,7 @@ pub struct Demo {
     pub interval_ms: u64,
 }
 
-/// Runs a demo to its verdict.
+/// Runs a demo, and prints its verdict. Returns the exit code for that verdict.
 ///
 /// # Errors
 /// If the cluster can't be started or formed.
@@ -45,6 +45,7 @@ pub async fn run(demo: Demo) -> Result<ExitCode> {
         beyond_quorum: false,
     };
     let chaos = Chaos::new(demo.trial.seed, config, &local.cluster)?;
+
     println!(
         "demo: {} clients for {} s, an acceptor killed about every {} ms, at most {} down at once; --seed {}",
         demo.clients,

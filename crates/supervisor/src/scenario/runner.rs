@@ -1,5 +1,5 @@
-//! The steps that demo and soak test share: start the cluster, run a workload under chaos, verify
-//! the data, and print the verdict.
+//! The steps that the demo and the soak test share: start the cluster, run a workload while
+//! processes are killed at random, verify the data, and print the verdict.
 
 use std::future::pending;
 use std::process::ExitCode;
@@ -16,7 +16,7 @@ use crate::local_cluster::LocalCluster;
 use crate::supervision::Supervisor;
 use crate::timeline::{Event, Verbosity};
 
-/// The deadline of each client call.
+/// The deadline of each client request.
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Seconds of workload that one event of the timeline summarizes.
 const SECONDS_PER_LOAD_EVENT: usize = 5;
@@ -33,10 +33,12 @@ pub(super) async fn run_scenario(
     let findings = supervisor.run_until_stopped(&mut stop, body(&supervisor)).await;
     let counts = supervisor.counts();
     supervisor.stop().await;
+
     let Some(findings) = findings? else {
         println!("\nverdict: FAIL: stopped before its end; logs are in {}", local.log_dir().display());
         return Ok(ExitCode::FAILURE);
     };
+
     let findings = Findings { counts, ..findings };
     println!("\n{}", findings.report());
     if findings.failures().is_empty() {
@@ -63,6 +65,7 @@ pub(super) async fn run_workload_under_chaos(
         finished = workload::run(&local.cluster, config, |second| load.add_second(second), pending()) => finished,
         never = kill::run_chaos(supervisor, chaos) => match never {},
     };
+
     supervisor.restore_all();
     let all_serve = supervisor.wait_until_serving(RECOVERY_TIMEOUT).await;
     let verification = finished.verify().await;
@@ -70,8 +73,9 @@ pub(super) async fn run_workload_under_chaos(
         println!("violation: {violation}");
     }
     let findings = findings(&finished.report, &verification, all_serve);
-    // Closing a session is a command too, and so is its expiry. With all sessions closed, the
-    // learners' state stops changing. An error does no harm: the cluster is stopped next.
+    // Close the sessions, so that the learners' state stops changing: the expiry of an open session
+    // would be another command in the log. An error does no harm, because the cluster is stopped
+    // next.
     finished.close().await;
     findings
 }

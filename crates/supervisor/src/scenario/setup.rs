@@ -1,5 +1,5 @@
-//! The setup that demo, soak test and torture share: a new directory, and a copy of the cluster
-//! file on ports that are free.
+//! The setup that the demo, the soak test and the torture test share: a new data directory, and a
+//! copy of the cluster file that uses free ports.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,19 +14,19 @@ pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Settings of a run with a new cluster.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// The cluster file.
+    /// The cluster file, of which the run uses a copy.
     pub cluster: PathBuf,
-    /// A directory that doesn't exist yet.
+    /// The directory for data and logs. It must not exist yet.
     pub data_dir: PathBuf,
     /// Directory of the executables.
     pub bin_dir: PathBuf,
-    /// Seed of faults and workload.
+    /// The seed for the faults and the workload.
     pub seed: u64,
 }
 
 impl Scenario {
-    /// Runs the preflight checks, and makes the directory. Starts nothing. The cluster's ports stay
-    /// claimed until this process ends, so scenarios can run side by side.
+    /// Creates the data directory, and runs the preflight checks. Starts no process. The cluster's
+    /// ports stay claimed until this process exits, so that scenarios can run concurrently.
     ///
     /// # Errors
     /// If anything would keep the cluster from starting.
@@ -37,6 +37,7 @@ impl Scenario {
                 self.data_dir.display()
             );
         }
+
         let mut ports = Ports::default();
         let text = copy_on_free_ports(&self.cluster, Some(&self.bin_dir), &mut ports)?;
         let file = write_cluster_file(&text, &self.data_dir)?;
@@ -47,9 +48,10 @@ impl Scenario {
     }
 }
 
-/// The default directories of the daemons' executables and of data. The first is this executable's
-/// directory. The second is `synod` in cargo's target directory if this executable was built there,
-/// and otherwise `synod-data` in the current directory.
+/// Returns the default directory of the daemons' executables, and the default parent of data
+/// directories. The first is this executable's directory. The second is `synod` in cargo's target
+/// directory if this executable was built there, and otherwise `synod-data` in the current
+/// directory.
 ///
 /// # Errors
 /// If this executable can't be found.

@@ -1,10 +1,12 @@
 //! The process table of a supervised cluster: starts the processes, restarts those that die, keeps
 //! them down or paused for faults, and stops them at the end.
 //!
-//! A process that died by itself is restarted after its [`Backoff`], unless it has left the
-//! cluster. That one, and one that a fault has killed, stays down until
-//! [`Fleet::restart`]. The user's [`Hold`] outlasts other faults. Only processes that were started
-//! here are signalled. Each role of a server stands for the whole process.
+//! A process that dies by itself is restarted after its [`Backoff`]. A process stays down until
+//! [`Fleet::restart`] if a fault has killed it, or if it has failed after leaving the cluster. A
+//! process that the user has killed has a [`Hold`], and stays down even when another fault ends.
+//!
+//! Only processes that were started here are signalled. If a server runs several roles, an
+//! operation on any of those roles affects the whole process.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
@@ -21,55 +23,58 @@ use super::restart_backoff::Backoff;
 use crate::local_cluster::{Exit, Program, Servers, WatchedProcess, spawn_watched};
 use crate::timeline::{Event, Notice, Timeline};
 
-/// Last lines of a log that are shown when its process is in a crash loop.
+/// How many of a log's last lines are shown when its process has failed or is in a crash loop.
 const TAIL_LINES: usize = 3;
-/// Bytes at the end of a log that are searched for these lines.
+/// How many bytes at the end of a log are searched for those lines.
 const TAIL_BYTES: u64 = 4 << 10;
 
-/// A daemon's exit code for a wrong configuration.
+/// A daemon's exit code for an invalid configuration.
 const EXIT_CONFIGURATION: i32 = 2;
 /// A daemon's exit code if it was removed from the cluster, or its data is unusable.
 const EXIT_DATA: i32 = 3;
-/// The least time before a restart after that exit. Meanwhile the supervisor learns of a removal.
+/// The minimum delay before a restart after `EXIT_DATA`, in milliseconds. If the process was
+/// removed from the cluster, this gives the supervisor time to learn of the removal.
 const REFUSED_DELAY_MS: u64 = 3_000;
 
-/// What the user has done to a process. Only the user undoes it.
+/// A state into which the user has put a process with a control command. The end of another fault
+/// doesn't undo it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hold {
     Killed,
     Paused,
 }
 
-/// Who has killed a process.
+/// The origin of a deliberate kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Killer {
     Fault,
     User,
 }
 
-/// Kills, restarts and other deaths.
+/// The numbers of injected kills, of the restarts after them, and of unexpected exits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessCounts {
-    /// Kills by faults.
+    /// The number of kills by faults. Kills by the user's commands aren't counted.
     pub kills: u64,
-    /// Starts after such a kill.
+    /// The number of restarts after a kill by a fault.
     pub restarts: u64,
-    /// Deaths that no fault caused.
+    /// The number of exits that neither a fault, the user nor the shutdown caused.
     pub deaths: u64,
 }
 
+/// One supervised process.
 #[derive(Debug)]
 struct Member {
     program: Program,
     backoff: Backoff,
     state: State,
-    /// Who killed it, if it hasn't been started since.
+    /// The origin of the kill, if the process was killed and hasn't been started since.
     killer: Option<Killer>,
-    /// Whether it waits for [`Fleet::restart`].
+    /// Whether the process stays down until [`Fleet::restart`] is called.
     kept_down: bool,
     hold: Option<Hold>,
     starts: u64,
-    /// Why it fails, once another start is unlikely to help.
+    /// The reason why the process fails. It is set only if another start is unlikely to help.
     failure: Option<String>,
 }
 
@@ -78,11 +83,11 @@ enum State {
     Up {
         running: WatchedProcess,
         since: Instant,
-        /// The executable that runs. The next start may take another.
+        /// The executable that is running. The next start may use a different one.
         binary: PathBuf,
     },
     Down {
-        /// When to start it again, unless a fault keeps it down.
+        /// The time at which to restart the process, unless it is kept down or held.
         back_at: Instant,
     },
 }
@@ -95,12 +100,12 @@ pub struct Fleet {
     timeline: Timeline,
     exits: mpsc::UnboundedSender<Exit>,
     counts: ProcessCounts,
-    /// Whether all processes are being stopped: nothing is started any more.
+    /// Whether the cluster is shutting down, so that no process may be started.
     is_stopping: bool,
 }
 
 impl Fleet {
-    /// Starts every program. One that can't be started is tried again, like a process that died.
+    /// Starts every program. A program that can't be started is retried, like a process that died.
     pub fn start(programs: Vec<Program>, timeline: Timeline, exits: mpsc::UnboundedSender<Exit>) -> Fleet {
         let counts = ProcessCounts::default();
         let mut fleet = Fleet {
@@ -111,6 +116,7 @@ impl Fleet {
             counts,
             is_stopping: false,
         };
+
         let now = Instant::now();
         for program in programs {
             let state = State::Down { back_at: now };
@@ -127,6 +133,7 @@ impl Fleet {
             };
             fleet.members.insert(member.program.node, member);
         }
+
         let nodes: Vec<_> = fleet.nodes().collect();
         for node in nodes {
             fleet.start_one(node);
@@ -161,8 +168,8 @@ impl Fleet {
         self.member(node)?.hold
     }
 
-    /// Records what the user wants of a process, and forgets its failures, which the user may have
-    /// mended. The caller sends the signal.
+    /// Sets or clears the user's hold on a process. Also resets the process's failure and backoff,
+    /// because the user may have fixed the cause. The caller sends the signal.
     pub(crate) fn set_hold(&mut self, node: NodeId, hold: Option<Hold>) {
         let Some(member) = self.members.get_mut(&self.servers.process_of(node)) else { return };
         member.hold = hold;
@@ -173,17 +180,17 @@ impl Fleet {
         }
     }
 
-    /// How often a process was started after its first start.
+    /// How many times a process was started after its first start.
     pub(crate) fn restarts(&self, node: NodeId) -> u64 {
         self.member(node).map_or(0, |member| member.starts.saturating_sub(1))
     }
 
-    /// Why a process is down, if another start is unlikely to help.
+    /// The reason why a process is down, if another start is unlikely to help.
     pub(crate) fn failure(&self, node: NodeId) -> Option<&str> {
         self.member(node)?.failure.as_deref()
     }
 
-    /// Kills and restarts so far.
+    /// The numbers of kills, restarts and unexpected exits so far.
     pub fn counts(&self) -> ProcessCounts {
         self.counts
     }
@@ -204,7 +211,7 @@ impl Fleet {
         self.members.keys().flat_map(|process| self.servers.roles_with(*process))
     }
 
-    /// How a process is started next.
+    /// The program that the next start of a process will use.
     pub(crate) fn program(&self, node: NodeId) -> Option<&Program> {
         self.member(node).map(|member| &member.program)
     }
@@ -216,7 +223,7 @@ impl Fleet {
         }
     }
 
-    /// The executable of a process that runs.
+    /// The executable that a process is running. `None` if the process is down.
     pub(crate) fn running_binary(&self, node: NodeId) -> Option<&Path> {
         match &self.member(node)?.state {
             State::Up { binary, .. } => Some(binary),
@@ -248,6 +255,7 @@ impl Fleet {
         }
     }
 
+    /// Starts a process, and returns its id. If the start fails, schedules another attempt.
     fn start_one(&mut self, node: NodeId) -> Option<u32> {
         let member = self.members.get_mut(&self.servers.process_of(node))?;
         match spawn_watched(&member.program, &self.exits) {
@@ -289,7 +297,7 @@ impl Fleet {
         }
     }
 
-    /// Pauses a process, or lets it continue.
+    /// Pauses a process if `paused` is true, and otherwise resumes it.
     pub fn pause(&self, node: NodeId, paused: bool) {
         if let Some(running) = self.running(node) {
             if paused { running.pause() } else { running.resume() }
@@ -305,7 +313,8 @@ impl Fleet {
         self.start_due(Instant::now());
     }
 
-    /// Keeps a process down that is no member, once it has failed.
+    /// Stops restarting a process that isn't a member of the cluster. This has no effect until the
+    /// process has failed.
     pub(super) fn retire(&mut self, node: NodeId) {
         let Some(member) = self.members.get_mut(&node).filter(|member| !member.kept_down) else { return };
         let Some(why) = member.failure.clone() else { return };
@@ -313,12 +322,12 @@ impl Fleet {
         self.timeline.notice(&Notice::StaysDown { node: node.to_string(), why });
     }
 
-    /// Handles an exit. Unless a fault or the shutdown caused it, reports it and schedules a
-    /// restart.
+    /// Handles the exit of a process. Unless a deliberate kill or the shutdown caused the exit,
+    /// this records it in the timeline and schedules a restart.
     pub fn on_exit(&mut self, exit: &Exit) {
         let Some(member) = self.members.get_mut(&exit.node) else { return };
         let State::Up { since, .. } = member.state else { return };
-        // A pause ends with its process.
+        // A paused process that has exited must not stay marked as paused.
         member.hold.take_if(|hold| *hold == Hold::Paused);
         if member.killer.is_some() || self.is_stopping {
             member.state = State::Down { back_at: Instant::now() };
@@ -332,6 +341,8 @@ impl Fleet {
         let log = member.program.log.clone();
         self.counts.deaths += 1;
 
+        // Mark the process as failed if another start is unlikely to help. It is retried all the
+        // same.
         let code = exit.status.as_ref().ok().and_then(ExitStatus::code);
         let why = format!("{how}; {}", last_words(&log));
         if restart.crash_loop || matches!(code, Some(EXIT_CONFIGURATION | EXIT_DATA)) {
@@ -370,7 +381,7 @@ impl Fleet {
     }
 }
 
-/// How a process ended, in words.
+/// Describes an exit status for the user.
 fn how(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
@@ -381,7 +392,7 @@ fn how(status: ExitStatus) -> String {
     }
 }
 
-/// The end of a log, for a message about why its process has exited.
+/// Quotes the end of a log, for a message about why its process has exited.
 pub(super) fn last_words(log: &Path) -> String {
     let lines = tail(log);
     if lines.is_empty() {

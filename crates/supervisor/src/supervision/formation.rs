@@ -1,4 +1,4 @@
-//! Formation of a supervised cluster, with its entry in the timeline.
+//! Forms (bootstraps) a new supervised cluster, and records the formation in the timeline.
 
 use std::time::Duration;
 
@@ -12,14 +12,15 @@ use super::supervisor::{ClusterState, Supervisor};
 use crate::local_cluster::LocalCluster;
 use crate::timeline::{Event, Notice};
 
-/// Time for new acceptors to listen, before the user is told that some are missing.
+/// How long one attempt waits for new acceptors to listen, before the missing ones are reported to
+/// the user.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for the first acceptor to report its state.
+/// How long to wait for the first status reply from any acceptor.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts to form the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Whether the acceptors' data comes from a release without rosters. Then the cluster must be
+/// Whether the acceptors' data was written by a release that had no rosters. Such a cluster must be
 /// formed once more.
 pub async fn predates_rosters(supervisor: &Supervisor) -> bool {
     let is_earlier = |state: &ClusterState| {
@@ -34,7 +35,7 @@ pub async fn predates_rosters(supervisor: &Supervisor) -> bool {
 /// Forms a new cluster, like `synod admin form`.
 ///
 /// # Errors
-/// If an acceptor doesn't start, or refuses. The processes keep running.
+/// If an acceptor doesn't start, or refuses to be formed. The processes keep running.
 pub async fn form_cluster(supervisor: &Supervisor, local: &LocalCluster) -> Result<()> {
     let acceptors = || local.cluster.acceptors.keys().map(|id| NodeId::from(*id));
     let failure = supervisor.wait_for(|state| {
@@ -51,8 +52,8 @@ pub async fn form_cluster(supervisor: &Supervisor, local: &LocalCluster) -> Resu
     Ok(())
 }
 
-/// Retries for as long as acceptors are silent, as they are on a busy machine. Each attempt resumes
-/// the one before.
+/// Forms the cluster, and retries for as long as some acceptors don't answer, which happens on a
+/// busy machine. Each attempt resumes the previous one.
 async fn form_when_answered(supervisor: &Supervisor, local: &LocalCluster) -> Result<ClusterId> {
     let mut reported = String::new();
     loop {

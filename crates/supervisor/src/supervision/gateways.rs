@@ -1,5 +1,6 @@
-//! The gateways of a supervised cluster: one `synod-gateway` at each address, with a lifeline, and
-//! restarted when it exits. Faults never target gateways.
+//! Runs the gateways of a supervised cluster: starts one `synod-gateway` at each configured
+//! address, and restarts it when it exits. Like a daemon, a gateway stops when the supervisor
+//! closes its standard input (the lifeline). Faults never target gateways.
 
 use std::convert::Infallible;
 use std::io;
@@ -20,9 +21,12 @@ use crate::local_cluster::{GATEWAY_PROGRAM, LocalCluster, gateway_dir};
 /// Delay before a gateway that has exited is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Starts the gateways, and returns when the cluster has a leader. They run until the result is
-/// dropped. If the gateway's executable is missing, this prints a notice, and the cluster runs
-/// without gateways.
+/// Starts the gateways, and returns when the cluster serves requests. The gateways run until the
+/// result is dropped.
+///
+/// This returns immediately if no gateway is configured for this host. It also does so if the
+/// gateway's executable is missing, after printing a notice. The cluster then runs without
+/// gateways.
 ///
 /// # Errors
 /// If a gateway can't start, for instance because its address was taken after the preflight checks.
@@ -41,6 +45,7 @@ pub async fn start_gateways(
         );
         return Ok(running);
     };
+
     for address in &addresses {
         let local = LocalCluster { bin_dir: bin_dir.clone(), ..local.clone() };
         let gateway = Gateway { supervisor: supervisor.clone(), local, address: address.clone() };
@@ -49,12 +54,12 @@ pub async fn start_gateways(
         running.spawn(gateway.keep_running(child));
     }
     supervisor.wait_for(|state| is_serving(state).then_some(())).await;
-    // Programs that start an etcd wait for the beginning of this line.
+    // Programs that launch etcd wait for the words at the beginning of this line.
     println!("ready to serve client requests: etcdctl --endpoints {} put hello world", addresses.join(","));
     Ok(running)
 }
 
-/// How one gateway is started.
+/// The settings with which one gateway is started and restarted.
 struct Gateway {
     supervisor: Supervisor,
     local: LocalCluster,
@@ -62,7 +67,8 @@ struct Gateway {
 }
 
 impl Gateway {
-    /// Starts the gateway, and waits for its first line of output, which means that it listens.
+    /// Starts the gateway, and waits for its first line of output, which shows that it is
+    /// listening.
     async fn start(&self) -> Result<Child> {
         let cluster_file = self.supervisor.state().cluster_file().to_path_buf();
         let local = LocalCluster { cluster_file, ..self.local.clone() };
@@ -87,6 +93,7 @@ impl Gateway {
                 self.address,
                 self.local.gateway_log().display()
             );
+
             child = loop {
                 tokio::time::sleep(RESTART_DELAY).await;
                 if let Ok(child) = self.start().await {

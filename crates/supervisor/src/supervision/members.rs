@@ -1,4 +1,5 @@
-//! Follows the reconfigurations of a supervised cluster, whose file names only its first members.
+//! Tracks the membership changes of a supervised cluster. The cluster file isn't updated by a
+//! reconfiguration, so the supervisor periodically requests the current members from the cluster.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -14,18 +15,21 @@ use tokio::time::{sleep, timeout};
 use super::status_poller::serves;
 use super::supervisor::{ClusterState, Supervisor};
 
-/// Time between two questions for the members.
+/// Time between two requests for the current members.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Time that is added while the supervisor is idle. A removed process exits, which ends it.
+/// Extra time between two requests while the supervisor is idle. A removal is still noticed
+/// promptly: the removed process exits, which ends the idle state and this pause.
 const IDLE_PAUSE: Duration = Duration::from_secs(9);
-/// Time for a member's reply. Without a quorum, the user's commands wait this long.
+/// Timeout for a member's reply. If the cluster has no quorum, each control command is delayed by
+/// this time.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Tells the supervisor who the members are.
+/// Keeps the supervisor's list of members up to date.
 pub(crate) struct MemberTracker {
     supervisor: Supervisor,
+    /// The cluster as its file describes it.
     file: Cluster,
-    /// The cluster that has answered last.
+    /// The id of the cluster that answered most recently.
     id: Cell<Option<ClusterId>>,
 }
 
@@ -36,35 +40,39 @@ impl MemberTracker {
 
     pub(crate) async fn run(&self) -> Infallible {
         loop {
-            // Questions would only slow down the start of a cluster that has no roster yet.
+            // Requests would only slow down the start of a cluster that has no roster yet.
             self.supervisor.wait_for(|state| has_roster(state).then_some(())).await;
             self.refresh().await;
 
             sleep(INTERVAL).await;
-            // Either end of the pause is a reason to ask again.
+            // The result doesn't matter: refresh when the pause is over, or when the supervisor
+            // stops being idle.
             let _ =
                 timeout(IDLE_PAUSE, self.supervisor.wait_for(|state| (!state.is_idle()).then_some(()))).await;
         }
     }
 
-    /// Asks the cluster. If nobody answers, the members stay as they are.
+    /// Requests the current members from the cluster. If no process answers, the supervisor's list
+    /// stays unchanged.
     pub(crate) async fn refresh(&self) {
         let mut found = discover(&self.file, REPLY_TIMEOUT).await;
         let known = self.supervisor.state().members();
         if found.is_err() && known.members != self.file.members {
-            // All members of the file may have been replaced.
+            // All members in the file may have been replaced, so try the last known members.
             found = discover(&known, REPLY_TIMEOUT).await;
         }
         let Ok(found) = found else { return };
 
-        // A process that was down or cut off reports an earlier roster.
+        // Ignore an older roster of the same cluster. It comes from a process that was down or
+        // partitioned.
         let known = self.supervisor.state().members();
         if self.id.get() == Some(found.id) && found.cluster.members < known.members {
             return;
         }
         self.id.set(Some(found.id));
 
-        // The supervisor goes on polling these addresses if a new cluster is formed at them.
+        // Don't tie the members to this cluster's identity, so that the supervisor keeps polling
+        // their addresses if a new cluster is formed there.
         let mut members = ScopedCluster::any(&found.cluster).to_cluster();
         if members.members == known.members {
             let state = self.supervisor.state();
@@ -76,14 +84,17 @@ impl MemberTracker {
     }
 }
 
-/// Whether a status shows that the cluster is formed.
+/// Whether the status of any process shows that the cluster is formed.
 fn has_roster(state: &ClusterState) -> bool {
     let shows_it = |status: &Status| !matches!(status, Status::Proposer(_)) && serves(status);
     state.leader().is_some() || state.statuses.values().any(shows_it)
 }
 
-/// The file may have newer ports than the roster, whose address is reported for a member that is
-/// down. Without a new roster, such a member hasn't moved.
+/// Resets the address of each supervised member to the address with which its process is started.
+///
+/// The cluster file may have newer ports than the roster, and discovery reports the roster's
+/// address for a member that is down. This is called only if the roster is unchanged, so such a
+/// member hasn't really moved.
 fn keep_own_addresses<Id: Copy + Into<NodeId>>(addresses: &mut BTreeMap<Id, String>, state: &ClusterState) {
     for (id, address) in addresses {
         let node = (*id).into();

@@ -1,5 +1,6 @@
-//! Tells the user when the cluster serves, and of data that it has lost: what was found, what that
-//! means, and the command that mends it.
+//! Prints the `ready` line when a supervised cluster begins to serve requests, and warns the user
+//! if members have lost their data. A warning says what was found, what that means, and which
+//! command repairs the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,22 +15,28 @@ use super::supervisor::{ClusterState, Supervisor};
 use super::tolerance::Tolerance;
 use crate::local_cluster::LocalCluster;
 
-/// How long a process may take to begin serving, and a finding must last to be told.
+/// How long a finding must persist before it is reported. The `ready` line waits up to twice this
+/// time for processes that don't serve yet.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Whether calls are answered.
+/// Whether the cluster answers client requests.
 pub(super) fn is_serving(state: &ClusterState) -> bool {
-    // The supervisor doesn't poll the links, so a learner must show that it has found the leader.
+    // The supervisor's polls don't show whether the processes are connected to each other, so a
+    // learner must report that it has found the leader.
     let has_follower = state.learners().any(|(_, learner)| !learner.leader.is_none());
     has_follower && Tolerance::of(state).is_serving()
 }
 
-/// Runs for ever, from the formation on. `synod` is that command with what it needs to find this
-/// cluster.
+/// Prints the `ready` line, and then keeps reporting lost data forever. It is started once the
+/// cluster is formed. `synod` is the command to show in messages, including any flag that it needs
+/// to find this cluster.
 pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String) {
     let ready = async {
         let serving = || supervisor.wait_for(|state| is_serving(state).then(|| state.down()));
         serving().await;
+
+        // Give the remaining processes some time. After the timeout, the message below names those
+        // that are missing.
         let _or_some_are_missing =
             timeout(2 * GRACE, supervisor.wait_for(|state| state.down().is_empty().then_some(()))).await;
         let down = Vec::from_iter(serving().await.iter().map(NodeId::to_string));
@@ -42,12 +49,15 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
         println!("ready: {synod} put greeting hello");
         supervisor.set_ready();
     };
+
     let tell = async {
         let mut told = Finding::default();
         loop {
             let found = supervisor
                 .wait_for(|state| Some(Finding::of(&state.statuses)).filter(|found| *found != told))
                 .await;
+
+            // Report only a finding that persists.
             sleep(GRACE).await;
             let state = supervisor.state();
             if found != Finding::of(&state.statuses) {
@@ -65,12 +75,14 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
     tokio::join!(ready, tell);
 }
 
-/// What the processes that answer say of their data.
+/// The evidence of data loss in the latest status replies.
 #[derive(Default, PartialEq)]
 struct Finding {
-    /// The acceptors that are empty, and the learners that need a peer's state.
+    /// The acceptors whose disks are empty, and the learners that are fetching a snapshot from a
+    /// peer.
     without_data: BTreeSet<NodeId>,
-    /// Whether one of them proves that the cluster was formed. Until then, nothing can be lost.
+    /// Whether any process's status proves that the cluster was formed. A cluster that was never
+    /// formed has no data to lose.
     was_formed: bool,
 }
 
@@ -93,12 +105,15 @@ impl Finding {
         Finding { without_data, was_formed }
     }
 
+    /// Whether this finding has news compared with the previous one: another process without data,
+    /// or the first proof that the cluster was formed.
     fn adds_to(&self, told: &Finding) -> bool {
         !self.without_data.is_subset(&told.without_data) || (self.was_formed && !told.was_formed)
     }
 }
 
-/// What to do about those of the present `members` that lack data, unless time mends it.
+/// Advice for the user about the current `members` that lack data. Returns `None` if the problem
+/// will resolve itself.
 fn advice(
     Finding { without_data: lost, was_formed }: &Finding,
     is_serving: bool,
@@ -112,6 +127,7 @@ fn advice(
     );
     let has_quorum = quorums.count() - empty.len() >= quorums.phase1().max(quorums.phase2());
     let (names, dir) = (empty.join(", "), data_dir.display());
+
     let finding = if !was_formed {
         // The other acceptors are slow to answer, or are being formed.
         if empty.len() < quorums.count() {
@@ -129,6 +145,7 @@ fn advice(
         let flags = Vec::from_iter(empty.iter().map(|id| format!("--replace {id}"))).join(" ");
         return (!empty.is_empty()).then(|| format!("{names}: empty, with all votes forgotten, and so without a vote; `{synod} admin change {flags}` mends that"));
     };
+
     let old = (1..).map(|number| format!("{dir}.old{number}")).find(|old| !Path::new(old).exists())?;
     Some(format!(
         "{finding}, and nothing is served. If directories were only moved: stop this, remove the new ones that it has made in their \

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// Milliseconds before the first restart; doubles with each death in a row.
+/// The delay before the first restart, in milliseconds. It doubles with each consecutive death.
 const BACKOFF_MIN_MS: u64 = 100;
 /// Maximum delay before a restart, in milliseconds.
 const BACKOFF_MAX_MS: u64 = 5_000;
 /// Uptime in milliseconds after which the backoff is reset.
 const HEALTHY_UPTIME_MS: u64 = 10_000;
-/// Deaths in a row that count as a crash loop.
+/// The number of consecutive deaths that counts as a crash loop.
 const CRASH_LOOP_DEATHS: u32 = 3;
 
 /// The restart backoff of one process: it counts consecutive deaths.
@@ -17,15 +17,15 @@ pub struct Backoff {
     deaths: u32,
 }
 
-/// The reaction to a death.
+/// The decision after a process has died: when to restart it, and whether to report a crash loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restart {
     /// Milliseconds until the process is started again.
     pub in_ms: u64,
-    /// Deaths in a row, this one included.
+    /// The number of consecutive deaths, including this one.
     pub deaths: u32,
-    /// Whether to report a crash loop, with the end of the process's log: at the third death in a
-    /// row, and then more and more rarely.
+    /// Whether to report a crash loop, with the end of the process's log. This is true at the 3rd,
+    /// 6th, 12th and 24th consecutive death, and so on.
     pub crash_loop: bool,
 }
 

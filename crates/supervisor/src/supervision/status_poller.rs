@@ -1,7 +1,7 @@
 //! Health checks: polls the status of every process.
 //!
-//! The answers show which processes serve rather than merely run, and which proposer leads at which
-//! ballot. Nothing here acts on them.
+//! The replies show which processes are serving rather than merely running, and which proposer
+//! leads at which ballot. This module only observes; the supervisor acts on the results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,21 +16,22 @@ use tokio::time::{sleep, timeout};
 
 /// Time between two status requests to the same process.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Time that is added while the supervisor is idle: polls take CPU time from the cluster.
+/// Extra time between two requests while the supervisor is idle, because polls take CPU time from
+/// the cluster.
 const IDLE_PAUSE: Duration = Duration::from_millis(1_900);
 /// Time after which a process that doesn't answer counts as down.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// Maximum number of chosen slots that a serving learner hasn't applied yet. Under load, every
-/// learner lags a little.
+/// A learner counts as serving only if it lags behind the chosen slots by at most this many. Under
+/// load, every learner lags a little.
 const MAX_LAG_SLOTS: u64 = 200;
 
 /// The result of one status request.
 #[derive(Clone, Debug)]
 pub struct Observation {
-    /// The process.
+    /// The process that was polled.
     pub node: NodeId,
-    /// Its status; `None` if it didn't answer.
+    /// The process's status; `None` if it didn't answer.
     pub status: Option<Status>,
 }
 
@@ -40,7 +41,8 @@ pub fn start_polling(cluster: &Cluster, observations: &mpsc::UnboundedSender<Obs
     start_polling_with_pauses(watch::channel(cluster.clone()).1, observations, watch::channel(false).1);
 }
 
-/// As [`start_polling`], but follows the `members`, and polls seldom while `is_idle` is true.
+/// Like [`start_polling`], but follows changes of `members`, and polls less often while `is_idle`
+/// is true.
 pub(super) fn start_polling_with_pauses(
     mut members: watch::Receiver<Cluster>,
     observations: &mpsc::UnboundedSender<Observation>,
@@ -76,8 +78,8 @@ impl Reporter {
 }
 
 impl PollHandler for Reporter {
-    /// Keeps the connection until a request fails, so that a process counts as down only once it
-    /// hasn't answered.
+    /// Keeps polling on one connection until a request fails, so that a process counts as down only
+    /// after it has failed to answer.
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         loop {
             self.report(node, Some(connection.status().await?));
@@ -97,8 +99,10 @@ impl PollHandler for Reporter {
     }
 }
 
-/// Whether a process with this status serves: an acceptor votes, and a learner has applied nearly
-/// all chosen slots. A learner that is still catching up answers no calls, so it counts as down.
+/// Whether a process with this status serves. An acceptor serves if it can vote, and a proposer
+/// always does. A learner serves if it follows a leader, has applied nearly all chosen slots, isn't
+/// fetching a snapshot, and isn't suspected of divergence. A learner that is still catching up
+/// answers no requests, so it counts as down.
 pub fn serves(status: &Status) -> bool {
     match status {
         Status::Acceptor(acceptor) => matches!(acceptor.formation, Formation::Open { .. }),
@@ -113,18 +117,19 @@ pub fn serves(status: &Status) -> bool {
     }
 }
 
-/// Derives the leader from the proposers' statuses: of those that claim to lead, the one with the
-/// highest ballot.
+/// Derives the leader from the proposers' statuses. The leader is the proposer with the highest
+/// ballot among those that claim to lead.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderTracker {
     leading: BTreeMap<NodeId, Ballot>,
-    /// The leader last reported.
+    /// The ballot of the leader that `observe` reported last.
     reported: Option<Ballot>,
 }
 
 impl LeaderTracker {
-    /// Processes a status. Returns `None` if the leader is unchanged, and otherwise the new
-    /// leader's ballot, or `Some(None)` if no proposer leads any more.
+    /// Processes the result of a poll. Returns `None` if the leader is unchanged,
+    /// `Some(Some(ballot))` if there is a new leader, and `Some(None)` if no proposer leads any
+    /// more.
     pub fn observe(&mut self, observation: &Observation) -> Option<Option<Ballot>> {
         match &observation.status {
             Some(Status::Proposer(status)) if status.phase == PhaseName::Leading => {

@@ -1,8 +1,8 @@
-//! The supervisor's event loop. One task handles process exits, status answers and the clock, one
+//! The supervisor's event loop. One task handles process exits, status replies and timers, one
 //! event at a time, and restarts processes that die.
 //!
-//! Formation, workloads and faults run beside it, each with a clone of the [`Supervisor`]. They
-//! read its state, or wait for a condition on it.
+//! Formation, workloads and faults run concurrently with that task, each with a clone of the
+//! [`Supervisor`]. They read the shared state, or wait for a condition on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,8 +23,8 @@ use crate::local_cluster::{Exit, Program, Servers, WatchedProcess};
 use crate::network::Partition;
 use crate::timeline::{Event, Notice, Timeline, Verbosity};
 
-/// A shorter time without a leader isn't reported: statuses are polled only every 100 ms, so a
-/// handover can look like a gap.
+/// The absence of a leader is reported only if it lasts this long. Statuses are polled only every
+/// 100 ms, so a handover can look like a short time without a leader.
 const HANDOVER_GRACE: Duration = Duration::from_millis(150);
 /// Time between two checks for due restarts and reports.
 const TICK: Duration = Duration::from_millis(20);
@@ -41,7 +41,7 @@ pub struct Supervisor {
     wake: Arc<Notify>,
 }
 
-/// A gateway's process.
+/// The process id of a gateway, unless it is down, and the number of times that it was started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct GatewayProcess {
     pub(crate) pid: Option<u32>,
@@ -54,6 +54,7 @@ pub struct ClusterState {
     /// The processes.
     pub fleet: Fleet,
     leader_tracker: LeaderTracker,
+    /// The time at which to record that there is no leader, unless one is elected first.
     report_leaderless_at: Option<Instant>,
     /// The latest status of each process that answers.
     pub statuses: BTreeMap<NodeId, Status>,
@@ -61,15 +62,16 @@ pub struct ClusterState {
     highest_ballot: Option<Ballot>,
     /// Number of elections, counted each time a leader with a higher ballot is seen.
     pub elections: u64,
-    /// Whether nobody needs fresh statuses while the cluster is healthy.
+    /// Whether the supervisor may poll less often while the cluster is healthy, because no task
+    /// needs fresh statuses.
     may_idle: bool,
-    /// Whether the members are those that the cluster reports, and not just those of its file.
+    /// Whether `members` was reported by the cluster, rather than just read from the cluster file.
     follows_members: bool,
     /// The members: those of the cluster file, until the cluster reports others.
     members: watch::Sender<Cluster>,
     /// The nodes whose first poll has ended, with or without an answer.
     polled: BTreeSet<NodeId>,
-    /// The user's cuts, which the relays obey.
+    /// The network partition that the user has created with `cut`. The relays enforce it.
     partition: watch::Sender<Partition>,
     /// The gateways, by address.
     gateways: BTreeMap<String, GatewayProcess>,
@@ -85,7 +87,8 @@ impl ClusterState {
         self.members.borrow().clone()
     }
 
-    /// Whether `node` is a member whose process is this supervisor's.
+    /// Whether `node` is a current member, and this supervisor runs the process at that member's
+    /// address.
     pub(crate) fn is_supervised(&self, node: NodeId) -> bool {
         let program = self.fleet.program(node);
         program.is_some_and(|program| self.members.borrow().address(program.node) == Some(&program.address))
@@ -97,7 +100,7 @@ impl ClusterState {
         former.into_iter().for_each(|node| self.fleet.retire(node));
     }
 
-    /// Whether it is known of each member whether it answers.
+    /// Whether the first poll of every member has ended, with or without an answer.
     pub(crate) fn has_polled_all(&self) -> bool {
         self.members.borrow().nodes().all(|(node, _)| self.polled.contains(&node))
     }
@@ -110,7 +113,8 @@ impl ClusterState {
         &self.gateways
     }
 
-    /// A gateway has started with this `pid`, or has exited.
+    /// Records that the gateway at `address` has started with `pid`, or has exited if `pid` is
+    /// `None`.
     pub(super) fn on_gateway(&mut self, address: &str, pid: Option<u32>) {
         let gateway = self.gateways.entry(address.into()).or_default();
         gateway.pid = pid;
@@ -122,6 +126,7 @@ impl ClusterState {
         &self.cluster_file
     }
 
+    /// Makes all later starts of processes use the cluster file `file`.
     pub(crate) fn set_cluster_file(&mut self, file: &Path) {
         self.cluster_file = file.into();
         let programs =
@@ -149,7 +154,8 @@ impl ClusterState {
         self.fleet.is_up(node) && self.statuses.get(&node).is_some_and(status_poller::serves)
     }
 
-    /// Every process that doesn't run or doesn't serve, unless the cluster has removed it.
+    /// The processes that aren't running or aren't serving, except those that were removed from the
+    /// cluster.
     pub fn down(&self) -> BTreeSet<NodeId> {
         let is_member = |node| self.members.borrow().address(node).is_some();
         self.fleet.nodes().filter(|node| is_member(*node) && !self.serves(*node)).collect()
@@ -171,7 +177,7 @@ impl ClusterState {
     fn on_observation(&mut self, mut observation: Observation) {
         let node = observation.node;
         self.polled.insert(node);
-        // An answer may have been on its way when its process was stopped.
+        // Ignore a reply that was already in flight when its process was killed or paused.
         if self.is_supervised(node) && (self.fleet.hold(node).is_some() || !self.fleet.is_up(node)) {
             observation.status = None;
         }
@@ -218,7 +224,7 @@ impl Supervisor {
         Supervisor::start_servers(local, programs, Servers::default(), verbosity)
     }
 
-    /// Like [`Supervisor::start`], where some of the programs may be servers.
+    /// Like [`Supervisor::start`], but some of the programs may be servers that run several roles.
     pub(crate) fn start_servers(
         local: &LocalCluster,
         programs: Vec<Program>,
@@ -227,14 +233,17 @@ impl Supervisor {
     ) -> io::Result<Supervisor> {
         let (exits_tx, exits) = mpsc::unbounded_channel();
         let (observations_tx, observations) = mpsc::unbounded_channel();
+
         let timeline = Timeline::begin(&local.timeline(), verbosity)?;
         let mut fleet = Fleet::start(programs, timeline, exits_tx).with_servers(servers);
         println!("{}", local.table(|node| fleet.pid(node)));
         let processes = BTreeSet::from_iter(fleet.nodes().filter_map(|node| fleet.pid(node))).len();
         fleet.record(&Event::Started { processes });
+
         let is_idle = watch::Sender::new(false);
         let members = watch::Sender::new(local.cluster.clone());
         status_poller::start_polling_with_pauses(members.subscribe(), &observations_tx, is_idle.subscribe());
+
         let state = ClusterState {
             fleet,
             leader_tracker: LeaderTracker::default(),
@@ -289,13 +298,14 @@ impl Supervisor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From here on, polls only every two seconds while there is a leader and every process
-    /// serves. A process that exits is still noticed at once.
+    /// From here on, the supervisor polls only every two seconds while there is a leader and every
+    /// process serves. A process that exits is still noticed at once.
     pub fn idle_while_healthy(&self) {
         self.state().may_idle = true;
     }
 
-    /// See [`Fleet::set_hold`]. A process that is held counts as down at once.
+    /// See [`Fleet::set_hold`]. A process that the user has killed or paused counts as down at
+    /// once.
     pub(crate) fn set_hold(&self, node: NodeId, hold: Option<Hold>) {
         let mut state = self.state();
         state.fleet.set_hold(node, hold);
@@ -305,7 +315,8 @@ impl Supervisor {
         self.wake.notify_one();
     }
 
-    /// From here on, polls and counts these members.
+    /// Replaces the list of members that the supervisor polls and counts. Records a notice if
+    /// members were added or removed.
     pub(super) fn set_members(&self, members: Cluster) {
         let names = |cluster: &Cluster| Vec::from_iter(cluster.nodes().map(|(node, _)| node.to_string()));
         let present = names(&members);
@@ -333,17 +344,18 @@ impl Supervisor {
         }
     }
 
-    /// Waits up to `limit` until every process serves. Returns whether they do.
+    /// Waits up to `limit` until every process serves. Returns false if the time runs out.
     pub async fn wait_until_serving(&self, limit: Duration) -> bool {
         timeout(limit, self.wait_for(|state| state.down().is_empty().then_some(()))).await.is_ok()
     }
 
     /// Waits up to `limit` until all learners have applied the same slot. Returns the status of
-    /// each at that moment.
+    /// each learner at that moment, or `None` if the time runs out.
     pub async fn wait_for_learners_in_sync(
         &self,
         limit: Duration,
     ) -> Option<BTreeMap<LearnerId, LearnerStatus>> {
+        // Discard the cached statuses, so that only fresh ones are compared.
         self.state().statuses.clear();
         let in_sync = |state: &ClusterState| {
             let learners: BTreeMap<_, _> = state.learners().collect();
@@ -355,12 +367,12 @@ impl Supervisor {
         timeout(limit, self.wait_for(in_sync)).await.ok()
     }
 
-    /// Kills a process, waits until it is gone, and keeps it down.
+    /// Kills a process, waits until it has exited, and keeps it down.
     pub async fn kill(&self, node: NodeId) {
         self.stop_with(node, WatchedProcess::kill).await;
     }
 
-    /// Ends a process with `signal`, waits until it is gone, and keeps it down.
+    /// Stops a process with `signal`, waits until it has exited, and keeps it down.
     pub(crate) async fn stop_with(&self, node: NodeId, signal: fn(&WatchedProcess)) {
         self.state().fleet.stop_with(node, signal);
         self.wait_for(|state| state.fleet.pid(node).is_none().then_some(())).await;
@@ -387,13 +399,14 @@ impl Supervisor {
         self.state().fleet.record(event);
     }
 
-    /// Kills, restarts and deaths so far.
+    /// The numbers of kills, restarts and unexpected exits so far.
     pub fn counts(&self) -> ProcessCounts {
         self.state().fleet.counts()
     }
 
-    /// Runs `work` until it ends, or until a stop is requested, which gives `None`. An error or the
-    /// request becomes the reason for the stop in the timeline.
+    /// Runs `work` until it ends. Returns `None` if a shutdown is requested first, for example by a
+    /// signal. The cause of that request, or an error from `work`, is kept as the stop reason for
+    /// the timeline.
     pub(crate) async fn run_until_stopped<T>(
         &self,
         stop: &mut Shutdown,
@@ -423,12 +436,14 @@ impl Supervisor {
         self.wake.notify_one();
     }
 
-    /// Waits for the line "ready", and until this many gateways listen.
+    /// Waits until the line "ready" was printed, and at least `gateways` gateways have begun to
+    /// listen.
     pub(crate) async fn wait_until_ready(&self, gateways: usize) {
         self.wait_for(|state| (state.is_ready && state.gateways.len() >= gateways).then_some(())).await;
     }
 
-    /// Stops every process. Returns how many had to be killed.
+    /// Stops every process with SIGTERM. Returns the number of processes that didn't exit in time,
+    /// and had to be killed.
     pub async fn stop(&self) -> usize {
         self.state().fleet.terminate();
         let all_ended = || {

@@ -1,5 +1,6 @@
-//! The assessment of a supervised cluster. The supervisor knows which faults it has injected, so
-//! unlike `synod status` it needn't wait until the processes have noticed them.
+//! Assesses whether a supervised cluster can serve requests, and how many more failures it
+//! tolerates. The supervisor knows which faults it has injected, so unlike `synod status` it
+//! needn't wait until the processes have noticed them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,19 +16,20 @@ use super::supervisor::{ClusterState, Supervisor};
 /// How long a learner may take to report its alarms.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An assessment that prints as one sentence.
+/// An assessment of the cluster's fault tolerance. It is displayed as one sentence.
 pub(crate) struct Tolerance {
     quorums: QuorumSystem,
     assessment: Assessment,
 }
 
 impl Tolerance {
-    /// The assessment of the latest polls.
+    /// Assesses the cluster from the results of the latest polls.
     pub(crate) fn of(state: &ClusterState) -> Tolerance {
         Tolerance::new(state, BTreeMap::new())
     }
 
-    /// Also asks the learners whether the quota refuses writes, which their status doesn't show.
+    /// Like `of`, but also requests the learners' health reports. Those show whether the storage
+    /// quota blocks writes, which a status reply doesn't.
     pub(crate) async fn ask(supervisor: &Supervisor) -> Tolerance {
         let members = supervisor.state().members();
         let learners = Vec::from_iter(supervisor.state().learners().map(|(id, _)| NodeId::from(id)));
@@ -43,7 +45,8 @@ impl Tolerance {
         let nodes = || members.nodes().map(|(node, _)| node);
         let partition = state.partition().borrow();
         for node in nodes() {
-            // What a process says about its links may be from before the latest command.
+            // A process's own report about its links may predate the latest control command. So
+            // keep only its `NoSpace` alarm, and derive the unreachable peers from the partition.
             let report = reports.entry(node).or_default();
             report.troubles.retain(|trouble| trouble.kind == TroubleKind::NoSpace);
             report.symptoms =
@@ -59,7 +62,8 @@ impl Tolerance {
         }
     }
 
-    /// Whether `node` works, and isn't cut off.
+    /// Whether `node` is working. During a partition, it must also be on the side with the most
+    /// acceptors.
     pub(crate) fn counts_on(&self, node: NodeId) -> bool {
         self.assessment.active.contains(&node)
     }
@@ -80,7 +84,8 @@ impl fmt::Display for Tolerance {
         }
         write!(f, "{voters} of {} acceptors vote ({needed} needed)", quorums.count())?;
 
-        // An election that can succeed is over before the user's next command.
+        // Ignore a missing leader: an election that can succeed is over before the user's next
+        // command.
         let mut kinds = assessment.problems.iter().map(|problem| problem.kind);
         f.write_str(match kinds.find(|kind| *kind != ProblemKind::NoLeader) {
             _ if voters < quorums.phase2() => ": no quorum, so writes wait",

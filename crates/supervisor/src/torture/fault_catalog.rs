@@ -1,4 +1,5 @@
-//! The catalog of faults: the name of each kind, and the function that draws an instance.
+//! The catalog of the torture test's faults. Each kind of fault has a name, and a function that
+//! creates a random instance of it.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -15,11 +16,11 @@ use crate::fault::{Fault, names};
 use crate::local_cluster::RoleKind;
 use crate::network::{Conditions, between};
 
-/// A kind of fault: its name in the report, and how to draw one.
+/// A kind of fault: its name in the report, and the function that creates a random instance.
 pub(super) type FaultKind = (&'static str, fn(&Targets, &mut StdRng) -> Box<dyn Fault>);
 
-/// How often a pair of simultaneous faults is drawn in one cycle through all kinds. There are many
-/// possible pairs.
+/// How many times a pair of simultaneous faults is drawn in one cycle through all kinds. Pairs get
+/// more weight than other kinds because there are many possible pairs.
 const PAIR_WEIGHT: usize = 8;
 
 /// The kinds whose name contains `word`.
@@ -33,7 +34,7 @@ pub(super) fn kinds(word: &str) -> Vec<FaultKind> {
     all.filter(|(name, _)| name.contains(word)).collect()
 }
 
-/// Processes are killed or paused, or lose their disks.
+/// The faults in which processes are killed or paused, or lose their disks.
 const PROCESS_FAULTS: &[FaultKind] = &[
     ("kill the leader", |targets, _| targets.kill(vec![targets.leader()])),
     ("kill an acceptor", |targets, random| targets.kill(targets.sample(RoleKind::Acceptor, 1, random))),
@@ -84,7 +85,8 @@ const PROCESS_FAULTS: &[FaultKind] = &[
     }),
 ];
 
-/// Disks are full or slow; links are partitioned, delayed, throttled or reset.
+/// The faults in which disks are full or slow, or links are partitioned, delayed, throttled or
+/// reset.
 const DISK_AND_NETWORK_FAULTS: &[FaultKind] = &[
     ("an acceptor's disk is full", |targets, random| {
         targets.disks(targets.sample(RoleKind::Acceptor, 1, random), "full")

@@ -1,14 +1,14 @@
-//! A mixed-version torture, with the earlier release and this one: the faults that it adds, and
-//! their schedule.
+//! The mixed-version torture test, in which processes switch between an earlier release and this
+//! one. This module defines the additional faults of that test, and their schedule.
 //!
-//! | stage | what happens beside the usual faults |
+//! | stage | what happens in addition to the usual faults |
 //! |---|---|
-//! | formation | The earlier release's daemons start, and its `synod admin form` forms them. |
-//! | mixed | A process that a fault has killed starts as either release. Further faults upgrade and downgrade processes (`switch`). |
+//! | formation | The earlier release's daemons start, and its `synod admin form` forms the cluster. |
+//! | mixed | A process that a fault has killed restarts with either release. Further faults upgrade and downgrade processes (`switch`). |
 //! | upgrade | In one round, every process moves to this release and `synod admin upgrade` runs (`upgrade`). |
-//! | upgraded | Further faults start the earlier release again, which must take no part (`outdated`). |
+//! | upgraded | Further faults start the earlier release again, which must not participate in the protocol (`outdated`). |
 //!
-//! The clients are always of this release.
+//! The clients always use this release.
 
 mod outdated;
 mod switch;
@@ -28,7 +28,7 @@ use outdated::Outdated;
 use switch::{Rollback, RoundTrip, Switch};
 use upgrade::Upgrade;
 
-/// How often each kind of [`MIXED`] and [`UPGRADED`] comes before any usual kind repeats.
+/// How many times each kind of [`MIXED`] and [`UPGRADED`] is drawn in one cycle through all kinds.
 const WEIGHT: usize = 3;
 
 /// The faults that are added until the cluster version is raised.
@@ -50,12 +50,13 @@ const MIXED: &[FaultKind] = &[
     }),
 ];
 
-/// The round that raises the cluster version.
+/// The fault of the round that raises the cluster version.
 const UPGRADE: FaultKind = ("all start this release, raise the cluster version", |targets, random| {
     Box::new(Upgrade::new(targets.releases(), &targets.network, random_order(targets, random)))
 });
 
-/// The faults that are added afterwards. The first comes in the very next round.
+/// The faults that are added after the upgrade. The first entry is always used in the round right
+/// after the upgrade.
 const UPGRADED: &[FaultKind] = &[
     ("every process starts an outdated release", |targets, _| {
         Box::new(Outdated::new(targets, targets.daemons()))
@@ -66,7 +67,8 @@ const UPGRADED: &[FaultKind] = &[
     ("a learner starts an outdated release", |targets, random| {
         Box::new(Outdated::new(targets, targets.sample(RoleKind::Learner, 1, random)))
     }),
-    // Beside a leader, one proposer would have no reason to take part.
+    // Downgrade all proposers, because a single one would have no reason to campaign while another
+    // proposer leads.
     ("all proposers start an outdated release", |targets, _| {
         Box::new(Outdated::new(targets, targets.all(RoleKind::Proposer)))
     }),
@@ -87,24 +89,27 @@ fn random_order(targets: &Targets, random: &mut StdRng) -> Vec<NodeId> {
 pub(super) struct UpgradeSchedule {
     /// The round of the upgrade, once it is known.
     upgrade_round: Option<u64>,
-    /// Unless a round was named, the first round that begins after this moment is the upgrade.
+    /// Unless the user has chosen a round, the upgrade happens in the first round that begins after
+    /// this moment.
     upgrade_at: Instant,
     /// The faults that are added after the upgrade.
     afterwards: &'static [FaultKind],
 }
 
 impl UpgradeSchedule {
-    /// Without `upgrade_round`, the upgrade comes after three quarters of the time.
+    /// If `upgrade_round` is `None`, the upgrade happens after three quarters of `duration`.
     pub(super) fn new(upgrade_round: Option<u64>, duration: Duration) -> UpgradeSchedule {
         UpgradeSchedule { upgrade_round, upgrade_at: Instant::now() + duration * 3 / 4, afterwards: UPGRADED }
     }
 
-    /// For releases with the same cluster version: the earlier one never becomes outdated.
+    /// Keeps switching between the releases after the upgrade. This is for releases that support
+    /// the same cluster version, where the earlier release never becomes outdated.
     pub(super) fn allow_downgrades(self) -> UpgradeSchedule {
         UpgradeSchedule { afterwards: MIXED, ..self }
     }
 
-    /// The kinds for this round. `usual` are those of a torture with one release.
+    /// The kinds of faults from which `round` draws. `usual` are the kinds of a torture test with a
+    /// single release.
     pub(super) fn kinds(&mut self, round: u64, usual: &[FaultKind]) -> Vec<FaultKind> {
         if self.upgrade_at <= Instant::now() {
             self.upgrade_round.get_or_insert(round);
@@ -123,7 +128,8 @@ impl UpgradeSchedule {
         self.upgrade_round.filter(|upgrade| *upgrade <= round)
     }
 
-    /// Whether the torture may end before `round`: not without the upgrade and the round after it.
+    /// Whether the test may end before `round`. It must first have run the upgrade and the round
+    /// after it.
     pub(super) fn may_end(&self, round: u64) -> bool {
         self.upgrade_round.is_some_and(|upgrade| round.saturating_sub(upgrade) > 1)
     }

@@ -1,6 +1,9 @@
-//! Checks that injected partitions are effective. That needs every process and client to reach the
-//! others only through its own proxies. Besides the addresses in its cluster file, it knows only
-//! those in the roster, so these must be unreachable.
+//! Checks that the partitions that the torture test injects can't be bypassed.
+//!
+//! A partition is effective only if every process and client reaches the others through its own
+//! proxies, which its cluster file lists. The only other addresses that it can learn are those in
+//! the roster. Those addresses (the *admin links*) must therefore be blocked, except during
+//! administration commands.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +18,8 @@ use crate::network::Network;
 /// Timeout for a member's answer.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Wraps a fault that ends with a reconfiguration, and opens the roster's addresses while it ends.
+/// Wraps a fault whose `end` performs a reconfiguration. The addresses in the roster are unblocked
+/// while `end` runs.
 pub(super) struct WithAdminLinks<F>(pub(super) F, pub(super) Network);
 
 impl<F: Fault> fmt::Display for WithAdminLinks<F> {
@@ -39,7 +43,7 @@ impl<F: Fault> Fault for WithAdminLinks<F> {
     }
 }
 
-/// Whether any member answers at its address in the roster.
+/// Whether any member answers at its address in the roster, which would bypass every partition.
 pub(super) async fn can_be_bypassed(targets: &Targets) -> bool {
     let file = &targets.local.cluster;
     // If the cluster doesn't answer at all, the round fails for that reason.

@@ -1,4 +1,5 @@
-//! The programs of two releases, and the operations that move processes between them.
+//! Manages the two releases of the mixed-version torture test: locates their executables, and
+//! restarts processes with one release or the other.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -58,7 +59,7 @@ pub(super) struct BinDirs {
 }
 
 impl BinDirs {
-    /// Checks that there are two directories, and that both have every program.
+    /// Checks that the two directories are different, and that each contains every program.
     pub(super) fn check(earlier: &Path, this: &Path) -> Result<BinDirs> {
         for (directory, flag) in [(earlier, "--earlier-bin-dir"), (this, "--bin-dir")] {
             let is_missing = |name: &&str| !directory.join(format!("{name}{EXE_SUFFIX}")).is_file();
@@ -81,7 +82,8 @@ impl BinDirs {
         Ok(BinDirs { earlier, this })
     }
 
-    /// The flag that names the earlier release, with a space before it.
+    /// The flag `--earlier-bin-dir` with its value and a leading space, for the command that
+    /// replays the test.
     pub(super) fn flag(&self) -> String {
         format!(" --earlier-bin-dir {:?}", self.earlier)
     }
@@ -93,23 +95,23 @@ impl BinDirs {
         }
     }
 
-    /// The same daemon in `release`.
+    /// A copy of `program` that uses the executable of `release`.
     pub(super) fn program(&self, program: &Program, release: Release) -> Program {
         let name = program.binary.file_name().expect("an executable has a name");
         Program { binary: self.of(release).join(name), ..program.clone() }
     }
 }
 
-/// Moves the processes of a cluster between the releases. Clones share their findings.
+/// Moves the processes of a cluster between the releases. Clones share one list of findings.
 #[derive(Clone, Debug)]
 pub(super) struct Releases {
     bin_dirs: BinDirs,
     supervisor: Supervisor,
     /// The cluster file for `synod admin`. Its addresses are those of the roster.
     admin_file: PathBuf,
-    /// The failures that faults have detected, as sentences.
+    /// A description of each test failure that the faults have detected.
     findings: Rc<RefCell<Vec<String>>>,
-    /// Whether both releases support the same cluster version. It is known after formation.
+    /// Whether both releases support the same cluster version. This is set during formation.
     share_version: Rc<Cell<bool>>,
 }
 
@@ -124,8 +126,8 @@ impl Releases {
         }
     }
 
-    /// Forms the cluster with the earlier release's command, which leaves it at that release's
-    /// cluster version.
+    /// Forms the cluster with the earlier release's `synod admin form`, so that the cluster starts
+    /// at that release's cluster version.
     pub(super) async fn form(&self, cluster: &Cluster) -> Result<()> {
         let acceptor = *cluster.acceptors.keys().next().expect("a cluster has acceptors");
         let report = rpc::connect(cluster, acceptor.into(), RECOVERY_TIMEOUT).await?.versions().await?;
@@ -139,7 +141,8 @@ impl Releases {
         Ok(())
     }
 
-    /// Whether the earlier release may still take part after `synod admin upgrade`.
+    /// Whether both releases support the same cluster version, so that the earlier release may
+    /// still participate after `synod admin upgrade`.
     pub(super) fn share_version(&self) -> bool {
         self.share_version.get()
     }
@@ -156,7 +159,7 @@ impl Releases {
         Ok((output.status.success(), String::from_utf8_lossy(&output.stderr).trim().to_string()))
     }
 
-    /// The release that a process runs, unless it is down.
+    /// The release that a process is running. `None` if the process is down.
     pub(super) fn of(&self, node: NodeId) -> Option<Release> {
         let state = self.supervisor.state();
         let is_earlier = state.fleet.running_binary(node)?.parent() == Some(&self.bin_dirs.earlier);
@@ -168,7 +171,8 @@ impl Releases {
         self.nodes().into_iter().filter_map(|node| Some((node, self.of(node)?))).collect()
     }
 
-    /// Which processes run another release than `before`, as clauses to append to a sentence.
+    /// Lists the processes whose release has changed since `before`, as text to append to a fault's
+    /// description, such as ` [upgraded: a1 and l2]`.
     pub(super) fn changes(&self, before: &BTreeMap<NodeId, Release>) -> String {
         let mut clauses = String::new();
         for (release, verb) in [(Release::This, "upgraded"), (Release::Earlier, "downgraded")] {
@@ -181,14 +185,15 @@ impl Releases {
         clauses
     }
 
-    /// Draws for each process which release it starts, if this round's fault kills it.
+    /// Chooses at random the release with which each process restarts, if this round's fault kills
+    /// it.
     pub(super) fn draw_next_releases(&self, random: &mut StdRng) {
         for node in self.nodes() {
             self.set_next_release(node, if random.random() { Release::This } else { Release::Earlier });
         }
     }
 
-    /// Takes the failures that faults have detected.
+    /// Returns the test failures that the faults have detected, and clears the list.
     pub(super) fn take_findings(&self) -> Vec<String> {
         self.findings.take()
     }
@@ -215,13 +220,14 @@ impl Releases {
         self.supervisor.state().fleet.replace_program(program);
     }
 
-    /// Starts a process that is kept down.
+    /// Restarts a process that is kept down, using the executable of `release`.
     pub(super) fn start(&self, node: NodeId, release: Release) {
         self.set_next_release(node, release);
         self.supervisor.restart(node);
     }
 
-    /// Asks a process to stop (SIGTERM), waits until it is gone, and keeps it down.
+    /// Asks a process to stop (SIGTERM), waits until it has exited, and keeps it down. Reports a
+    /// test failure if the process doesn't exit in time.
     pub(super) async fn stop(&self, node: NodeId) {
         if timeout(RECOVERY_TIMEOUT, self.supervisor.stop_with(node, WatchedProcess::terminate))
             .await
@@ -231,7 +237,8 @@ impl Releases {
         }
     }
 
-    /// A rolling restart into `release`: each process serves again before the next one stops.
+    /// Restarts the processes with `release`, in the given order. Each process must serve again
+    /// before the next one is stopped. Processes that already run `release` aren't restarted.
     pub(super) async fn rolling_restart(&self, order: &[NodeId], release: Release) {
         for node in order.iter().copied() {
             if self.of(node) == Some(release) {

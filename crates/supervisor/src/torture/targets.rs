@@ -1,4 +1,4 @@
-//! The targets of a torture's faults: selects processes and links, and builds faults for them.
+//! Selects the processes and links that the torture test's faults hit, and builds those faults.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -16,14 +16,14 @@ use crate::local_cluster::{RoleKind, Servers};
 use crate::network::{Conditions, Direction, Network, between};
 use crate::supervision::Supervisor;
 
-/// The cluster, its network and its releases, as faults act upon them.
+/// The cluster, network and releases on which faults act.
 #[derive(Debug)]
 pub(super) struct Targets {
     pub(super) supervisor: Supervisor,
     pub(super) network: Network,
     pub(super) local: LocalCluster,
     pub(super) servers: Servers,
-    /// Set in a torture across two releases.
+    /// Set only in a mixed-version test.
     pub(super) releases: Option<Releases>,
 }
 
@@ -32,7 +32,7 @@ impl Targets {
         self.releases.as_ref().expect("only a torture across two releases draws such faults")
     }
 
-    /// The leader; without one, a proposer that could lead.
+    /// The current leader, or p1 if there is none.
     pub(super) fn leader(&self) -> NodeId {
         let leader = self.supervisor.state().leader().map(|ballot| ballot.proposer);
         leader.unwrap_or(ProposerId(1)).into()
@@ -51,7 +51,8 @@ impl Targets {
         sorted_sample(&self.all(kind), count, random)
     }
 
-    /// A sample of the nodes that `from` reaches over the network.
+    /// Like `sample`, but leaves out the nodes that share a process with `from`, because `from`
+    /// doesn't reach those over the network.
     pub(super) fn sample_remote(
         &self,
         from: NodeId,
@@ -64,7 +65,7 @@ impl Targets {
         sorted_sample(&remote, count, random)
     }
 
-    /// How many acceptors may fail.
+    /// The number of acceptor failures that the cluster tolerates.
     pub(super) fn survivable(&self) -> usize {
         RoleKind::Acceptor.survivable(&self.local.cluster)
     }
@@ -87,7 +88,9 @@ impl Targets {
         Box::new(WipeLearner::new(learner, victim, &self.supervisor, &self.local))
     }
 
-    /// The roles of a server share its proxies, so what affects one of them affects all.
+    /// A fault that applies `conditions` to each direction for which `is_affected(from, to)` is
+    /// true. The roles of a server share its proxies, so a fault on one role's link affects all
+    /// roles of that server.
     pub(super) fn links(
         &self,
         description: String,
@@ -124,7 +127,7 @@ impl Targets {
         self.partition_one_way(description, |from, to| is_affected(from, to) || is_affected(to, from))
     }
 
-    /// The nodes of a random half of all processes, among which the clients' hosts count too.
+    /// The nodes of a random half of all processes. Each client host counts as a process.
     pub(super) fn random_half(&self, random: &mut StdRng) -> Vec<NodeId> {
         let mut processes = self.network.parties().to_vec();
         processes.retain(|node| self.servers.process_of(*node) == *node);
@@ -132,7 +135,8 @@ impl Targets {
         half.into_iter().flat_map(|process| self.servers.roles_with(process)).collect()
     }
 
-    /// The position of a node among those of its role, from 0 to 100. A server has one position.
+    /// The position of a node among the nodes of its role, from 0 to 100. For example, a1, a2 and
+    /// a3 are at 0, 50 and 100. All roles of a server have the position of its first role.
     pub(super) fn position_percent(&self, node: NodeId) -> usize {
         let node = self.servers.process_of(node);
         let alike = |other: &&NodeId| RoleKind::of(**other) == RoleKind::of(node);

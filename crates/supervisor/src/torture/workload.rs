@@ -1,8 +1,9 @@
-//! The torture's workload: sessions on several hosts, each with callers that put, delete and read.
-//! Some sessions are closed and reopened all the time.
+//! The workload of the torture test. Client sessions run on several simulated hosts. Each session
+//! has several *callers*, which are loops that send one put, delete or get at a time. Half of the
+//! sessions are repeatedly closed and reopened.
 //!
-//! Callers don't pause between rounds: each call belongs to the history of the round in which it
-//! begins. Callers have a rate limit, so histories take bounded memory however fast the cluster is.
+//! Callers don't pause between rounds: each request belongs to the history of the round in which it
+//! begins. Callers are rate-limited, so histories take bounded memory however fast the cluster is.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,25 +20,26 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::history::{KEYS, Request, RoundHistory};
 
-/// Every call must end within this time.
+/// Every request must end within this time.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// Extra time before a call counts as unanswered: this process shares its processors with the whole
-/// cluster.
+/// Extra time before a request counts as having missed its deadline. It is needed because this
+/// process shares its CPUs with the whole cluster.
 const GRACE: Duration = Duration::from_secs(1);
-/// Number of concurrent sessions. Every second one is closed and reopened repeatedly.
+/// Number of concurrent sessions. Every second session is closed and reopened repeatedly.
 const SESSIONS: usize = 8;
-/// Callers per session, each with one call in flight.
+/// Number of callers per session, each with one request in flight.
 const CALLERS: usize = 8;
-/// The rate limit: the minimum time between two calls of one caller.
+/// The rate limit: the minimum time between two requests of one caller.
 const MIN_CALL_INTERVAL: Duration = Duration::from_millis(15);
-/// Milliseconds until a session is closed and opened again.
+/// The range of lifetimes, in milliseconds, of the sessions that are closed and reopened.
 const SESSION_LIFETIME_MS: std::ops::Range<u64> = 200..4_000;
-/// Concurrent calls while a round's keys are read for the last time and deleted.
+/// Number of concurrent requests while a round's keys are read for the last time and deleted.
 const CLEANUP_CONCURRENCY: usize = 64;
-/// Attempts for each of these calls.
+/// Maximum number of attempts for each of those cleanup requests.
 const CLEANUP_ATTEMPTS: usize = 10;
 
-/// When a session was last answered, and its longest time without an answer.
+/// The time of a session's latest successful reply, and the longest interval between two such
+/// replies.
 #[derive(Clone, Copy, Debug)]
 struct ReplyGap {
     last: Instant,
@@ -51,7 +53,7 @@ impl ReplyGap {
     }
 }
 
-/// The longest time in which some session had no answer.
+/// The longest intervals during which any one session received no successful reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Gaps {
     /// The longest time without an answer to a write.
@@ -65,7 +67,7 @@ struct Shared {
     history: Mutex<Arc<RoundHistory>>,
     /// For each session, the gaps between answers to writes and between answers to reads.
     reply_gaps: Mutex<Vec<[ReplyGap; 2]>>,
-    /// Calls that didn't end by their deadline.
+    /// The number of requests that didn't end by their deadline.
     missed_deadlines: AtomicU64,
     is_stopped: AtomicBool,
 }
@@ -85,7 +87,8 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    /// Starts callers on each of `hosts`, given as the cluster file that they use.
+    /// Starts the sessions, distributed over `hosts`. Each host is given as the cluster
+    /// configuration that its clients use.
     pub(super) fn start(hosts: &[Cluster], round: u64, seed: u64) -> Workload {
         let gap = ReplyGap { last: Instant::now(), longest: Duration::ZERO };
         let shared = Arc::new(Shared {
@@ -94,6 +97,7 @@ impl Workload {
             missed_deadlines: AtomicU64::new(0),
             is_stopped: AtomicBool::new(false),
         });
+
         let options = Options { deadline: DEADLINE };
         let cleanup_client = Client::connect(hosts[0].clone(), options);
         let mut sessions = JoinSet::new();
@@ -105,7 +109,7 @@ impl Workload {
         Workload { shared, sessions, cleanup_client }
     }
 
-    /// Records further calls in a new history, and returns the previous one.
+    /// Starts a new history for subsequent requests, and returns the previous history.
     pub(super) fn start_next_round(&self) -> Arc<RoundHistory> {
         let mut history = lock(&self.shared.history);
         let next = Arc::new(history.next());
@@ -140,7 +144,7 @@ impl Workload {
         Some(since.elapsed())
     }
 
-    /// Number of calls so far that didn't end by their deadline.
+    /// Number of requests so far that didn't end by their deadline.
     pub(super) fn missed_deadlines(&self) -> u64 {
         self.shared.missed_deadlines.load(Ordering::Relaxed)
     }
@@ -162,8 +166,8 @@ impl Workload {
             }
         };
         stream::iter(0..KEYS).for_each_concurrent(CLEANUP_CONCURRENCY, close).await;
-        // All other calls of this history reached their deadline a round ago, so their references
-        // to it go soon.
+        // Wait until no other request refers to this history. That doesn't take long, because the
+        // round's requests began at least a round ago and have a deadline.
         let mut history = history;
         loop {
             match Arc::try_unwrap(history) {
@@ -174,20 +178,20 @@ impl Workload {
         }
     }
 
-    /// Ends every session after its calls have ended.
+    /// Stops the workload. Each session is closed after its requests have ended.
     pub(super) async fn stop(&mut self) {
         self.shared.is_stopped.store(true, Ordering::Relaxed);
         while self.sessions.join_next().await.is_some() {}
     }
 
-    /// Closes the last session, that of the cleanup client.
+    /// Closes the cleanup client's session, which is the last one that is open.
     pub(super) async fn close_cleanup_session(&self) {
-        // If that fails, the session expires by itself.
+        // If closing fails, the session expires by itself.
         let _ended = self.cleanup_client.close().await;
     }
 }
 
-/// Runs one session after the other, on one host.
+/// Runs sessions on one host, one after the other.
 struct SessionLoop {
     number: usize,
     cluster: Cluster,
@@ -220,7 +224,7 @@ impl SessionLoop {
     }
 }
 
-/// Makes one call after the other.
+/// Sends random requests in a session, one at a time.
 struct Caller {
     session: usize,
     number: u64,
@@ -235,6 +239,7 @@ impl Caller {
         while !self.shared.is_stopped.load(Ordering::Relaxed) && until.is_none_or(|until| next < until) {
             sleep_until(next).await;
             next = next.max(Instant::now() - MIN_CALL_INTERVAL) + MIN_CALL_INTERVAL;
+
             let request = self.random_request();
             let is_read = matches!(request, Request::Get | Request::GetStale);
             let history = Arc::clone(&lock(&self.shared.history));
@@ -253,6 +258,8 @@ impl Caller {
         match self.random.random_range(0..20) {
             0..9 => {
                 self.puts += 1;
+
+                // The caller's number and its count of puts make the label unique.
                 let label = self.puts << 16 | self.number;
                 let large = self.random.random_ratio(1, 50);
                 let bytes = self.random.random_range(if large { 4_000..40_000 } else { 16..600 });

@@ -1,6 +1,7 @@
-//! `up --detach`: runs the same command again in a session of its own, and waits until its cluster
-//! serves. As with s6's readiness notification, the child reports that with one byte on an
-//! inherited descriptor. Here, that is its standard input.
+//! `up --detach`: runs the same command again as a child process in its own session, and waits
+//! until the child's cluster serves. As in s6's readiness notification, the child reports readiness
+//! by writing one byte to an inherited descriptor. Here, that descriptor is the child's standard
+//! input.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
@@ -21,7 +22,7 @@ use crate::local_cluster::LocalCluster;
 /// Time between two checks for new output.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Starts the child, and shows its output until it is ready.
+/// Starts the child, and shows its output until its cluster serves.
 pub(super) async fn start(local: &LocalCluster, timeout: Duration) -> Result<ExitCode> {
     let path = local.log_dir().join("supervisor.log");
     let log = File::options().create(true).append(true).open(&path);
@@ -71,8 +72,8 @@ pub(super) async fn start(local: &LocalCluster, timeout: Duration) -> Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-/// Tells the parent that the cluster serves.
+/// Notifies the parent process that the cluster serves.
 pub(super) fn report_readiness() {
-    // The parent may have stopped waiting.
+    // An error is harmless: the parent may have stopped waiting.
     let _ = rustix::io::write(std::io::stdin(), b"\n");
 }

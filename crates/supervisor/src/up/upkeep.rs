@@ -1,12 +1,13 @@
-//! Copes with what a user deletes while the supervisor runs.
+//! Handles files that the user deletes while the supervisor is running.
 //!
 //! | deleted | what happens |
 //! |---|---|
-//! | the socket, the timeline | It is made again. |
-//! | the cluster file | Processes start with a copy in the data directory, until the file is back. |
-//! | the whole data directory | The supervisor stops, so that the next one begins a new cluster. |
+//! | the control socket or the timeline | The supervisor recreates the file. |
+//! | the cluster file | It is recreated if it was in the data directory. Otherwise, processes start with a copy in the data directory until the file is back. |
+//! | the whole data directory | The supervisor stops, so that the next supervisor begins a new cluster. |
 //!
-//! A log returns at its process's next start, and `readiness` tells of a lost member's directory.
+//! A deleted log is recreated at its process's next start. The loss of a single member's directory
+//! is reported by the `readiness` module.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -32,7 +33,7 @@ const COPY: &str = "cluster-copy.toml";
 pub(super) struct Upkeep<'a> {
     local: &'a LocalCluster,
     socket: Option<&'a ControlSocket>,
-    /// While the data directory is open, no other gets its inode.
+    /// The data directory. It is kept open so that no other directory can reuse its inode number.
     directory: File,
     cluster_text: String,
 }
@@ -44,10 +45,11 @@ impl<'a> Upkeep<'a> {
         Ok(Upkeep { local, socket, directory, cluster_text: read_for_copy(&local.cluster_file)?.1 })
     }
 
-    /// Returns only if the data directory is lost.
+    /// Restores deleted files. Returns only if the data directory was removed or replaced.
     pub(super) async fn run(&self, supervisor: &Supervisor) -> Error {
         let mut missed_before = BTreeSet::new();
-        // The daemons' exits end this wait, so none of them is restarted in a new directory.
+        // The directory is also checked at each of the supervisor's events, including a daemon's
+        // exit. Its loss is thus noticed before a daemon is restarted in a new directory.
         let loss = || supervisor.wait_for(|_| self.is_directory_lost().then_some(()));
         while timeout(INTERVAL, loss()).await.is_err() {
             let cluster_file = supervisor.state().cluster_file().to_path_buf();
@@ -55,7 +57,8 @@ impl<'a> Upkeep<'a> {
                 supervisor.state().set_cluster_file(&self.local.cluster_file);
             }
 
-            // Wait for a second miss: somebody may be in the middle of removing everything.
+            // Restore a file only when it is missing for the second time, because the user may be
+            // in the middle of removing the whole directory.
             let files =
                 [cluster_file, self.local.timeline()].into_iter().chain(self.socket.map(ControlSocket::path));
             let missing: BTreeSet<PathBuf> = files.filter(|file| !file.exists()).collect();
@@ -83,7 +86,7 @@ impl<'a> Upkeep<'a> {
         }
     }
 
-    /// Returns what it has done, in words.
+    /// Restores the deleted `file`. Returns a phrase that describes the action, for the timeline.
     async fn restore(&self, file: &Path, supervisor: &Supervisor) -> io::Result<String> {
         if file == self.local.timeline() {
             supervisor.state().fleet.timeline().restore()?;
@@ -92,7 +95,8 @@ impl<'a> Upkeep<'a> {
         } else if file.starts_with(&self.local.data_dir) {
             std::fs::write(file, &self.cluster_text)?;
         } else {
-            // Outside the data directory, files are the user's.
+            // Don't recreate a file outside the data directory, because such files belong to the
+            // user.
             let copy = self.local.data_dir.join(COPY);
             std::fs::write(&copy, &self.cluster_text)?;
             supervisor.state().set_cluster_file(&copy);

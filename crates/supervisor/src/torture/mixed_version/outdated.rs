@@ -1,9 +1,10 @@
-//! After the upgrade, an operator starts the earlier release by mistake.
+//! A fault of the mixed-version torture test: after the cluster version was raised, an operator
+//! starts the earlier release by mistake.
 //!
-//! Such a process must exit with an error, or be refused by its peers: it leads no ballot, and
-//! neither votes on a new slot nor applies one. It runs outside the fleet, because its exit must
-//! not count as a death. Once this release is back, the round's usual checks show that it did no
-//! harm.
+//! The outdated process must exit with an error, or be refused by its peers. It must not become the
+//! leader, vote on a new slot, or apply a new slot. It runs outside the supervisor's `Fleet`,
+//! because its exit must not count as an unexpected death. Once this release is running again, the
+//! round's usual checks show that the outdated process did no harm.
 
 use std::fmt;
 use std::time::Duration;
@@ -31,12 +32,13 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The exit code of a Rust program that has panicked.
 const PANICKED: i32 = 101;
 
-/// These processes are killed, and the earlier release runs in their place for a while.
+/// Kills `nodes`, and runs the earlier release in their place for a while.
 pub(super) struct Outdated {
     releases: Releases,
     cluster: Cluster,
     nodes: Vec<NodeId>,
-    /// For each outdated process: a sender that ends it when dropped, and its verdict.
+    /// For each outdated process: a sender whose drop stops the process, and the task that returns
+    /// an error if the process misbehaved.
     running: Vec<(oneshot::Sender<()>, JoinHandle<Result<()>>)>,
 }
 
@@ -86,7 +88,8 @@ impl Fault for Outdated {
     }
 }
 
-/// Runs an outdated process until `ended`. The error says what the process did wrong.
+/// Runs an outdated process until it exits or `ended` completes. The error says what the process
+/// did wrong.
 async fn run(program: Program, cluster: Cluster, reached: Slot, ended: oneshot::Receiver<()>) -> Result<()> {
     let (exits, mut exit) = mpsc::unbounded_channel();
     let running = spawn_watched(&program, &exits).context("can't be started")?;
@@ -105,9 +108,12 @@ async fn run(program: Program, cluster: Cluster, reached: Slot, ended: oneshot::
     verdict
 }
 
-/// Returns, with an error, only if the process takes part in the protocol. `reached` is a slot that
-/// the cluster had reached before the process started. The process may have been further by then,
-/// so its first status can raise that limit.
+/// Polls the process, and returns an error if it participates in the protocol. Otherwise this never
+/// returns.
+///
+/// The process participates if it leads, or advances beyond a limit. The limit is `reached`, a slot
+/// that the cluster had reached before the process started. The process's data may already have
+/// been further than that, so its first status can raise the limit.
 async fn detect_participation(cluster: &Cluster, node: NodeId, reached: Slot) -> Result<()> {
     let mut limit = None;
     loop {

@@ -1,4 +1,5 @@
-//! Upgrades and downgrades of processes, while the cluster version allows both releases.
+//! The faults of the mixed-version torture test that upgrade and downgrade processes, while the
+//! cluster version still allows both releases.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use synod_protocol::NodeId;
 use crate::fault::Fault;
 use crate::torture::releases::{Release, Releases};
 
-/// A process is stopped or killed, and starts the release that it didn't run.
+/// Stops or kills a process, and restarts it with the other release.
 pub(super) struct Switch {
     releases: Releases,
     node: NodeId,
@@ -48,17 +49,17 @@ impl Fault for Switch {
     }
 }
 
-/// How all processes return to the earlier release.
+/// The way in which all processes return to the earlier release.
 pub(super) enum Rollback {
-    /// In a rolling restart.
+    /// The processes are restarted one at a time.
     Rolling,
-    /// Together, after all were killed at once.
+    /// All processes are killed at once, and then started together.
     AfterCrash,
 }
 
-/// Every process is upgraded, the cluster serves for a while, and then all are rolled back. Random
-/// switches would seldom upgrade them all, and only then might a release begin to write new
-/// formats.
+/// Upgrades every process, lets the cluster serve for a while, and then rolls all processes back. A
+/// release might begin to write new formats only when all processes run it, and random switches
+/// would seldom reach that state.
 pub(super) struct RoundTrip {
     releases: Releases,
     order: Vec<NodeId>,

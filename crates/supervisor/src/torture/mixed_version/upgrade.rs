@@ -1,4 +1,5 @@
-//! The upgrade as an operator does it, under load: a rolling restart, then `synod admin upgrade`.
+//! The round of the mixed-version torture test that upgrades the cluster under load, as an operator
+//! would: with a rolling restart, followed by `synod admin upgrade`.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use crate::fault::Fault;
 use crate::network::Network;
 use crate::torture::releases::{Release, Releases};
 
-/// Every process starts this release, and the cluster version is raised.
+/// Restarts every process with this release, and raises the cluster version.
 pub(super) struct Upgrade {
     releases: Releases,
     network: Network,
@@ -23,10 +24,13 @@ impl Upgrade {
     }
 
     async fn run(&self) -> Result<()> {
+        // Leave exactly one process on the earlier release.
         let (last, others) = self.order.split_last().expect("a cluster has processes");
         self.releases.rolling_restart(&[*last], Release::Earlier).await;
         self.releases.rolling_restart(others, Release::This).await;
 
+        // That process must block the upgrade, unless both releases support the same cluster
+        // version.
         let (is_upgraded, stderr) = self.admin_upgrade().await?;
         if self.releases.share_version() {
             ensure!(is_upgraded, "`synod admin upgrade` failed although {last} supports it: {stderr}");
@@ -34,6 +38,8 @@ impl Upgrade {
             ensure!(!is_upgraded, "`synod admin upgrade` succeeded while {last} ran the earlier release");
         }
 
+        // With all processes on this release, the upgrade must succeed, and so must a repetition of
+        // it.
         self.releases.rolling_restart(&[*last], Release::This).await;
         for time in ["first", "second"] {
             let (is_upgraded, stderr) = self.admin_upgrade().await?;
@@ -45,7 +51,9 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Runs `synod admin upgrade`. It dials the roster's addresses, so those are opened meanwhile.
+    /// Runs `synod admin upgrade`, and returns whether it succeeded, and its standard error. The
+    /// command connects to the addresses in the roster, which are normally blocked, so they are
+    /// unblocked while it runs.
     async fn admin_upgrade(&self) -> Result<(bool, String)> {
         self.network.set_admin_links_open(true);
         let ended = self.releases.admin(Release::This, "upgrade").await;
