@@ -1,4 +1,5 @@
-//! Which cluster `synod-view live` watches. [`ClusterSource`] has the rules.
+//! The flags that select the cluster that `synod-view live` watches. [`ClusterSource`] defines the
+//! precedence of flags and environment variables.
 
 use anyhow::{Result, bail};
 use clap::error::ErrorKind;
@@ -9,17 +10,18 @@ use synod_console::{ClusterSource, eprintln};
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, printable};
 
-/// The flags that name a cluster. Their parser isn't derived, since it must tell a flag from a
-/// variable.
+/// The flags that select a cluster. Their parser is written by hand, because it must distinguish a
+/// value that was given as a flag from a value in an environment variable.
 #[derive(Debug)]
 pub(crate) struct ClusterChoice {
     flags: ClusterFlags,
-    /// The addresses of members, if these name the cluster.
+    /// The member addresses, if the cluster is selected by `--endpoints` or `SYNOD_ENDPOINTS`.
     endpoints: Option<String>,
 }
 
 impl ClusterChoice {
-    /// Asks the members or reads the file, and says which cluster that is.
+    /// Discovers the cluster from its members or reads its cluster file, and prints the cluster's
+    /// name.
     pub(crate) async fn find(self) -> Result<Cluster> {
         let (cluster, source) = if let Some(addresses) = &self.endpoints {
             let endpoints = Endpoints::from(addresses).protection(self.protection()?);

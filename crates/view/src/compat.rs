@@ -1,4 +1,5 @@
-//! Items of earlier releases, for programs that use them. No other code of ours does.
+//! Public items of earlier releases, kept so that programs that use them still compile. No other
+//! code in this workspace uses them.
 
 use serde::Serialize;
 
@@ -16,7 +17,7 @@ pub(crate) mod play {
     pub use crate::play::{PlayRequest as Question, PlayResponse as Answered};
 }
 
-/// The name, title and tasks of a lesson. A [`Lesson`] has these too.
+/// The name, title and tasks of a lesson. A [`Lesson`] contains the same information.
 #[derive(Debug, Serialize)]
 pub struct Contents {
     name: String,
@@ -24,7 +25,7 @@ pub struct Contents {
     parts: Vec<Task>,
 }
 
-/// The text beside one part of a lesson.
+/// The texts that accompany one part of a lesson.
 #[derive(Debug, Serialize)]
 struct Task {
     story: String,
@@ -32,7 +33,7 @@ struct Task {
     done: String,
 }
 
-/// Synod's own lessons in order, as [`Lesson::own`] lists them.
+/// The built-in lessons, in the order in which [`Lesson::own`] lists them.
 pub fn contents() -> Vec<Contents> {
     let summary = |Lesson { name, title, parts, .. }| {
         let tasks =
@@ -42,7 +43,7 @@ pub fn contents() -> Vec<Contents> {
     Lesson::own().into_iter().map(summary).collect()
 }
 
-/// Two answers are equal if the page gets the same JSON for both.
+/// Two responses are equal if they serialize to the same JSON.
 impl PartialEq for PlayResponse {
     fn eq(&self, other: &PlayResponse) -> bool {
         let json = |answer| serde_json::to_string(answer).expect("the page gets every answer as JSON");

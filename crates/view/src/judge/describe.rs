@@ -1,4 +1,5 @@
-//! Describes protocol lines for the judge's report, in the words of "Paxos Made Simple".
+//! Turns the protocol messages (lines) that a student's program reads and prints into phrases for
+//! the judge's report. The phrases use the terms of "Paxos Made Simple".
 
 use super::json::visible;
 use crate::play::{NO_OP, join_with_and};
@@ -7,12 +8,12 @@ use crate::trace::{Line, NOTHING, Vote};
 /// How many items of a long list are shown at each of its ends.
 const SHOWN_AT_EACH_END: usize = 4;
 
-/// ` for slot 2`, where there are slots.
+/// A phrase such as ` for slot 2`. It is empty unless the program implements a log.
 pub(super) fn slot(slot: u64, is_log: bool) -> String {
     if is_log { format!(" for slot {slot}") } else { String::new() }
 }
 
-/// A value, with quotes unless it is a word.
+/// Formats a value. The value is quoted unless it consists of letters and digits.
 pub(super) fn value(value: &str) -> String {
     match value {
         NOTHING => NO_OP.into(),
@@ -21,12 +22,13 @@ pub(super) fn value(value: &str) -> String {
     }
 }
 
-/// `proposal 3 (tea) for slot 2`.
+/// A phrase such as `proposal 3 (tea) for slot 2`.
 pub(super) fn proposal(vote: &Vote, is_log: bool) -> String {
     format!("proposal {} ({}){}", vote.ballot, value(&vote.value), slot(vote.slot, is_log))
 }
 
-/// Replaces the middle of a long list, which begins at `first`, by what `more` says of its length.
+/// Shortens the list that begins at index `first` of `items`, if it is long. Its middle is replaced
+/// by one item, which `more` creates from the number of omitted items.
 pub(super) fn abridge<T>(items: &mut Vec<T>, first: usize, more: impl FnOnce(usize) -> T) {
     let middle = first + SHOWN_AT_EACH_END..items.len().saturating_sub(SHOWN_AT_EACH_END);
     if middle.len() > 1 {
@@ -45,12 +47,12 @@ fn abridged(items: impl Iterator<Item = String>) -> Vec<String> {
     items
 }
 
-/// The last item that [`lines`] names.
+/// The last item in the text that [`lines`] returns.
 pub(super) fn last_of(lines: &[Line], is_log: bool) -> Option<String> {
     abridged(lines.iter().map(|it| line(it, is_log))).pop()
 }
 
-/// `prepare 3`, `promise 4 with proposal 3 (tea)`.
+/// A phrase such as `prepare 3`, or `promise 4 with proposal 3 (tea)`.
 pub(super) fn line(line: &Line, is_log: bool) -> String {
     match line {
         Line::Start { .. } => "start".into(),

@@ -1,15 +1,19 @@
-//! What a program does across all schedules. One run seldom proves why a program went wrong: the
-//! value that it took may be the first that it read, and also the greatest. So the checkers test
-//! each explanation wherever it applies, and a hint names only one that no run has refuted.
+//! Infers why a student's program broke a rule, so that the judge can give a hint. A *habit* is a
+//! possible explanation of the program's behaviour, such as "it takes the value that was reported
+//! first".
+//!
+//! One run seldom proves an explanation: the value that the program took may be the first that it
+//! read, and also the greatest. So the checkers test each habit wherever it applies, across all
+//! schedules (simulated runs). A hint names a habit only if no run has refuted it.
 
 use std::collections::BTreeMap;
 
 use super::rule::Rule;
 
-/// How often a habit must have led to a mistake before a hint names it.
+/// How many times the program must have followed a habit before a hint names that habit.
 const MIN_CASES: usize = 3;
 
-/// A way in which a program may behave.
+/// A pattern in a program's behaviour. Each is either a known mistake or a safe variant of Paxos.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Habit {
     FirstReported,
@@ -27,8 +31,10 @@ pub(super) enum Habit {
 /// The evidence for one habit.
 #[derive(Clone, Copy, Default)]
 struct Evidence {
-    /// The cases in which the program followed the habit, and the solution wouldn't have.
+    /// The number of cases in which the program followed the habit, and the reference solution
+    /// wouldn't have.
     cases: usize,
+    /// Whether the program has acted against the habit in any case.
     is_refuted: bool,
 }
 
@@ -37,7 +43,7 @@ struct Evidence {
 pub(super) struct Habits(BTreeMap<Habit, Evidence>);
 
 impl Habit {
-    /// What the program did, if the habit can break this rule.
+    /// Describes the habit as a mistake. Returns `None` if the habit can't break `rule`.
     fn mistake(self, rule: Rule) -> Option<&'static str> {
         Some(match (self, rule) {
             (Habit::FirstReported, Rule::Value) => "you took the value that was reported first",
@@ -59,7 +65,8 @@ impl Habit {
         })
     }
 
-    /// How a safe variant of Paxos differs from the solution.
+    /// If the habit is a safe variant of Paxos, describes how it differs from the reference
+    /// solution.
     fn variant(self) -> Option<&'static str> {
         Some(match self {
             Habit::NeedsPromise => {
@@ -80,7 +87,8 @@ impl Habit {
 }
 
 impl Habits {
-    /// Notes whether the program followed a habit, in a case in which the solution wouldn't.
+    /// Records whether the program followed `habit`, in a case in which the reference solution
+    /// wouldn't.
     pub(super) fn observe(&mut self, habit: Habit, is_followed: bool) {
         let evidence = self.0.entry(habit).or_default();
         evidence.cases += usize::from(is_followed);
@@ -95,7 +103,9 @@ impl Habits {
         }
     }
 
-    /// Names the habit that broke `rule` in `run`, if it is the only one that fits all schedules.
+    /// A hint that names the habit that broke `rule`. `self` holds the evidence from all schedules,
+    /// and `run` the evidence from the failing one. Returns `None` unless exactly one habit fits
+    /// both, with at least `MIN_CASES` cases.
     pub(super) fn hint(&self, rule: Rule, run: &Habits) -> Option<String> {
         let mut fitting = self.0.iter().filter_map(|(habit, all)| {
             let shows = run.0.get(habit).is_some_and(|own| own.cases > 0 && !own.is_refuted);
@@ -105,7 +115,8 @@ impl Habits {
         fitting.next().is_none().then(|| format!("In all {cases} cases in which it mattered, {mistake}."))
     }
 
-    /// The safe variants that a program has shown. They are safe only if it has broken no rule.
+    /// Descriptions of the safe variants that the program has shown. They count as safe only if the
+    /// program has broken no rule.
     pub(super) fn variants(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().filter(|(_, evidence)| evidence.cases > 0).filter_map(|(habit, _)| habit.variant())
     }

@@ -1,36 +1,42 @@
-//! Visible messages in the sandbox's network, with their fate.
+//! The messages that the sandbox (the simulated cluster of the lessons) shows to the user. This
+//! module decides which kinds of messages are visible, and records what happened to each visible
+//! message.
 
 use synod_protocol::message::Message;
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId, SlotRange};
 
-/// What became of a message.
+/// The outcome of a message that has stopped being in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Fate {
     Arrived,
     Refused,
-    /// An order has reached a proposer that doesn't lead. That is no refusal in the sense of Paxos.
+    /// A client's command has reached a proposer that isn't the leader. This is not a refusal in
+    /// the sense of Paxos.
     Redirected,
     Lost,
 }
 
-/// A message that people see.
+/// A visible message, with its sender, receiver and outcome.
 pub(crate) struct Envelope {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) message: Message,
     pub(crate) summary: MessageSummary,
-    /// The drinks that it is about.
+    /// The values that the message is about, as one phrase. In the lessons, values are drinks such
+    /// as tea.
     pub(crate) drinks: String,
-    /// The same, one by one.
+    /// The same values, as a list.
     pub(crate) drink_names: Vec<String>,
+    /// The sandbox time at which the message was sent.
     pub(crate) sent: f64,
-    /// When it stopped being in flight, and how.
+    /// The time at which the message was delivered or lost, and its outcome. `None` while it is in
+    /// flight.
     pub(crate) end: Option<(f64, Fate)>,
 }
 
-/// Whether people see a message, and decide when it arrives.
+/// Whether this kind of message is visible, so that the user decides when it is delivered.
 pub(super) fn is_shown(summary: MessageSummary) -> bool {
     match summary {
         MessageSummary::Prepare { .. }

@@ -1,4 +1,5 @@
-//! Short labels for the processes and messages on the board.
+//! Short labels for the processes and messages on a board, which is the interactive diagram of a
+//! simulated cluster. Text between `**` is shown in bold.
 
 use synod_protocol::message::{Message, PhaseName, ProposeRefusal, ToClient, ToProposer};
 use synod_protocol::trace::summary::MessageSummary;
@@ -43,7 +44,7 @@ pub(super) fn two_phase_label(envelope: &Envelope) -> String {
     }
 }
 
-/// What a message says, in three words. `values` names what it carries.
+/// A label of a few words for a message. `values` names the values that the message carries.
 pub(super) fn label(summary: MessageSummary, values: &str) -> String {
     match summary {
         MessageSummary::Prepare { ballot } => format!("prepare {ballot}"),
@@ -68,8 +69,8 @@ pub(super) fn label(summary: MessageSummary, values: &str) -> String {
     }
 }
 
-/// The values that a message is about. Once the log has several slots, each comes with its slot:
-/// `#1 no-op, #2 tea`.
+/// The values that a message is about, for its label. Once the log has several slots, each value is
+/// preceded by its slot, as in `#1 no-op, #2 tea`.
 fn values_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
     let by_slot = numbered_values(sandbox, envelope);
     if by_slot.is_empty() {
@@ -78,7 +79,8 @@ fn values_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
     by_slot.iter().map(|(slot, value)| format!("#{slot} {value}")).collect::<Vec<_>>().join(", ")
 }
 
-/// The values that a label shows with their slots.
+/// The slots and values that a message's label shows. The result is empty while only the first slot
+/// is in use, because labels then need no slot numbers.
 pub(super) fn numbered_values(sandbox: &Sandbox, envelope: &Envelope) -> Vec<(Slot, String)> {
     let by_slot: Vec<(Slot, String)> = match (&envelope.message, envelope.summary) {
         (Message::Proposer(ToProposer::Promise(promise)), _) => {
@@ -95,7 +97,7 @@ pub(super) fn numbered_values(sandbox: &Sandbox, envelope: &Envelope) -> Vec<(Sl
     if sandbox.highest_slot() == sandbox.cast().first_slot { Vec::new() } else { by_slot }
 }
 
-/// What a message says, in three words.
+/// A label of a few words for a Paxos message in the sandbox.
 pub(super) fn envelope_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
     let values = values_label(sandbox, envelope);
     if let Message::Proposer(ToProposer::Promise(promise)) = &envelope.message
@@ -147,7 +149,7 @@ pub(super) fn node_label(sandbox: &Sandbox, node: NodeId, state: &str) -> String
     }
 }
 
-/// `2 of 3 said yes`.
+/// The progress of a two-phase commit coordinator, such as `2 of 3 said yes`.
 fn yes_so_far(sandbox: &Sandbox, coordinator: NodeId, ballot: Ballot) -> String {
     let yes = sandbox.promisers(coordinator, ballot).len();
     format!("{yes} of {} said yes", sandbox.cluster().quorums.count())
@@ -178,7 +180,8 @@ fn proposer_label(sandbox: &Sandbox, node: NodeId) -> String {
     }
 }
 
-/// How many votes for a leader's latest proposal have reached it.
+/// The number of acceptors whose votes for the latest accept request of the leader `node` have
+/// reached that leader. `None` if it has sent no accept request at `ballot`.
 fn votes_received(sandbox: &Sandbox, node: NodeId, ballot: Ballot) -> Option<usize> {
     let asked = sandbox.envelopes().iter().rev().find_map(|envelope| match envelope.summary {
         MessageSummary::Accept { ballot: asked, slots } if (envelope.from, asked) == (node, ballot) => {
@@ -187,6 +190,7 @@ fn votes_received(sandbox: &Sandbox, node: NodeId, ballot: Ballot) -> Option<usi
         _ => None,
     });
     let slots = asked?;
+
     let reported = |envelope: &&Envelope| {
         envelope.to == node
             && envelope.end.is_some_and(|(_, fate)| fate == Fate::Arrived)

@@ -1,13 +1,20 @@
-//! The sandbox: a small cluster of the shipped roles, which a person steps through by hand. Only
-//! this file and `actions` change it; pictures, narration and verdicts read it.
+//! The sandbox: a small simulated cluster that runs the real acceptor, proposer and learner code,
+//! and that the user steps through manually. Only this file and `actions` change its state. The
+//! code for pictures, narration and verdicts only reads it.
 //!
-//! A visible message stays in flight until somebody lets it arrive, or loses it.
-//! Background messages (pre-votes, heartbeats, subscriptions) are delivered automatically, and
-//! never overtake a message that waits between the same two processes. A heartbeat arrives only
-//! where it changes nothing that is seen. All this is allowed in an asynchronous network, so
-//! whatever happens here may happen to a real cluster.
+//! A *move* is one action of the user, such as delivering a message or killing a process. A
+//! *moment* is one or more moves that form one step of a lesson. Clients *order drinks*: each put
+//! writes a value such as tea or coffee. The *lanes* are the timelines of the processes in the
+//! diagram.
 //!
-//! The same moves always give the same picture. Absent on purpose: time, and random numbers.
+//! A visible message stays in flight until a move delivers or drops it. Background messages
+//! (pre-votes, heartbeats, subscriptions) are delivered automatically, and never overtake a visible
+//! message between the same two processes. A heartbeat is dropped if it would change any visible
+//! state. An asynchronous network allows all of this, so any run of the sandbox could also happen
+//! in a real cluster.
+//!
+//! The sandbox deliberately uses neither real time nor random numbers, so the same moves always
+//! give the same picture.
 
 mod actions;
 mod autoplay;
@@ -33,55 +40,62 @@ use super::mistake::Mistake;
 use super::moment::{join_with_and, names};
 use super::two_phase::{Coordinator, Participant};
 
-/// Maximum number of background messages after one move. More would be a livelock.
+/// Maximum number of background messages after one move. Exceeding it indicates a livelock.
 const MAX_BACKGROUND_MESSAGES: usize = 10_000;
 
 /// The state of a node that outlives its restarts.
 #[derive(Default)]
 pub(crate) struct Process {
-    /// The process, while it runs.
+    /// The running role. `None` while the process is dead.
     pub(crate) actor: Option<Actor>,
-    /// Its disk, which outlives it.
+    /// The process's disk, which survives a crash.
     pub(crate) disk: Option<Disk>,
-    /// What a crash leaves to an acceptor that saves nothing.
+    /// For an acceptor with the deliberate bug "saves nothing": the initial disk, to which each
+    /// crash resets it.
     unsaved: Option<Disk>,
-    /// How often it was started.
+    /// How many times the process was started.
     incarnation: u64,
     pub(crate) is_paused: bool,
     /// A proposer's status after its latest step.
     status: Option<ProposerStatus>,
 }
 
-/// A message that isn't shown, and how many visible messages were sent before it.
+/// A message that isn't shown, and is delivered automatically.
 struct BackgroundMessage {
     from: NodeId,
     to: NodeId,
     message: Message,
+    /// The number of visible messages that were sent before this message.
     before: usize,
 }
 
 /// A cluster whose messages, faults and clocks are controlled by moves.
 pub(crate) struct Sandbox {
+    /// The number of processes of each role.
     cast: Cast,
     cluster: Cluster,
     id: ClusterId,
     processes: BTreeMap<NodeId, Process>,
     clients: BTreeMap<NodeId, Client>,
+    /// All visible messages so far, in the order in which they were sent.
     envelopes: Vec<Envelope>,
     background: VecDeque<BackgroundMessage>,
-    /// Pairs whose messages are lost, the lower id first.
+    /// The pairs of nodes between which all messages are lost. The lower id comes first.
     cuts: BTreeSet<(NodeId, NodeId)>,
     lanes: Lanes,
-    /// What is chosen, and at which ballot.
+    /// The chosen value of each slot, and the ballot at which it was first chosen.
     chosen: BTreeMap<Slot, (Ballot, Value)>,
-    /// When a client last got its drink.
+    /// The time at which a client last received the reply to its put.
     served_at: Option<f64>,
+    /// The deliberate bug that a lesson has injected, if any.
     mistake: Option<Mistake>,
-    /// How that mistake got two values chosen for one slot.
+    /// If the deliberate bug has caused two values to be chosen for one slot, a description of
+    /// that.
     broken: Option<String>,
-    /// All moments so far.
+    /// The text of each moment that has been played.
     played: Vec<String>,
-    /// The present time: one for each moment.
+    /// The current time in the diagram. It advances by 1 for each moment, and a little more if the
+    /// moment has several moves.
     at: f64,
 }
 
@@ -106,6 +120,7 @@ impl Sandbox {
             at: 0.0,
             cluster: formed.cluster.clone(),
         };
+
         for node in sandbox.cast.nodes() {
             match node {
                 NodeId::Client(client) => {
@@ -115,7 +130,8 @@ impl Sandbox {
                 NodeId::Acceptor(acceptor) => {
                     let mut disk = formed.disk(acceptor);
                     if cast.first_slot > Slot::FIRST {
-                        // Learners have synced the slot before, so acceptors have dropped it.
+                        // The learners have already synced the preceding slot, so the acceptors
+                        // have truncated it.
                         disk.0.apply(&Record::Truncated { floor: cast.first_slot });
                     }
                     let unsaved = (mistake == Some(Mistake::Forgets(node))).then(|| disk.clone());
@@ -128,15 +144,16 @@ impl Sandbox {
                 }
             }
         }
-        // Acceptors connect to nobody, so they start first. Learners look for proposers, so
-        // they start last.
+
+        // Start the processes in the order of their ids. Acceptors open no connections, so they
+        // start first. Learners connect to proposers, so they start last.
         for node in sandbox.processes.keys().copied().collect::<Vec<_>>() {
             sandbox.start(node);
         }
         sandbox
     }
 
-    /// A learner's state before the first order: the clients' sessions are open.
+    /// A learner's state before the first put. The clients' sessions are already open.
     fn initial_state(&self) -> StateMachine<MemoryStorage> {
         let mut machine = StateMachine::new(self.cluster.limits, MemoryStorage::default());
         for (nonce, client) in (1..).zip(self.clients.values()) {
@@ -148,7 +165,7 @@ impl Sandbox {
         machine
     }
 
-    /// Starts a process from its disk, and connects it.
+    /// Starts a process from its disk, and connects it to its peers.
     fn start(&mut self, node: NodeId) {
         let (machine, rosters) = (self.initial_state(), self.rosters());
         let (cluster, id) = (&self.cluster, self.id);
@@ -156,6 +173,7 @@ impl Sandbox {
         let process = self.processes.get_mut(&node).expect("only processes of the cast start");
         process.incarnation += 1;
         let (incarnation, disk) = (process.incarnation, process.disk.clone());
+
         let two_phase = self.cast.two_phase;
         let (actor, sent) = match node {
             NodeId::Acceptor(acceptor) => {
@@ -183,6 +201,7 @@ impl Sandbox {
             NodeId::Client(_) => unreachable!("clients are no processes"),
         };
         process.actor = Some(actor);
+
         self.clients.values_mut().for_each(|client| client.dead.retain(|dead| *dead != node));
         self.post(node, sent);
         self.step(node, |actor| actor.learn(&rosters));
@@ -193,14 +212,14 @@ impl Sandbox {
         self.observe(node);
     }
 
-    /// Running processes that `node` has a connection with, or could have.
+    /// The running processes that `node` has a connection with, or could connect to.
     fn peers(&self, node: NodeId) -> Vec<NodeId> {
         let is_peer = |peer: &NodeId| *peer != node && self.are_peers(node, *peer);
         let runs = |peer: &NodeId| self.processes[peer].actor.is_some() && !self.is_cut(node, *peer);
         self.processes.keys().copied().filter(is_peer).filter(runs).collect()
     }
 
-    /// Whether two processes talk to each other.
+    /// Whether one of the two processes opens a connection to the other.
     pub(super) fn are_peers(&self, one: NodeId, other: NodeId) -> bool {
         self.cluster.dials(one, other) || self.cluster.dials(other, one)
     }
@@ -214,14 +233,14 @@ impl Sandbox {
         rosters
     }
 
-    /// Notifies both ends that their connection is up, or gone.
+    /// Notifies both ends that their connection has been established (`up`) or lost.
     fn link(&mut self, one: NodeId, other: NodeId, up: bool) {
         for (node, peer) in [(one, other), (other, one)] {
             self.step(node, |actor| actor.link(peer, up));
         }
     }
 
-    /// Ends a process. Its connections close.
+    /// Kills a process, and closes its connections.
     fn kill(&mut self, node: NodeId) {
         let peers = self.peers(node);
         if let Some(process) = self.processes.get_mut(&node) {
@@ -231,6 +250,7 @@ impl Sandbox {
                 self.lanes.promises.entry(node).or_default().push((self.at, Ballot::NONE));
             }
         }
+
         self.background.retain(|background| background.from != node && background.to != node);
         for peer in peers {
             self.step(peer, |actor| actor.link(node, false));
@@ -238,6 +258,7 @@ impl Sandbox {
         self.settle();
     }
 
+    /// Whether `node` is alive, even if it is paused. Clients are always alive.
     pub(crate) fn runs(&self, node: NodeId) -> bool {
         self.processes.get(&node).is_none_or(|process| process.actor.is_some())
     }
@@ -246,7 +267,7 @@ impl Sandbox {
         self.cuts.contains(&(one.min(other), one.max(other)))
     }
 
-    /// The learner to which all clients attach: the first that runs.
+    /// The learner to which all clients attach, which is the first learner that is alive.
     fn attached_learner(&self) -> Option<LearnerId> {
         self.processes.iter().find_map(|(node, process)| match node {
             NodeId::Learner(learner) if process.actor.is_some() => Some(*learner),
@@ -254,7 +275,7 @@ impl Sandbox {
         })
     }
 
-    /// Attaches every client to that learner.
+    /// Attaches every client to the `attached_learner`.
     fn attach(&mut self) {
         let Some(attached_learner) = self.attached_learner() else { return };
         let sent: Vec<(NodeId, Sent)> =
@@ -263,8 +284,8 @@ impl Sandbox {
         self.settle();
     }
 
-    /// Runs one step of a process. Returns the visible messages that it sends, as a range of
-    /// `envelopes`.
+    /// Runs one step of a process. Returns the visible messages that the process has sent, as a
+    /// range of indexes into `envelopes`.
     fn step(&mut self, node: NodeId, does: impl FnOnce(&mut Actor) -> Sent) -> Range<usize> {
         let first = self.envelopes.len();
         let Some(process) = self.processes.get_mut(&node) else { return first..first };
@@ -276,7 +297,8 @@ impl Sandbox {
         first..self.envelopes.len()
     }
 
-    /// Sends messages: those that matter are seen, the others travel by themselves.
+    /// Puts messages into the network. Visible messages wait for a move, and all others are queued
+    /// as background messages. Messages to nodes outside the sandbox are dropped.
     fn post(&mut self, from: NodeId, sent: Sent) {
         for (to, message) in sent {
             let mut summaries = Vec::new();
@@ -309,7 +331,8 @@ impl Sandbox {
         }
     }
 
-    /// The drinks that a message is about. An acceptor's answer names only slots.
+    /// The values that a message is about. An `Accepted` message names only slots, so its values
+    /// are read from the sender's disk.
     fn drinks_of(&self, from: NodeId, message: &Message, summary: MessageSummary) -> Vec<String> {
         let durable = || Some(&self.processes.get(&from)?.disk.as_ref()?.0);
         match summary {
@@ -321,7 +344,7 @@ impl Sandbox {
         }
     }
 
-    /// Delivers all background messages that can be delivered.
+    /// Delivers background messages, until all that remain are waiting behind a visible message.
     fn settle(&mut self) {
         for _ in 0..MAX_BACKGROUND_MESSAGES {
             let free = |background: &BackgroundMessage| {
@@ -330,6 +353,7 @@ impl Sandbox {
                     .filter(|envelope| (envelope.from, envelope.to) == (background.from, background.to))
                     .any(|envelope| envelope.end.is_none())
             };
+
             let Some(at) = self.background.iter().position(free) else { return };
             let Some(BackgroundMessage { from, to, message, .. }) = self.background.remove(at) else {
                 return;
@@ -342,7 +366,9 @@ impl Sandbox {
         unreachable!("processes talk without end");
     }
 
-    /// Whether a message that isn't seen changes nothing that is seen.
+    /// Whether a background message can be delivered without changing visible state. A heartbeat,
+    /// for example, could raise an acceptor's promise. It is therefore delivered only if the
+    /// acceptor has promised exactly its ballot, or isn't a member.
     fn is_harmless(&self, to: NodeId, message: &Message) -> bool {
         let ballot = match message {
             Message::Acceptor(
@@ -361,12 +387,15 @@ impl Sandbox {
         self.processes.get(&node).filter(|process| process.actor.is_some())?.status.clone()
     }
 
-    /// Records on the lanes what a step has changed.
+    /// Records in the lanes what a step has changed at `node`: its leadership, its promise and its
+    /// votes.
     fn observe(&mut self, node: NodeId) {
         let at = self.at;
         if let Some(process) = self.processes.get_mut(&node) {
             process.status = process.actor.as_mut().and_then(Actor::proposer_status);
         }
+
+        // End the proposer's current period of leadership, or begin a new one.
         if let Some(status) = self.status(node) {
             let leads = self.lanes.leads.entry(node).or_default();
             let is_leading = status.phase == PhaseName::Leading
@@ -381,6 +410,7 @@ impl Sandbox {
                 leads.push((at, None, ballot));
             }
         }
+
         if !matches!(node, NodeId::Acceptor(_)) {
             return;
         }
@@ -391,6 +421,7 @@ impl Sandbox {
         if !promised.is_none() && promises.last().is_none_or(|(_, last)| *last != promised) {
             promises.push((at, promised));
         }
+
         for (slot, voted) in disk.0.votes_above(Slot::ZERO) {
             let Some(value) = voted.value.in_memory().cloned() else { continue };
             let vote = Vote { acceptor: node, disk: id, at, ballot: voted.ballot, slot, value };
@@ -400,17 +431,22 @@ impl Sandbox {
                 self.lanes.votes.push(vote);
             }
         }
-        // New members may make a quorum of votes that were there before.
+
+        // Check all votes again, because after a membership change, earlier votes may form a
+        // quorum.
         for vote in self.lanes.votes.clone() {
             self.note_chosen(&vote);
         }
     }
 
+    /// Records the value of `vote` as chosen if its ballot has a quorum in that slot. Only a
+    /// deliberate bug may cause a second value to be chosen (S1 to S6, the safety rules of Paxos).
     fn note_chosen(&mut self, vote: &Vote) {
         let needed = if self.cast.two_phase { 1 } else { self.cluster.quorums.phase2() };
         if self.is_won(vote.slot, vote.ballot) || self.voters(vote.slot, vote.ballot).len() < needed {
             return;
         }
+
         let chosen = self.chosen.entry(vote.slot).or_insert_with(|| (vote.ballot, vote.value.clone()));
         let (first, is_same) = (chosen.0, chosen.1 == vote.value);
         self.lanes.won.insert((vote.slot, vote.ballot));
@@ -421,12 +457,13 @@ impl Sandbox {
         }
     }
 
-    /// Whether a quorum has voted on a slot at a ballot.
+    /// Whether a quorum has voted in `slot` at `ballot`.
     pub(super) fn is_won(&self, slot: Slot, ballot: Ballot) -> bool {
         self.lanes.won.contains(&(slot, ballot))
     }
 
-    /// The members that have voted on a slot at a ballot.
+    /// The acceptors that have voted in `slot` at `ballot`. Only votes on the disks of current
+    /// members count.
     pub(crate) fn voters(&self, slot: Slot, ballot: Ballot) -> BTreeSet<NodeId> {
         let now = self.rosters().now;
         let counts = |vote: &&Vote| {
@@ -437,7 +474,7 @@ impl Sandbox {
         votes.map(|vote| vote.acceptor).collect()
     }
 
-    /// Whether an acceptor's disk is a member.
+    /// Whether the current roster names the disk that this acceptor has.
     pub(super) fn is_member(&self, node: NodeId) -> bool {
         let disk =
             self.processes.get(&node).and_then(|process| process.disk.as_ref()?.0.head().formation.disk());
@@ -445,7 +482,7 @@ impl Sandbox {
         disk.is_some_and(|disk| self.rosters().now.is_member((acceptor, disk)))
     }
 
-    /// The messages that are on their way, oldest first.
+    /// The visible messages that are in flight, oldest first.
     pub(super) fn waiting(&self) -> impl Iterator<Item = &Envelope> {
         self.envelopes.iter().filter(|envelope| envelope.end.is_none())
     }
@@ -454,7 +491,7 @@ impl Sandbox {
         self.cluster.quorums.acceptors().map(NodeId::from)
     }
 
-    /// What leaders have proposed for a slot, by ballot.
+    /// The values that leaders have proposed for `slot`, by ballot.
     pub(super) fn proposals(&self, slot: Slot) -> BTreeMap<Ballot, String> {
         let proposal = |envelope: &Envelope| {
             let Message::Acceptor(ToAcceptor::Accept(accept)) = &envelope.message else { return None };
@@ -464,14 +501,15 @@ impl Sandbox {
         self.envelopes.iter().filter_map(proposal).collect()
     }
 
-    /// The highest slot for which anything was proposed.
+    /// The highest slot for which a value was proposed or chosen, or else the first slot.
     pub(super) fn highest_slot(&self) -> Slot {
         let proposed =
             self.envelopes.iter().filter_map(|envelope| Some(accept_of(&envelope.summary)?.1.last));
         proposed.chain(self.chosen.keys().copied()).max().unwrap_or(self.cast.first_slot)
     }
 
-    /// Why too few acceptors are left that may vote at a ballot, if that is so.
+    /// If so many acceptors have promised a higher ballot that `ballot` can't reach a quorum in
+    /// `slot`, describes those promises. Otherwise returns `None`.
     pub(super) fn why_cannot_win(&self, slot: Slot, ballot: Ballot) -> Option<String> {
         let voters = self.voters(slot, ballot);
         let mut higher: BTreeMap<Ballot, Vec<NodeId>> = BTreeMap::new();
@@ -491,7 +529,8 @@ impl Sandbox {
         actor.map_or(Slot::ZERO, Actor::applied)
     }
 
-    /// The first of these messages for which `wanted` returns a value, with its drinks.
+    /// Finds the first message in the range `envelopes` for which `wanted` returns a result.
+    /// Returns that result, and the message's values.
     pub(crate) fn among<A>(
         &self,
         envelopes: &Range<usize>,
@@ -501,7 +540,7 @@ impl Sandbox {
         envelopes.find_map(|envelope| Some((wanted(&envelope.summary)?, envelope.drinks.as_str())))
     }
 
-    /// Who has promised a ballot, as far as its proposer has heard.
+    /// The acceptors whose promises for `ballot` have reached `proposer`.
     pub(crate) fn promisers(&self, proposer: NodeId, ballot: Ballot) -> BTreeSet<NodeId> {
         let reported = |envelope: &&Envelope| {
             envelope.to == proposer
@@ -511,24 +550,26 @@ impl Sandbox {
         self.envelopes.iter().filter(reported).map(|envelope| envelope.from).collect()
     }
 
-    /// Who believes that it leads.
+    /// The proposers that believe that they are the leader.
     pub(crate) fn leaders(&self) -> Vec<NodeId> {
         let leads =
             |spans: &Vec<(f64, Option<f64>, Ballot)>| spans.last().is_some_and(|(_, end, _)| end.is_none());
         self.lanes.leads.iter().filter(|(_, spans)| leads(spans)).map(|(node, _)| *node).collect()
     }
 
-    /// Whether a node is a proposer of Paxos that doesn't believe that it leads.
+    /// Whether `node` is a Paxos proposer that doesn't consider itself the leader.
     pub(super) fn is_follower(&self, node: NodeId) -> bool {
         matches!(node, NodeId::Proposer(_)) && !self.cast.two_phase && !self.leaders().contains(&node)
     }
 
-    /// What the board calls a value. Two-phase commit sends its abort as a no-op.
+    /// The name under which the diagram shows a value. Two-phase commit sends its abort as a no-op,
+    /// so that value is renamed.
     pub(super) fn name(&self, drinks: String) -> String {
         if self.cast.two_phase && drinks == NO_OP { "abort".into() } else { drinks }
     }
 
-    /// `a no-op is chosen for slot 2 and tea is chosen for slot 3`, of those slots that are chosen.
+    /// Describes the chosen slots for which `is_wanted` is true, as in `a no-op is chosen for slot
+    /// 2 and tea is chosen for slot 3`. Returns `None` if there are no such slots.
     pub(super) fn describe_chosen(&self, is_wanted: impl Fn(&Slot) -> bool) -> Option<String> {
         let slots = self.chosen.keys().copied().filter(is_wanted);
         let clauses: Vec<String> = slots
@@ -537,18 +578,19 @@ impl Sandbox {
         (!clauses.is_empty()).then(|| join_with_and(clauses))
     }
 
-    /// What is chosen for a slot.
+    /// The name of the value that is chosen for `slot`, or "unknown".
     pub(crate) fn drinks_at(&self, slot: Slot) -> String {
         self.chosen.get(&slot).map_or("unknown".to_string(), |(_, value)| drinks([value]))
     }
 
-    /// The decision that a participant waits for.
+    /// In two-phase commit: the ballot of the transaction for whose decision the participant `node`
+    /// is waiting.
     pub(crate) fn waits_for(&self, node: NodeId) -> Option<Ballot> {
         let disk = self.processes.get(&node)?.disk.as_ref()?;
         Participant::waits_for(&disk.0)
     }
 
-    /// `a1 and a2 accepted proposal 1.p1 (tea)`.
+    /// Describes the votes in `slot` at `ballot`, as in `a1 and a2 accepted proposal 1.p1 (tea)`.
     pub(super) fn describe_votes(&self, slot: Slot, ballot: Ballot) -> String {
         let votes = self.lanes.votes.iter().filter(|vote| (vote.slot, vote.ballot) == (slot, ballot));
         let votes: BTreeMap<NodeId, _> = votes.map(|vote| (vote.acceptor, &vote.value)).collect();
@@ -560,7 +602,8 @@ impl Sandbox {
         }
     }
 
-    /// The votes that decide a slot, or those of its highest ballot.
+    /// Describes the votes that chose the value of `slot`. If no value is chosen, describes the
+    /// votes at the slot's highest ballot.
     pub(super) fn describe_slot(&self, slot: Slot) -> String {
         let highest = self.lanes.votes.iter().filter(|vote| vote.slot == slot).map(|vote| vote.ballot).max();
         match (self.chosen.get(&slot), highest) {
@@ -572,11 +615,12 @@ impl Sandbox {
         }
     }
 
-    /// Describes what the promises that elected a leader reported for a slot, and returns whether
-    /// they reported a vote.
+    /// Describes what the promises that elected the leader of `ballot` reported for `slot`. Also
+    /// returns whether any of those promises reported a vote.
     pub(super) fn describe_phase1(&self, ballot: Ballot, slot: Slot) -> (String, bool) {
         let began =
             self.lanes.leads.values().flatten().find(|lead| lead.2 == ballot).map_or(self.at, |lead| lead.0);
+
         let (mut reported, mut has_vote) = (BTreeMap::new(), false);
         for envelope in self
             .envelopes
@@ -593,6 +637,7 @@ impl Sandbox {
                 reported.insert(envelope.from, format!("{} reported {vote}", envelope.from));
             }
         }
+
         (format!("For slot {slot}, {}.", join_with_and(reported.into_values().collect())), has_vote)
     }
 

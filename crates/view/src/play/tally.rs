@@ -1,4 +1,5 @@
-//! The tally of a slot: the votes for each proposed value, and which value can still be chosen.
+//! The vote count that the page shows for one slot of the sandbox: how many acceptors have accepted
+//! each proposal, and whether its value is chosen or can still be chosen.
 
 use serde::Serialize;
 use synod_protocol::{Ballot, Slot};
@@ -7,7 +8,7 @@ use super::client::{NO_OP, drinks, with_article};
 use super::moment::count;
 use super::sandbox::Sandbox;
 
-/// Which value can still win a slot.
+/// The state of the vote in one slot. `values` holds the three highest-numbered proposals.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Tally {
     title: String,
@@ -17,6 +18,7 @@ pub(super) struct Tally {
     values: Vec<Candidate>,
 }
 
+/// One proposal for the slot, and its votes.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Candidate {
     value: String,
@@ -28,6 +30,7 @@ pub(super) struct Candidate {
 pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
     let quorums = &sandbox.cluster().quorums;
     let needed = if sandbox.cast().two_phase { quorums.count() } else { quorums.phase2() };
+
     let candidate = |(ballot, value): (Ballot, String)| {
         let is_won = sandbox.cast().two_phase && value != NO_OP
             || !sandbox.cast().two_phase && sandbox.is_won(slot, ballot);
@@ -47,6 +50,7 @@ pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
         Candidate { value: sandbox.name(value), ballot: ballot.to_string(), votes, note }
     };
     let mut values: Vec<Candidate> = sandbox.proposals(slot).into_iter().map(candidate).collect();
+
     let title = match sandbox.chosen().get(&slot) {
         Some(_) if sandbox.broken().is_some() => "Agreement is broken".to_string(),
         _ if sandbox.cast().two_phase && !values.is_empty() => format!("The decision: {}", values[0].value),

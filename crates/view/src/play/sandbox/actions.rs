@@ -1,5 +1,6 @@
-//! Applies moves to the sandbox: delivers or drops messages; kills, starts, pauses, partitions and
-//! wipes processes; and advances the clock of one process.
+//! Applies the user's moves to the sandbox, which is the simulated cluster of the lessons. A move
+//! can deliver or drop a message; kill, start, pause, partition or wipe a process; send a client's
+//! request; or advance the clock of one process.
 
 use std::collections::BTreeSet;
 
@@ -19,22 +20,23 @@ use crate::play::mistake::Mistake;
 use crate::play::moment::{Deed, Mark, Moment, merge};
 use crate::play::moves::{Delivery, InvalidMove, Move};
 
-/// The operator, who changes members.
+/// The client id under which the sandbox requests membership changes, as an operator would.
 const OPERATOR: ClientId = ClientId(u64::MAX - 1);
 
-/// How long `wait` lets time pass for one process if nothing happens, in milliseconds.
+/// The longest time that a `wait` move lets pass for one process, in milliseconds.
 const MAX_WAIT_MS: u64 = 2_000;
 
-/// Between two moves of one moment.
+/// The time in the diagram between two moves of the same moment.
 const MOVE_SPACING: f64 = 0.28;
 
 impl Sandbox {
-    /// Plays the moves of one moment. The error says what is wrong with a move; the sandbox must
-    /// then be discarded.
+    /// Plays one moment, which consists of moves separated by spaces, and returns its narration. An
+    /// error says what is wrong with a move. After an error, the sandbox must be discarded.
     pub(crate) fn play(&mut self, moment: &str) -> Result<Moment, String> {
         self.at += 1.0;
         self.played.push(moment.to_string());
         let (start, was_broken) = (self.at, self.broken.is_some());
+
         let mut narrated: Vec<Moment> = Vec::new();
         for text in moment.split_whitespace() {
             let next: Move = text.parse().map_err(|error: InvalidMove| error.to_string())?;
@@ -42,6 +44,8 @@ impl Sandbox {
             self.at += MOVE_SPACING;
         }
         self.at = self.at.max(start + MOVE_SPACING) - MOVE_SPACING;
+
+        // If this moment has broken agreement, narrate that instead of the individual moves.
         let narrated = merge(narrated).ok_or("a moment needs a move")?;
         Ok(match self.broken.clone().filter(|_| !was_broken) {
             Some(why) => Moment {
@@ -54,7 +58,7 @@ impl Sandbox {
         })
     }
 
-    /// Plays moments, one after the other.
+    /// Plays several moments in order.
     pub(crate) fn play_all(&mut self, moments: &[String]) -> Result<Vec<Moment>, String> {
         let play =
             |moment: &String| self.play(moment).map_err(|why| format!("moment {}: {why}", self.played.len()));
@@ -87,7 +91,7 @@ impl Sandbox {
         }
     }
 
-    /// A node that the move names and the sandbox doesn't have.
+    /// A node that the move names, but that doesn't exist in this sandbox.
     fn unknown_node(&self, next: &Move) -> Option<NodeId> {
         let named: Vec<NodeId> = match next {
             Move::Deliver { from, to, .. } | Move::Cut(from, to) | Move::Mend(from, to) => vec![*from, *to],
@@ -109,6 +113,8 @@ impl Sandbox {
         named.into_iter().find(|node| !nodes.contains(node))
     }
 
+    /// Delivers, drops or duplicates a message in flight from `from` to `to`. `number` selects the
+    /// message, where 1 is the oldest.
     fn deliver(
         &mut self,
         from: NodeId,
@@ -123,6 +129,7 @@ impl Sandbox {
             found.ok_or_else(|| format!("no such message is on its way from {from} to {to}"))?;
         let (message, summary, drinks, sent) =
             (envelope.message.clone(), envelope.summary, envelope.drinks.clone(), envelope.sent);
+
         if self.processes.get(&to).is_some_and(|process| process.is_paused) && delivery != Delivery::Lost {
             return Err(format!("{to} is paused; let it go on first"));
         }
@@ -141,6 +148,7 @@ impl Sandbox {
             );
             return Ok(Moment::new(to, Mark::Fault, said).doing(Deed::LosesMessage));
         }
+
         let before = (self.status(to), self.applied(to), self.chosen.keys().copied().collect());
         let replies = match &message {
             Message::Client(message) => {
@@ -167,6 +175,8 @@ impl Sandbox {
                 self.step(to, |actor| actor.receive(from, message))
             }
         };
+
+        // The receiver's response shows whether it has refused the message.
         let fate = self.among(&replies, |reply| match (summary, reply) {
             (_, MessageSummary::Nack { .. }) => Some(Fate::Refused),
             (MessageSummary::Propose | MessageSummary::Forward, MessageSummary::Refused { reason }) => {
@@ -178,12 +188,14 @@ impl Sandbox {
         let fate = fate.map_or(Fate::Arrived, |(fate, _)| fate);
         self.envelopes[index].end = Some((self.at, fate));
         self.settle();
+
         if delivery == Delivery::Twice {
             let drink_names = self.envelopes[index].drink_names.clone();
             let copy =
                 Envelope { from, to, message, summary, drinks: drinks.clone(), drink_names, sent, end: None };
             self.envelopes.push(copy);
         }
+
         let delivered = Delivered { envelope: index, from, to, summary, drinks, replies, before };
         Ok(if self.cast.two_phase {
             narration::two_phase::delivery(self, &delivered)
@@ -203,6 +215,7 @@ impl Sandbox {
         }
         self.gone(node, true);
         self.attach();
+
         let why = match node {
             _ if self.mistake == Some(Mistake::Forgets(node)) => {
                 "It has saved nothing: its promise and its accepted proposals are gone."
@@ -231,6 +244,7 @@ impl Sandbox {
         self.start(node);
         self.gone(node, false);
         self.attach();
+
         let empty = self.processes[&node].disk.as_ref().is_some_and(|disk| disk.0.cluster().is_none());
         let why = match node {
             _ if self.mistake == Some(Mistake::Forgets(node)) => {
@@ -270,7 +284,7 @@ impl Sandbox {
         Ok(Moment::new(node, if pause { Mark::Fault } else { Mark::Plain }, said))
     }
 
-    /// Notes on the lanes that a process is gone, or back.
+    /// Records in the lanes that a process has become dead or paused (`gone`), or is running again.
     fn gone(&mut self, node: NodeId, gone: bool) {
         let at = self.at;
         let spans = self.lanes.gone.entry(node).or_default();
@@ -291,6 +305,7 @@ impl Sandbox {
         self.gone(node, false);
         let at = self.at;
         self.lanes.promises.entry(node).or_default().push((at, Ballot::NONE));
+
         let said = Explanation::new(
             format!("The disk of {node} is lost. It starts with an empty one."),
             "It has forgotten its promises and its accepted proposals. If it went on, a chosen value could be lost.",
@@ -298,14 +313,16 @@ impl Sandbox {
         Moment::new(node, Mark::Fault, said)
     }
 
-    /// The operator's next step: the new disk joins, as a member of nothing. Then the leader is
-    /// asked for members with this disk, again and again.
+    /// Performs the operator's next step in replacing an acceptor's disk. An empty disk first joins
+    /// the cluster, without becoming a member. Each `replace` move then repeats the request that
+    /// the leader change to a roster with this disk.
     fn on_replace(&mut self, acceptor: AcceptorId) -> Result<Moment, String> {
         let node = NodeId::from(acceptor);
         if !self.runs(node) {
             return Err(format!("{node} is dead; start it first"));
         }
         let Some(process) = self.processes.get(&node) else { return Err(format!("there is no {node}")) };
+
         let now = self.rosters().now;
         let formation = process.disk.as_ref().map(|disk| disk.0.head().formation.clone());
         let disk = match formation {
@@ -321,6 +338,7 @@ impl Sandbox {
                 disk
             }
         };
+
         let mut next = Roster { number: now.number + 1, ..(*now).clone() };
         next.disks.insert(acceptor, disk);
         let change = ReconfigRequest { heir: next, without: BTreeSet::new() };
@@ -335,6 +353,7 @@ impl Sandbox {
                 self.pass(proposer, first);
             }
         }
+
         let said = match answer {
             _ if self.rosters().now.is_member((acceptor, disk)) => Explanation::new(
                 format!("{node} is replaced: its new disk is a member, and its old one counts no more."),
@@ -363,6 +382,7 @@ impl Sandbox {
         Ok(Moment::new(node, Mark::Plain, said))
     }
 
+    /// Sends a reconfiguration request to `proposer` as the operator, and returns the reply.
     fn ask_for(&mut self, proposer: NodeId, change: ReconfigRequest) -> Option<ReconfigReply> {
         let ask = Message::Proposer(ToProposer::Change { request: 0, wish: Box::new(change) });
         let mut reply = None;
@@ -378,7 +398,8 @@ impl Sandbox {
         reply
     }
 
-    /// An acceptor has become open: only now do others talk to it.
+    /// Re-establishes the connections of an acceptor that has just joined the cluster, because its
+    /// peers talk to it only from that point on.
     fn relink(&mut self, node: NodeId) {
         for peer in self.peers(node) {
             self.link(node, peer, false);
@@ -462,7 +483,7 @@ impl Sandbox {
         Ok(Moment::new(node, Mark::Plain, said))
     }
 
-    /// Time passes for one process, until it sends something that is seen.
+    /// Lets time pass for one node, until it sends a visible message.
     fn on_wait(&mut self, node: NodeId) -> Result<Moment, String> {
         if let Some(client) = self.clients.get_mut(&node) {
             let sent = client.wait();
@@ -478,12 +499,14 @@ impl Sandbox {
             self.post(node, sent);
             return Ok(Moment::new(node, Mark::Plain, said));
         }
+
         if !self.runs(node) || self.processes[&node].is_paused {
             return Err(format!("{node} doesn't run"));
         }
         let before = self.status(node);
         if self.is_follower(node) {
-            // For as long as it waits, its acceptors hear of no leader either.
+            // The acceptors hear from no leader during this time either, so fire their next timers
+            // too.
             for acceptor in self.cluster.acceptors.keys().copied().collect::<Vec<_>>() {
                 if !self.is_cut(node, acceptor.into()) {
                     self.step(acceptor.into(), |actor| {
@@ -492,6 +515,7 @@ impl Sandbox {
                 }
             }
         }
+
         let first = self.envelopes.len();
         self.pass(node, first);
         let sent = first..self.envelopes.len();
@@ -502,7 +526,8 @@ impl Sandbox {
         })
     }
 
-    /// Time passes for a proposer alone, so its pre-vote finds what the acceptors heard last.
+    /// Lets time pass for a proposer, but not for the acceptors. The proposer's pre-vote thus finds
+    /// out whether the acceptors have recently heard from a leader.
     fn on_probe(&mut self, node: NodeId) -> Result<Moment, String> {
         if !self.is_follower(node) || !self.runs(node) || self.processes[&node].is_paused {
             return Err(format!("{node} doesn't watch for a leader"));
@@ -512,7 +537,8 @@ impl Sandbox {
         Ok(narration::probe(self, node, before.as_ref(), &(first..self.envelopes.len())))
     }
 
-    /// Advances a process's clock until more than `first` visible messages exist.
+    /// Fires a process's timers until it sends a visible message, or `MAX_WAIT_MS` have passed.
+    /// `first` is the number of visible messages before this move.
     fn pass(&mut self, node: NodeId, first: usize) {
         let clock =
             |sandbox: &Sandbox| sandbox.processes[&node].actor.as_ref().map_or(u64::MAX, Actor::clock_ms);

@@ -1,7 +1,8 @@
-//! Autoplay: the move behind the Next button, or why there is none.
+//! Autoplay for the sandbox: chooses the move that the Next button plays, or explains why the
+//! cluster can't make progress.
 //!
-//! Messages arrive first. Then time passes for the waiting nodes, round robin, so that none is
-//! starved and every order is served if enough processes run.
+//! Messages in flight are delivered first. Then time passes for the waiting nodes in round-robin
+//! order, so that no node is starved, and every put completes if enough processes are running.
 
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{NodeId, Slot};
@@ -19,7 +20,7 @@ impl Sandbox {
         self.processes.keys().copied().filter(is_wanted).filter(|node| self.is_up(*node))
     }
 
-    /// The proposers that could get an order served, or why none can.
+    /// The proposers that could complete a client's put. If there are none, the error explains why.
     pub(crate) fn viable_proposers(&self) -> Result<Vec<NodeId>, String> {
         let mut proposers: Vec<NodeId> = self.all_up(|node| matches!(node, NodeId::Proposer(_))).collect();
         if proposers.is_empty() {
@@ -28,6 +29,7 @@ impl Sandbox {
         if self.cast.two_phase {
             return Ok(proposers);
         }
+
         let voters: Vec<NodeId> =
             self.acceptors().filter(|node| self.is_up(*node) && self.is_member(*node)).collect();
         let (needed, all) = (self.cluster.quorums.phase2(), self.cast.acceptors);
@@ -39,6 +41,7 @@ impl Sandbox {
                 names(voters)
             ));
         }
+
         let attached_learner =
             self.attached_learner().map(NodeId::from).ok_or("No learner runs, so nobody answers clients.")?;
         if !self.is_up(attached_learner) {
@@ -51,6 +54,7 @@ impl Sandbox {
                 "{attached_learner} is cut off: it reaches no {needed} acceptors that take part."
             ));
         }
+
         proposers.retain(|node| reaches(*node) && !self.is_cut(*node, attached_learner));
         match proposers.is_empty() {
             true => Err(format!(
@@ -60,12 +64,15 @@ impl Sandbox {
         }
     }
 
-    /// The next move; none if all is done, or if too few are [viable](Sandbox::viable_proposers).
+    /// The next move. Returns `None` if nothing is left to do, or if no proposer is
+    /// [viable](Sandbox::viable_proposers).
     pub(crate) fn next(&self) -> Option<String> {
         if let Some(envelope) = self.waiting().find(|envelope| self.is_up(envelope.to)) {
             return Some(format!("{}-{}", envelope.from, envelope.to));
         }
+
         let viable_proposers = self.viable_proposers().ok()?;
+
         // Retransmissions to dead processes would pile up, so they are dropped.
         let key = |envelope: &Envelope| (envelope.from, envelope.to, envelope.summary);
         let is_repeated =
@@ -73,18 +80,26 @@ impl Sandbox {
         if let Some(envelope) = self.waiting().find(is_repeated) {
             return Some(format!("{}-{}x", envelope.from, envelope.to));
         }
+
+        // The candidates are a timeout at each waiting node, and the next step of each disk
+        // replacement.
         let mut moves: Vec<String> =
             self.nodes_awaiting_timeout(viable_proposers).iter().map(|node| format!("wait-{node}")).collect();
         let has_joined =
             |node: &NodeId| self.processes[node].disk.as_ref().is_some_and(|disk| disk.0.cluster().is_some());
         let new =
             self.acceptors().filter(|node| has_joined(node) && !self.is_member(*node) && self.is_up(*node));
-        // A change may need somebody who is dead or cut off: then asking again sends nothing.
+
+        // A membership change may need a process that is dead or partitioned. Repeating the request
+        // then achieves nothing, so give up after six moments without other progress.
         let is_idle = |played: &&String| played.starts_with("replace-") || played.ends_with('x');
         let in_vain = self.played.iter().rev().take_while(is_idle).count() >= 6;
         moves.extend(
             new.filter(|_| !in_vain && !self.leaders().is_empty()).map(|node| format!("replace-{node}")),
         );
+
+        // Choose the candidate that was played least recently. If there is none, let a client that
+        // hasn't been served send a put.
         let longest_ago =
             moves.into_iter().min_by_key(|next| self.played.iter().rposition(|played| played == next));
         longest_ago.or_else(|| {
@@ -94,7 +109,8 @@ impl Sandbox {
         })
     }
 
-    /// The nodes that wait for something which no message in flight will bring.
+    /// The nodes that need a timeout to make progress, because no message in flight will bring what
+    /// they are waiting for.
     fn nodes_awaiting_timeout(&self, viable_proposers: Vec<NodeId>) -> Vec<NodeId> {
         let clients: Vec<NodeId> =
             self.clients.values().filter(|client| client.order.is_some()).map(|client| client.id()).collect();
@@ -102,9 +118,14 @@ impl Sandbox {
         if self.cast.two_phase {
             return if leaders.is_empty() { clients } else { leaders };
         }
+
+        // Without a viable leader, an election is needed.
         if !leaders.iter().any(|leader| viable_proposers.contains(leader)) {
             return leaders.into_iter().chain(viable_proposers).collect();
         }
+
+        // A leader must act if it has slots in flight, if the clients' learner is behind, or if
+        // clients are waiting and an acceptor has promised a higher ballot.
         let chosen = self.chosen.keys().next_back().copied().unwrap_or(Slot::ZERO);
         let attached_learner = self
             .attached_learner()
@@ -118,6 +139,8 @@ impl Sandbox {
                 attached_learner.is_some() || !clients.is_empty() && Some(status.ballot) < promised;
             nodes.extend((status.in_flight > 0 || is_needed).then_some(leader));
         }
+
+        // A learner must act if it has received a read and hasn't answered it.
         let owes = |learner: &NodeId| {
             let asked = |envelope: &&Envelope| {
                 envelope.to == *learner && matches!(envelope.summary, MessageSummary::Read { .. })
@@ -127,7 +150,8 @@ impl Sandbox {
             };
             let mut since =
                 self.envelopes.iter().filter(|envelope| envelope.from == *learner && envelope.sent >= at);
-            // A learner may have dropped the question, for example in a crash.
+            // The learner may have lost the read, for example in a crash, so give up after three
+            // timeouts.
             let tries = self
                 .played
                 .iter()
@@ -137,6 +161,7 @@ impl Sandbox {
                 .count();
             tries < 3 && !since.any(|envelope| matches!(envelope.summary, MessageSummary::ReadReplies { .. }))
         };
+
         let readers = self.all_up(|node| matches!(node, NodeId::Learner(_))).filter(owes);
         nodes.into_iter().chain(attached_learner).chain(readers).chain(clients).collect()
     }

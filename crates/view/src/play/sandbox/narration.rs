@@ -1,8 +1,9 @@
-//! Narration: what a node did with a message or a timeout, in one sentence with its reason.
+//! Writes the commentary for the sandbox's Paxos runs: one sentence about what a node did with a
+//! message or a timeout, and one about why.
 //!
-//! [`explain`] knows what every message means by itself. Here more is known: how
-//! many votes there are, and who else believes that it leads. The words are those of Lamport's
-//! "Paxos Made Simple".
+//! [`explain`] describes a message in isolation. This module adds what it knows from the whole
+//! sandbox, such as how many votes a proposal has, and which other proposers believe that they
+//! lead. The texts use the terms of Lamport's "Paxos Made Simple".
 
 pub(super) mod two_phase;
 
@@ -19,14 +20,14 @@ use crate::play::envelope::{Envelope, Fate, accept_of};
 use crate::play::mistake::Mistake;
 use crate::play::moment::{Deed, Mark, Moment, count, join_with_and, names};
 
-/// Why a proposer may start again without a disk.
+/// The explanation of why a proposer can safely restart without a disk.
 pub(crate) const PROPOSER_RESTARTS: &str = "It must never use a proposal number twice. The paper’s proposer \
     keeps its highest number in stable storage. Synod’s has no disk: at each start it draws a random \
     incarnation, which is a hidden part of its proposal numbers.";
 
-/// A message that has arrived, and what followed.
+/// A message that has just been delivered, and its effects.
 pub(crate) struct Delivered {
-    /// Its index among the visible messages.
+    /// The message's index among the visible messages.
     pub(crate) envelope: usize,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
@@ -34,11 +35,12 @@ pub(crate) struct Delivered {
     pub(crate) drinks: String,
     /// The visible messages that the receiver sent in response.
     pub(crate) replies: Range<usize>,
-    /// Before it arrived: the receiver's status, its applied slot, and the chosen slots.
+    /// The state before the delivery: the receiver's proposer status, the receiver's applied slot,
+    /// and the chosen slots.
     pub(crate) before: (Option<ProposerStatus>, Slot, Vec<Slot>),
 }
 
-/// A proposer has enough promises.
+/// The explanation for a proposer that has collected enough promises to lead.
 pub(crate) fn elected_with(promisers: &[NodeId], proposer: NodeId) -> Explanation {
     let have = if promisers.len() == 1 { "has" } else { "have" };
     Explanation::new(
@@ -47,6 +49,7 @@ pub(crate) fn elected_with(promisers: &[NodeId], proposer: NodeId) -> Explanatio
     )
 }
 
+/// Narrates the delivery of a message.
 pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     let Delivered { from, to, summary, replies, before, .. } = delivered;
     let (from, to) = (*from, *to);
@@ -160,7 +163,7 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     }
 }
 
-/// What a message carries, as it stands in a sentence.
+/// The values that a message carries, phrased for use in a sentence.
 fn carried(envelope: &Envelope) -> String {
     Vec::from_iter(envelope.drink_names.iter().map(|name| with_article(name))).join(" and ")
 }
@@ -169,7 +172,8 @@ fn explain_envelope(envelope: &Envelope) -> Explanation {
     explain(envelope.from, envelope.to, envelope.summary, &carried(envelope))
 }
 
-/// Narrates the first message that the receiver sends.
+/// Narrates a delivery by describing the receiver's first response. If there is no response,
+/// describes the delivered message instead.
 fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     let Delivered { to, replies, .. } = delivered;
     match sandbox.envelopes().get(replies.clone()).and_then(|envelopes| envelopes.first()) {
@@ -196,6 +200,7 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     }
 }
 
+/// Narrates the arrival of a promise at a proposer.
 fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     let Delivered { to, replies, before, .. } = delivered;
     let to = *to;
@@ -210,6 +215,7 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
         );
         return Moment::new(to, Mark::Plain, said);
     }
+
     let promisers = sandbox.promisers(to, ballot);
     if !is(&after, PhaseName::Leading) {
         let needed = sandbox.cluster().quorums.phase1();
@@ -217,6 +223,8 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
         let why = "Phase 1 needs a majority, because any two majorities share an acceptor.";
         return Moment::new(to, Mark::Plain, Explanation::new(what, why));
     }
+
+    // This promise has completed Phase 1.
     let leaders = sandbox.leaders();
     let (who, haves) = (names(promisers.iter().copied()), if promisers.len() == 1 { "has" } else { "have" });
     let said = if let Some(((_, slots), _)) = sandbox.among(replies, accept_of) {
@@ -253,7 +261,8 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     Moment::new(to, Mark::Ballot, said).at(ballot)
 }
 
-/// `proposal 1.p1 (tea)`. A proposal has one value, so a message with several names its slots.
+/// A phrase such as `proposal 1.p1 (tea)`. In the paper, a proposal has only one value, so for a
+/// message that covers several slots, the phrase also names the slots.
 fn proposal(ballot: Ballot, drinks: &str, slots: SlotRange) -> String {
     match slots.first == slots.last {
         true => format!("proposal {ballot} ({drinks})"),
@@ -261,6 +270,7 @@ fn proposal(ballot: Ballot, drinks: &str, slots: SlotRange) -> String {
     }
 }
 
+/// Narrates the arrival of an accept request at an acceptor.
 fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRange) -> Moment {
     let Delivered { from, to, drinks, replies, before, .. } = delivered;
     let proposal = proposal(ballot, drinks, slots);
@@ -278,6 +288,8 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
     if replies.is_empty() {
         return response(sandbox, delivered);
     }
+
+    // The acceptor has voted. Check whether this vote has made a value chosen.
     let (votes, needed) = (sandbox.voters(slots.last, ballot).len(), sandbox.cluster().quorums.phase2());
     let all = sandbox.cluster().quorums.count();
     let is_new = |slot: &Slot| !before.2.contains(slot);
@@ -290,6 +302,7 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
             format!("{votes}: {needed} of {all} are a majority. While all keep the rules, that is final.");
         return Moment::new(*to, Mark::Chosen, Explanation::new(what, why));
     }
+
     let may = format!("Phase 2b. It has promised no number above {ballot}.");
     let why = match sandbox.why_cannot_win(slots.last, ballot) {
         _ if !sandbox.is_member(*to) => {
@@ -311,6 +324,7 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
     Moment::new(*to, Mark::Plain, Explanation::new(what, why))
 }
 
+/// Narrates the arrival of an acceptor's vote at a proposer.
 fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRange) -> Moment {
     let Delivered { from, to, drinks, before, .. } = delivered;
     let proposal = proposal(ballot, drinks, slots);
@@ -323,6 +337,7 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRan
         );
         return Moment::new(*to, Mark::Plain, said);
     };
+
     let knew = before.0.as_ref().map_or(Slot::ZERO, |status| status.chosen);
     let needed = sandbox.cluster().quorums.phase2();
     let (mark, said) = if let Some(chosen) =
@@ -354,7 +369,8 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRan
     Moment::new(*to, mark, said)
 }
 
-/// Why a learner gives this answer to a read.
+/// Explains how up to date a learner's answer to a read is, depending on whether the read was
+/// linearizable or stale.
 fn read_reason(sandbox: &Sandbox, answer: &Envelope) -> String {
     let Envelope { from, to, message: Message::Client(ToClient::ReadReplies(replies)), .. } = answer else {
         return String::new();
@@ -388,6 +404,8 @@ pub(super) fn probe(
     Moment::new(node, Mark::Plain, said)
 }
 
+/// Narrates what a process did when its clock advanced. `before` is its earlier status if it is a
+/// proposer, and `sent` are the visible messages that it sent.
 pub(super) fn wait(
     sandbox: &Sandbox,
     node: NodeId,
@@ -429,6 +447,7 @@ pub(super) fn wait(
         };
         return Moment::new(node, Mark::Ballot, said).at(ballot);
     }
+
     if is(before, PhaseName::Leading) && !is(after.as_ref(), PhaseName::Leading) {
         let said = Explanation::new(
             format!("{node} steps down."),
@@ -436,6 +455,7 @@ pub(super) fn wait(
         );
         return Moment::new(node, Mark::Fault, said);
     }
+
     match sandbox.envelopes().get(sent.clone()).and_then(|envelopes| envelopes.first()) {
         Some(envelope) => {
             let Explanation { what, .. } = explain_envelope(envelope);

@@ -1,4 +1,6 @@
-//! Narration of two-phase commit.
+//! Writes the commentary for the sandbox's runs of two-phase commit, which a lesson compares with
+//! Paxos. That protocol reuses the messages of Paxos: `Prepare` asks a participant for its vote,
+//! `Promise` means yes, `Nack` means no, and `Accept` carries the decision.
 
 use std::ops::Range;
 
@@ -13,7 +15,7 @@ use crate::play::envelope::accept_of;
 use crate::play::moment::{Deed, Mark, Moment};
 use crate::play::sandbox::Sandbox;
 
-/// What the receiver did with a message.
+/// Narrates what the receiver did with a message.
 pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     let Delivered { from, to, summary, drinks, replies, .. } = delivered;
     let all = sandbox.cluster().quorums.count();
@@ -25,6 +27,7 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             .as_ref()
             .is_some_and(|was| (was.phase, was.ballot) == (PhaseName::Preparing, ballot))
     };
+
     let (mark, said) = match summary {
         MessageSummary::Prepare { .. } => match sandbox.among(replies, yes) {
             Some(_) => (
