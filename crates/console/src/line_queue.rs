@@ -2,9 +2,9 @@
 //! process that reads the output is slow or has exited, lines are dropped, but the program keeps
 //! running.
 //!
-//! The clients determine the rate of request lines, which belong to the audit log and the slow
-//! request log. These lines therefore have a separate queue with a lower priority, so that they
-//! neither displace nor delay a warning.
+//! "Request lines" are the lines of the audit log and the slow request log. Clients can cause them
+//! at any rate, so they have a separate queue with a lower priority, where they neither displace
+//! nor delay a warning.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};

@@ -138,8 +138,8 @@ fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> 
     Ok(Ok(()))
 }
 
-/// Searches `directory`, whose entries are `inside`, and its subdirectories for survivors.
-/// Unreadable subdirectories and backup files are recorded in `survivors` for the report.
+/// Searches `directory`, whose entries are `inside`, and its subdirectories for survivors. Any
+/// backup files and any unreadable subdirectories are only recorded in `survivors`, for the report.
 fn search(
     survivors: &mut Survivors,
     (directory, inside): (&Path, &[PathBuf]),
@@ -231,8 +231,8 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     });
     let (time_us, generation, verified, source) = match read {
         Ok(Ok(read)) => read,
-        // Treat this as a failure to write the temporary copy. The survivor is then intact, and
-        // must not be skipped.
+        // Assume that the I/O error comes from writing the temporary copy. The survivor itself is
+        // then intact, so fail instead of skipping it.
         Ok(Err(CheckpointError::Io { source, .. })) if is_large => {
             return Err(RecoveryError::Scratch(source));
         }
@@ -309,7 +309,7 @@ fn copy_store(from: &Path, to: &Path, has_tables: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// The description of its cluster that a backup contains. `reader` must already have read the first
+/// Extracts what a backup records about its cluster. `reader` must already have read the first
 /// record.
 fn generation_of(reader: &backup::Reader<impl io::Read>) -> Generation {
     let origin = reader.origin();

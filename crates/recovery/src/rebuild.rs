@@ -162,13 +162,14 @@ fn conclude(
         return Err(findings::newer_survivors(&further, voted));
     }
 
-    // A cluster is given up if it may be newer than the result, and `--without` excludes its
-    // survivor.
     let is_newer =
         |it: &&ForeignSurvivor, result: &Generation| it.generation.is_newer_than(result, it.is_running);
     let is_own = |it: &&ForeignSurvivor| {
         it.generation.cluster.zip(generation.cluster).is_some_and(|(it, own)| it.matches(own))
     };
+
+    // A cluster is "given up" if it may be newer than the result, but the operator has excluded its
+    // survivor.
     let is_given_up = |it: &&ForeignSurvivor| {
         it.not_excluded.is_empty() && !is_own(it) && it.generation.is_newer_than(&generation, true)
     };
@@ -385,7 +386,8 @@ impl Plan<'_> {
             lineage: machine.lineage().or(self.base.generation.lineage),
             disks: self.survivors.acceptors.iter().map(|acceptor| acceptor.disk.id).collect(),
             revision: Some(machine.revision()),
-            // Below cluster version 3, the time may be that of a file.
+            // Below cluster version 3, the state has no timestamp. Use the report's time, unless
+            // that may be only a file's modification time.
             time_us: machine.time_us().or(self.base.is_dated.then_some(findings.last.time_us)),
             ..Generation::default()
         };
@@ -475,9 +477,9 @@ impl Plan<'_> {
     /// Applies the votes to the base.
     ///
     /// - `is_certain` says whether the whole base is certain.
-    /// - `doubt` is the reason why no part of the base is certain, if so.
-    /// - `replay_doubt` is the reason why the votes may have had different outcomes in the old
-    ///   cluster, if so.
+    /// - `doubt` is set if no part of the base is certain, and gives the reason.
+    /// - `replay_doubt` is set if the votes may have had different outcomes in the old cluster, and
+    ///   gives the reason.
     fn apply<S: Storage>(
         &self,
         mut machine: StateMachine<S>,
@@ -663,8 +665,8 @@ impl Plan<'_> {
             let mut earlier = acceptor.votes.range(..machine.applied()).rev();
             earlier.find_map(|(slot, vote)| Some((*slot, time_of(&vote.value)?)))
         });
-        // If an acceptor holds the state's own slot with a timestamp, `contradicting_acceptor` compares the
-        // two directly, which is more reliable than clocks.
+        // If an acceptor holds the state's own slot with a timestamp, `contradicting_acceptor`
+        // compares the two directly, which is more reliable than clocks.
         self.held(machine.applied()).and_then(time_of).is_none()
             && votes.chain(self.dates.iter().copied()).any(|(slot, time_us)| {
                 slot < machine.applied() && time_us > own_us.saturating_add(CLOCK_TOLERANCE_US)

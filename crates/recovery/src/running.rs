@@ -227,8 +227,9 @@ fn note_silent(survivors: &mut Survivors, silent: Silent) {
 
 /// Chooses which of the running clusters to recover, if any.
 ///
-/// If the survivors include data directories or archives, their cluster is chosen. A backup doesn't
-/// settle the choice, because it may come from an earlier generation than the cluster that has just
+/// If the survivors include data directories or archives, their cluster is chosen. Otherwise, a
+/// running cluster that a backup names is preferred. Failing that, another running cluster may be
+/// chosen, because the backup may come from an earlier generation than the cluster that has just
 /// been lost.
 fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> {
     let is_named = |group: &&Group| group.with_data().any(|process| !survivors.leaves_out_node(process.node));

@@ -282,8 +282,8 @@ impl Survivors {
     /// Determines the old cluster, and returns it if any survivor names it.
     ///
     /// All archives must belong to that cluster. Backups of other clusters are moved from `states`
-    /// to `foreign_survivors`. If only backups have survived, those of the newest generation must all name
-    /// the same cluster.
+    /// to `foreign_survivors`. If only backups have survived, those of the newest generation must
+    /// all name the same cluster.
     pub(crate) fn check_cluster(&mut self) -> Result<Option<PartialClusterId>, RecoveryError> {
         let named =
             self.cluster.as_ref().map(|(cluster, name)| (name.clone(), PartialClusterId::from(*cluster)));
