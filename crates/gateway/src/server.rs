@@ -1,8 +1,10 @@
-//! The server: its ports and its worker threads.
+//! The gateway's server: listens on the ports for etcd clients, runs the worker threads, and shuts
+//! them down gracefully.
 //!
-//! One thread accepts connections, and hands them round-robin to one worker per core. Each worker
-//! has its own runtime and its own [`client_pool`], so workers share no client. A request passes
-//! through [`connection`], perhaps [`http2`], [`origin`], perhaps [`json`], and the [`router`].
+//! One thread accepts connections, and distributes them round-robin to one worker per core. Each
+//! worker has its own runtime and its own [`client_pool`], so workers share no Synod client. A
+//! request passes through [`connection`], [`http2`] if it uses HTTP/2, the browser checks in
+//! [`origin`], [`json`] if it is a JSON request, and finally the [`router`].
 
 pub(crate) mod authority;
 pub(crate) mod bare;
@@ -52,23 +54,23 @@ use crate::server::port::{Port, Socket};
 use crate::server::rules::PortPlan;
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
-/// The workers of a gateway on a virtual host. They are tasks.
+/// The number of workers on a virtual host, as used in tests. These workers are tasks, not threads.
 const VIRTUAL_CORES: usize = 2;
 /// The pause after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum time between two log lines about refused connections.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long no call must have been open before a stopping gateway closes its connections. Until a
-/// client has read the GOAWAY, it may send more calls.
+/// During a shutdown, the gateway closes its connections once no request has been in progress for
+/// this long. A client may keep sending requests until it has read the GOAWAY frame.
 const DRAIN_QUIET: Duration = Duration::from_millis(200);
 
-/// How long a stopping server waits for the cluster to end the gateway's sessions. The last member
-/// to stop has no quorum for that.
+/// How long a `synod-server` that is shutting down waits for the cluster to close the gateway's
+/// sessions. The wait is limited because the last member to stop has no quorum for closing them.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The log line that says where clients connect. Programs that start an etcd wait for its first
-/// words.
+/// Returns the log line that announces the addresses for clients. It begins with the same words as
+/// etcd's line, because programs that start an etcd wait for those words.
 pub fn ready_message(addresses: &[String]) -> String {
     format!("ready to serve client requests: etcdctl --endpoints {} put hello world", addresses.join(","))
 }
@@ -81,35 +83,36 @@ pub struct ListenConfig {
     pub address: String,
     /// The cluster whose `protection` and `gateway_tls` say how clients connect to this port.
     pub cluster: Cluster,
-    /// Whether the port serves only probes and metrics.
+    /// Whether the port serves only health checks and metrics.
     pub only_health: bool,
 }
 
 impl ListenConfig {
-    /// A port for all calls, protected as the cluster file says.
+    /// Configures a port that serves the whole API, with the TLS settings of the cluster file.
     pub fn new(cluster: &Cluster, address: &str) -> ListenConfig {
         ListenConfig { address: address.into(), cluster: cluster.clone(), only_health: false }
     }
 }
 
-/// A connection on its way to a worker.
+/// An accepted connection and the configuration of its port, as sent to a worker.
 type Accepted = (Socket, Arc<PortPlan>);
 
-/// The ports where etcd's clients connect, and the threads that serve them.
+/// A running gateway: the ports to which etcd clients connect, and the threads that serve them.
 #[derive(Debug)]
 pub struct Server {
     /// The address of the first port.
     pub address: String,
-    /// The addresses of all ports for clients.
+    /// The addresses of all ports, except those that serve only health checks and metrics.
     pub addresses: Vec<String>,
-    /// Whether one of those has TLS.
+    /// Whether any port in `addresses` uses TLS.
     has_tls: bool,
     listeners: Mutex<Vec<(Port, Arc<PortPlan>)>>,
     membership: Arc<Membership>,
     poller: JoinSet<()>,
     workers: Vec<mpsc::UnboundedSender<Accepted>>,
     threads: Vec<thread::JoinHandle<()>>,
-    /// Each worker holds a receiver until it has drained.
+    /// Each worker holds a receiver until it has finished its requests, so the channel closes when
+    /// all workers have drained.
     draining: watch::Sender<()>,
 }
 
@@ -122,7 +125,7 @@ impl Server {
         Server::bind_with(cluster, vec![ListenConfig::new(cluster, address)], Settings::default()).await
     }
 
-    /// Listens on one port or more.
+    /// Listens on one or more ports, with the given settings.
     ///
     /// # Errors
     /// As [`Server::bind`].
@@ -158,8 +161,9 @@ impl Server {
         .await
     }
 
-    /// Like [`Server::bind_with`], beside the roles that these `probes` reach, and with the member
-    /// list of a cluster that was started with etcd's flags.
+    /// Like [`Server::bind_with`], with the extra arguments for a gateway inside a `synod-server`.
+    /// `probes` gives access to the health and metrics of the server's roles. `registry` is the
+    /// member list of a cluster in etcd mode.
     pub(crate) async fn bind_beside(
         cluster: &ScopedCluster,
         ports: Vec<PortPlan>,
@@ -178,6 +182,7 @@ impl Server {
             listeners.push((Port::bind(&port).await?, Arc::new(port)));
         }
 
+        // The first port provides the address under which the gateway advertises itself.
         let (first, port) = listeners.first().ok_or_else(|| io::Error::other("no address was named"))?;
         let announced = |listener: &Port, port: &PortPlan| {
             listener.bound().map_or_else(|| port.config.address.clone(), |bound| bound.to_string())
@@ -201,6 +206,7 @@ impl Server {
         }
         let logins = Arc::new(Logins::new(tokens.policy));
         let exporter = Exporter::new(Arc::clone(&membership));
+
         let (poller, workers, threads) = Default::default();
         let open = listeners.iter().filter(|(_, port)| !port.config.only_health);
         let has_tls = open.clone().any(|(_, port)| scheme(&port.config.cluster) == "https");
@@ -225,7 +231,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Its [`ready_message`], with what etcdctl needs besides if a port has TLS.
+    /// Returns this server's [`ready_message`]. If a port uses TLS, the message also names the
+    /// flags that etcdctl needs.
     #[doc(hidden)]
     pub fn invitation(&self) -> String {
         let hint =
@@ -253,8 +260,8 @@ impl Server {
         Ok(())
     }
 
-    /// Accepts connections until the future is dropped. Refuses those that would leave no file
-    /// descriptors for the gateway's own connections to the cluster.
+    /// Accepts connections until the future is dropped. Closes a new connection if it would leave
+    /// too few file descriptors for the gateway's own connections to the cluster.
     pub async fn serve(&self) -> Infallible {
         self.membership.poller().wait_for_term().await;
         let mut quiet_until = Instant::now();
@@ -281,7 +288,7 @@ impl Server {
         unreachable!("there is at least one worker")
     }
 
-    /// False once the cluster has been without a leader for some seconds.
+    /// Whether the cluster has a leader. Becomes false only after some seconds without a leader.
     pub fn has_leader(&self) -> bool {
         self.membership.poller().has_leader()
     }
@@ -290,7 +297,8 @@ impl Server {
         &self.membership
     }
 
-    /// Like [`Server::close`], but lets the calling thread go on serving the roles.
+    /// Like [`Server::close`], but doesn't block, so the calling thread can keep serving the roles
+    /// of a `synod-server`.
     pub(crate) async fn drain(self) {
         drop((self.listeners, self.workers));
         self.draining.closed().await;
@@ -303,15 +311,19 @@ impl Server {
         (accepted, Arc::clone(&listeners[index].1))
     }
 
-    /// Sends clients elsewhere, and answers the calls that it has taken. Then closes all sessions
-    /// in the cluster, and joins the worker threads.
+    /// Shuts down gracefully. Tells clients to reconnect elsewhere, and finishes the requests that
+    /// were already accepted. Then closes all sessions in the cluster, and joins the worker
+    /// threads.
     pub fn close(self) {
-        // Free the port first: without a cluster, ending the sessions takes until their deadline.
+        // Release the ports first. If the cluster is unreachable, closing the sessions blocks until
+        // the deadline.
         drop((self.listeners, self.poller, self.workers));
         self.threads.into_iter().for_each(|thread| drop(thread.join()));
     }
 }
 
+/// Serves connections until the channel `connections` closes. Then waits for the requests in
+/// progress, and closes the worker's sessions.
 async fn run_worker(
     membership: Arc<Membership>,
     logins: Arc<Logins>,
@@ -332,14 +344,16 @@ async fn run_worker(
         });
     }
 
+    // Tell the clients to reconnect elsewhere, and give their requests time to finish.
     stopping.send_replace(());
     tokio::select! {
         biased;
         () = stopping.closed() => {}
-        // Connections with watches never end by themselves.
+        // A connection with a watch never ends by itself, so also stop when only such RPCs remain.
         _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet()) => {}
     }
 
+    // If closing the sessions takes long, report this worker as drained, but keep trying.
     let mut closed = std::pin::pin!(pool.close());
     if tokio::time::timeout(CLOSE_TIMEOUT, &mut closed).await.is_err() {
         drop(draining);
@@ -347,7 +361,8 @@ async fn run_worker(
     }
 }
 
-/// Completes when no call but streams and waiting locks has been open for [`DRAIN_QUIET`].
+/// Completes when no RPC, except streams and waiting `Lock` or `Campaign` requests, has been in
+/// progress for [`DRAIN_QUIET`].
 async fn until_quiet() {
     loop {
         let before = metrics::short_calls();

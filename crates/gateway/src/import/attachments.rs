@@ -1,5 +1,8 @@
-//! How many of the keys etcd has, and which of them have which lease. Its events don't say why keys
-//! were deleted, but the end of a lease deletes just the keys that it has.
+//! Tracks how many of the imported keys exist in etcd, and which lease each key is attached to.
+//!
+//! etcd's watch events don't say why a key was deleted. But when a lease ends, etcd deletes exactly
+//! the keys of that lease in one revision, so the import can recognize such a revision from these
+//! attachments.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +16,22 @@ use crate::convert::parse_lease_id;
 
 #[derive(Debug, Default)]
 pub(super) struct Attachments {
+    /// The lease of each key that has one.
     leases: BTreeMap<Box<[u8]>, LeaseId>,
     /// The number of keys of each lease that has any.
     counts: BTreeMap<LeaseId, usize>,
-    /// The number of keys, with a lease or without.
+    /// The total number of keys, with or without a lease.
     keys: u64,
 }
 
 impl Attachments {
-    /// Notes a key of the first copy.
+    /// Records a key of the initial copy.
     pub(super) fn add(&mut self, kv: &KeyValue) {
         self.keys += 1;
         self.set(&kv.key, parse_lease_id(kv.lease));
     }
 
-    /// Counts the keys that these events create and delete.
+    /// Updates the total number of keys for the keys that these events create and delete.
     pub(super) fn count(&mut self, events: &[Event]) {
         for event in events {
             match event.r#type() {
@@ -56,7 +60,7 @@ impl Attachments {
         }
     }
 
-    /// Notes puts, and deletes of single keys.
+    /// Updates the attachments for these actions. Each delete must be of a single key.
     pub(super) fn apply(&mut self, actions: &[Action<Bytes>]) {
         for action in actions {
             match action {
@@ -79,7 +83,7 @@ impl Attachments {
         self.counts.keys().copied()
     }
 
-    /// The lease of which these actions delete all keys, if they do nothing else.
+    /// If these actions delete all keys of one lease and do nothing else, returns that lease.
     pub(super) fn emptied_by(&self, actions: &[Action<Bytes>]) -> Option<LeaseId> {
         let lease_of = |action: &Action<Bytes>| match action {
             Action::Delete(keys) => self.leases.get(&keys.first[..]).copied(),

@@ -1,7 +1,9 @@
-//! Which of Synod's records an import may replace or delete: its own, and no client's.
+//! Tracks which of Synod's records the import wrote itself, so that it doesn't unknowingly
+//! overwrite or delete a write of one of Synod's clients.
 //!
-//! An outage may hold a copy up at any step and for any time, while Synod serves. So the whole
-//! store is checked before anything is changed, and each record again just before it goes.
+//! An outage can delay the import at any step and for any length of time, while Synod keeps serving
+//! clients. The whole store is therefore checked before anything is changed, and each record is
+//! checked again just before it is replaced or deleted.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,53 +17,59 @@ use synod_protocol::wire;
 pub(super) const ADVICE: &str = "If no client has moved yet, or their writes don't count, run this again with --resume --discard-synod-writes";
 const STOPPED: &str = "Synod has changes of its own, which the copy would undo, so the import has stopped";
 
-/// The state of Synod from which a copy may begin.
+/// The state in which Synod is expected to be when the import starts to overwrite its keys.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Start {
-    /// It has none of the keys.
+    /// Synod has no keys in the imported range.
     #[default]
     NoKeys,
-    /// It is as an exact copy has left it at this revision. `None` if that copy has diverged.
+    /// Synod is at this revision, where an exact copy (one with etcd's revision numbers) left it.
+    /// `None` if that copy has diverged.
     Exact(Option<Revision>),
-    /// Only a [survey](super::survey) can tell.
+    /// The state is unknown, so a [survey](super::survey) must look for clients' writes.
     Unknown,
-    /// One has found no client's write.
+    /// A survey has found no write of a client.
     Surveyed,
 }
 
-/// What of Synod's state is the import's own, or was given up by the user.
+/// The import's knowledge of which records in Synod are its own, and may be replaced or deleted.
 #[derive(Debug, Default)]
 pub(super) struct Baseline {
     start: Start,
-    /// Whether the user has given up all that clients have written.
+    /// Whether the user has allowed the import to discard all writes of clients, with
+    /// `--discard-synod-writes`.
     is_waived: bool,
-    /// Every record up to this revision is the import's.
+    /// Every record that was last modified at or before this revision was written by the import.
     own_until: Revision,
-    /// etcd's revision that an earlier import has loaded; 0 if none has.
+    /// The etcd revision of an earlier import's initial copy, or 0 if there was none.
     first_copy: i64,
-    /// The revisions to which the import has asked Synod to skip.
+    /// The revisions to which the import has asked Synod to skip ahead.
     skips: Vec<Revision>,
-    /// What the import has written, by the hash of each key.
+    /// The values that the import has written, by the hash of their key.
     copied: HashMap<u64, Copied>,
-    /// Whether `copied` has every key that any import has left at Synod.
+    /// Whether `copied` covers every key that this or an earlier import has left in Synod.
     has_all_keys: bool,
-    /// The leases that Synod had when the import was resumed, until it has copied the keys.
+    /// The leases that Synod had when the import was resumed. Cleared once the keys have been
+    /// copied.
     leases: BTreeSet<LeaseId>,
 }
 
 #[derive(Debug)]
 struct Copied {
-    /// The [`content`] of the last two puts: one may have failed.
+    /// The [`content`] hashes of the import's last two puts of this key. Synod may have either
+    /// value, because the last put may have failed.
     contents: [u64; 2],
-    /// Whether it may have gone since, with a lease that the import has ended.
+    /// Whether the key may have been deleted since, together with a lease that the import has
+    /// ended.
     may_be_gone: bool,
 }
 
-/// The hash of what a put sets.
+/// Hashes the value and the lease that a put sets.
 pub(super) fn content(value: &Bytes, lease: Option<LeaseId>) -> u64 {
     wire::hash_of(&(value, lease)) as u64
 }
 
+/// Hashes a key.
 pub(super) fn fingerprint(bytes: &Bytes) -> u64 {
     wire::hash_of(bytes) as u64
 }
@@ -86,6 +94,7 @@ impl Baseline {
         self.start == Start::Unknown && !self.is_waived
     }
 
+    /// Records that all changes up to `revision` were made by the import.
     pub(super) fn claim_until(&mut self, revision: Revision) {
         self.own_until = revision;
     }
@@ -106,28 +115,31 @@ impl Baseline {
         self.leases.contains(&lease)
     }
 
-    /// Notes that all keys are about to be compared. Those that remain are claimed again.
+    /// Records that all keys are about to be compared with etcd's. Until a key is claimed again,
+    /// the import doesn't assume that it still exists.
     pub(super) fn on_overwriting(&mut self) {
         self.copied.values_mut().for_each(|own| own.may_be_gone = true);
     }
 
-    /// Notes that every key has been compared or written anew.
+    /// Records that every key has been compared with etcd's, and rewritten if it differed.
     pub(super) fn on_overwritten(&mut self) {
         self.has_all_keys = true;
         self.leases.clear();
     }
 
-    /// False if the import knows that it never wrote this key, or has deleted it itself.
+    /// Returns false only if the import knows that it never wrote this key, or has deleted the key
+    /// itself.
     pub(super) fn may_have_copied(&self, key: &Bytes) -> bool {
         !self.has_all_keys || self.copied.contains_key(&fingerprint(key))
     }
 
-    /// Notes that the import is about to move Synod to `revision`, without changing a key.
+    /// Records that the import is about to advance Synod to `revision`, without changing any key.
     pub(super) fn on_skip(&mut self, revision: Revision) {
         self.skips.push(revision);
     }
 
-    /// Notes that this value is etcd's, and that Synod has it or is about to get it.
+    /// Records this value as the import's own: it comes from etcd, and Synod either has it or is
+    /// about to get it.
     pub(super) fn claim(&mut self, key: &Bytes, value: &Bytes, lease: Option<LeaseId>) {
         let content = content(value, lease);
         let known = self
@@ -140,12 +152,13 @@ impl Baseline {
         }
     }
 
-    /// Whether Synod has this key unless a client has deleted it.
+    /// Whether this key must exist in Synod, so that its absence means that a client has deleted
+    /// it.
     pub(super) fn must_exist(&self, key: &Bytes) -> bool {
         self.copied.get(&fingerprint(key)).is_some_and(|own| !own.may_be_gone)
     }
 
-    /// Notes a change that Synod has taken.
+    /// Records a change of the import that Synod has applied.
     pub(super) fn on_taken(&mut self, action: &Action<Bytes>) {
         match action {
             Action::Put { key, value, lease } => {
@@ -157,7 +170,8 @@ impl Baseline {
         }
     }
 
-    /// Fails if clients have changed Synod. `reason` says why the keys would be written anew.
+    /// Fails unless Synod is in the expected `Start` state, because clients may then have changed
+    /// it. `reason` explains in the error why the keys need to be copied again.
     pub(super) async fn check(&self, client: &Client, keys: &KeyRange, reason: &str) -> Result<()> {
         let holds = match self.start {
             Start::Unknown => false,
@@ -175,6 +189,8 @@ impl Baseline {
         Ok(())
     }
 
+    /// Whether the import may replace or delete this record, because it wrote the record or was
+    /// allowed to discard clients' writes.
     pub(super) fn is_own(&self, KeyValue { key, record }: &KeyValue) -> bool {
         self.is_waived
             || record.stamp.modified <= self.own_until

@@ -1,4 +1,5 @@
-//! Compares an etcd with Synod at one revision: keys, values, revisions and leases.
+//! Implements `synod-gateway compare`, which verifies a migration. It compares the keys, values and
+//! revisions of etcd and Synod at one revision, and then their leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::api::etcdserverpb::KeyValue;
 use crate::convert::{etcd_revision, key_value, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
-/// For how long a running import may be behind, with keys and with leases.
+/// How long the comparison waits for a running import that lags behind, both for keys and for
+/// leases.
 const LAG: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -29,10 +31,10 @@ pub(super) struct Compared {
     pub(super) attachments: Attachments,
 }
 
-/// Compares the two stores, and prints what differs. Returns whether nothing does.
+/// Compares the two stores, and prints the differences. Returns true if there are none.
 ///
 /// # Errors
-/// If a store doesn't answer, or compacts the revision meanwhile.
+/// If a store doesn't respond, or compacts the revision during the comparison.
 #[doc(hidden)]
 pub async fn compare(
     cluster: Cluster,
@@ -53,7 +55,8 @@ pub async fn compare(
         read.map(|read| read.value.revision).context("Synod doesn't answer")
     };
 
-    // A running import gets the time to reach the revision that etcd has now.
+    // Give a running import time to reach etcd's current revision. Keep waiting for as long as
+    // Synod's revision advances.
     let wanted = at_etcd().await?;
     let (mut own, mut progress_at) = (at_synod().await?, Instant::now());
     while with_revisions && etcd_revision(own) < wanted && progress_at.elapsed() < LAG {
@@ -64,6 +67,8 @@ pub async fn compare(
         }
     }
 
+    // Read both stores at Synod's revision, if etcd had that revision during the wait. Otherwise
+    // read etcd at its newest revision.
     let newest = at_etcd().await?;
     let is_common = with_revisions && (wanted..=newest).contains(&etcd_revision(own));
     let revision = if is_common { etcd_revision(own) } else { newest };
@@ -80,7 +85,9 @@ pub async fn compare(
 
     let is_wanted = |lease: &LeaseId| keys == KeyRange::all() || attachments.has_keys(*lease);
     let (leases, mut differing) = compare_leases(&client, source, is_wanted).await?;
-    // Leases have no revisions. One that was just granted or has just ended is no difference.
+
+    // Leases can't be read at a revision. Check differing leases a second time, so that a lease
+    // that was just granted or has just ended doesn't count as a difference.
     if !differing.is_empty() {
         sleep(LAG).await;
         differing = compare_leases(&client, source, |lease| differing.contains_key(lease)).await?.1;
@@ -100,7 +107,8 @@ pub async fn compare(
     Ok(differences == 0)
 }
 
-/// Merges etcd's `pages` with Synod's `list`, and reports each key that differs.
+/// Walks through etcd's `pages` and Synod's `list` in key order, and calls `report` for each key
+/// that differs.
 pub(super) async fn compare_keys(
     source: &EtcdClient,
     mut pages: Pages,
@@ -138,8 +146,8 @@ pub(super) async fn compare_keys(
     Ok(compared)
 }
 
-/// What differs between etcd's record of a key and Synod's. Values aren't shown: they may be
-/// secret.
+/// Describes the differences between etcd's record of a key and Synod's, if there are any. Values
+/// aren't shown, because they may be secret.
 fn difference(theirs: &KeyValue, own: &KeyValue, with_revisions: bool) -> Option<String> {
     let mut all = Vec::from_iter((theirs.value != own.value).then(|| "the values differ".to_string()));
     if theirs.lease != own.lease {
@@ -147,6 +155,7 @@ fn difference(theirs: &KeyValue, own: &KeyValue, with_revisions: bool) -> Option
             [theirs, own].map(|kv| parse_lease_id(kv.lease).map_or("none".into(), |id| id.to_string()));
         all.push(format!("lease {theirs} in etcd, {own} in Synod"));
     }
+
     for (name, theirs, own) in [
         ("create revision", theirs.create_revision, own.create_revision),
         ("mod revision", theirs.mod_revision, own.mod_revision),
@@ -159,7 +168,8 @@ fn difference(theirs: &KeyValue, own: &KeyValue, with_revisions: bool) -> Option
     (!all.is_empty()).then(|| all.join("; "))
 }
 
-/// The number of the wanted leases that etcd has, and what differs.
+/// Compares the leases that `is_wanted` selects. Returns how many of them exist in etcd, and a
+/// description of each lease that differs.
 async fn compare_leases(
     client: &Client,
     source: &EtcdClient,
@@ -171,6 +181,7 @@ async fn compare_leases(
     let mut all: BTreeSet<LeaseId> = source::leases(source).await.context("cannot list etcd's leases")?;
     all.extend(own.keys());
     all.retain(is_wanted);
+
     let ask = |lease| async move { Ok((lease, source::life(source, lease).await?)) };
     let lives = for_each(Vec::from_iter(all), ask).await?;
 

@@ -1,5 +1,6 @@
-//! Copies etcd's keys as they are at one revision: with their revisions into a cluster that was
-//! never written to, or else as ordinary writes.
+//! Copies all of etcd's keys into Synod, as they were at one revision. `load` preserves the keys'
+//! revisions, and needs a cluster that has never been written to. `overwrite` copies the keys as
+//! ordinary writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,15 +20,17 @@ use super::source::{self, Life, Page, Pages};
 use crate::convert::{parse_lease_id, parse_revision, stored_key_value};
 use crate::etcd_client::EtcdClient;
 
-/// Ordinary writes in flight.
+/// Maximum number of ordinary writes in flight.
 const MAX_CALLS: usize = 1_000;
 
-/// The id of the first copy of this etcd at this revision. The cluster's lineage keeps it.
+/// Returns the ID of the initial copy of this etcd cluster at this revision. Synod stores the ID in
+/// its lineage, so that a resumed import can recognize its source.
 pub(super) fn load_id(cluster_id: u64, revision: i64) -> u64 {
     wire::hash_of(&("import", cluster_id, revision)) as u64
 }
 
-/// Loads the whole store, as a restore does. Returns its revision.
+/// Loads the whole store, as a restore does. Returns the etcd revision that was copied, and the
+/// keys' leases.
 pub(super) async fn load(
     client: &Client,
     source: &EtcdClient,
@@ -48,6 +51,8 @@ pub(super) async fn load(
     let mut page = pages.next(source).await?;
     while let Some(Page { kvs, progress, .. }) = page {
         kvs.iter().for_each(|kv| attachments.add(kv));
+
+        // Look up the leases that first appear in this page.
         let new = kvs.iter().filter_map(|kv| parse_lease_id(kv.lease)).filter(|id| !lives.contains_key(id));
         let ask = |lease| async move { Ok((lease, source::life(source, lease).await?)) };
         let new = for_each(Vec::from_iter(BTreeSet::from_iter(new)), ask).await?;
@@ -62,19 +67,22 @@ pub(super) async fn load(
         page = next?;
     }
 
-    // Once the cluster serves, it can't start over. So etcd must still have the next changes.
+    // Once Synod starts serving, the load can't start over. So first check that etcd hasn't
+    // compacted this revision, and still has the changes that follow it.
     source::header(source, &all, header.revision).await?;
-    // The end may take effect though its reply is lost.
+
+    // Update the baseline first, because `end` may take effect even if its reply is lost.
     baseline.set_start(Start::Exact(Some(lineage.revision)));
     copy.end().await?;
+
     for (lease, life) in lives {
         leases.insert(lease, life).await;
     }
     Ok((header.revision, attachments))
 }
 
-/// Makes Synod's `keys` equal to etcd's. Those that are equal already stay untouched. Returns their
-/// revision in etcd.
+/// Makes Synod's keys in the range `keys` equal to etcd's, with ordinary writes. Keys that are
+/// already equal aren't written. Returns the etcd revision that was copied, and the keys' leases.
 pub(super) async fn overwrite(
     client: &Client,
     source: &EtcdClient,
@@ -93,6 +101,8 @@ pub(super) async fn overwrite(
             .ensure(source, BTreeSet::from_iter(kvs.iter().filter_map(|kv| parse_lease_id(kv.lease))))
             .await?;
 
+        // Start with a put for each of etcd's keys. Drop the puts that would change nothing, and
+        // add a delete for each key that only Synod has.
         let mut actions = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))));
         let mut local = client.list(keys);
         while let Some(found) = local.next().await? {
@@ -106,6 +116,8 @@ pub(super) async fn overwrite(
             }
         }
 
+        // Claim the values before writing them, because a write may take effect even if its reply
+        // is lost.
         for action in actions.values() {
             if let Action::Put { key, value, lease } = action {
                 baseline.claim(key, value, *lease);
@@ -113,7 +125,7 @@ pub(super) async fn overwrite(
         }
 
         for batch in Vec::from_iter(actions.into_values()).chunks(MAX_CALLS) {
-            // Let all calls finish before an error is returned.
+            // Let all writes of the batch finish before an error is returned.
             let results =
                 join_all(batch.iter().map(|action| client.txn(Txn::new().then(action.clone())))).await;
             results.into_iter().try_for_each(|result| result.map(drop))?;

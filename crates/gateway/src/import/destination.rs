@@ -1,4 +1,5 @@
-//! The client of the cluster that an import writes to.
+//! Helpers for the destination of an import, which is the Synod cluster: connecting to it, finding
+//! out whether an earlier import loaded it, and waiting through its outages.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use synod_operator::ScopedCluster;
 use synod_protocol::{Cluster, LearnerId, Lineage};
 use tokio::time::sleep;
 
-/// How long a call may take.
+/// The timeout of each request to Synod.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before another attempt.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
@@ -19,7 +20,8 @@ pub(super) fn connect(cluster: Cluster) -> Client {
     Client::connect(cluster, Options { deadline: REQUEST_TIMEOUT })
 }
 
-/// The lineage of the cluster, if an import has loaded it.
+/// Returns the cluster's lineage (the record of where its data came from), if an import has loaded
+/// the cluster.
 pub(super) async fn imported(client: &Client) -> Option<Lineage> {
     let file = ScopedCluster::of(client.cluster());
     let members = file.discover_members(REQUEST_TIMEOUT).await?;
@@ -31,7 +33,8 @@ pub(super) async fn imported(client: &Client) -> Option<Lineage> {
     replies.into_iter().flatten().flatten().max_by_key(|it| it.applied)?.lineage.filter(|it| it.is_import)
 }
 
-/// Waits until Synod answers. A write with an unknown outcome can't take effect afterwards.
+/// Waits until Synod responds to an empty transaction. After that, an earlier write of this client
+/// whose outcome was unknown can no longer take effect.
 pub(super) async fn wait_for_synod(client: &Client) {
     println!("Synod doesn't answer; trying again");
     while client.txn(Txn::new()).await.is_err_and(|error| error.is_unknown() || error.is_retryable()) {

@@ -1,9 +1,13 @@
-//! Applies etcd's changes at Synod, in their order.
+//! Replays etcd's changes in Synod, in order. This is the phase of a live migration that follows
+//! the initial copy.
 //!
-//! While the copy is *exact*, each of etcd's revisions becomes the same revision here: a command
-//! carries many of them, and is refused unless it follows the last one. A delete of many keys is
-//! sent as their ranges, or as the end of their lease. Once somebody else has written, the changes
-//! are still copied, but the two stores number them differently.
+//! The copy is *exact* as long as each etcd revision has the same number in Synod. Each revision
+//! becomes one *step*, and one `Follow` command carries many steps. Synod rejects the command
+//! unless it is at the revision just before the first step. A revision that deletes too many keys
+//! for one command is sent as range deletes, or as the end of the keys' lease.
+//!
+//! Once a client has written to Synod, the copy has *diverged*. etcd's changes are still copied,
+//! but the two stores number their revisions differently.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,44 +32,50 @@ use crate::api::etcdserverpb::{Event, KeyValue, RangeRequest};
 use crate::convert::{etcd_revision, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
-/// What a change takes in a command beside its keys and its value, at most.
+/// An upper bound for the encoded size of one change, excluding its keys and its value.
 const ACTION_BYTES: usize = 32;
-/// What a command may take beyond the cluster's largest value.
+/// The number of bytes by which a command may exceed the cluster's maximum value size.
 const SPARE_BYTES: usize = 60 << 10;
-/// Revisions share a command up to this size.
+/// Several revisions are batched into one command up to this size.
 const BATCH_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
-/// A revision with more changes is large. Every cluster version takes a transaction of so many.
+/// Maximum number of changes in an ordinary transaction, and in each part of a revision that is
+/// split. Every cluster version accepts a transaction of this size.
 const MAX_CHANGES: usize = 256;
 
-/// One revision, or a part of one, that is to be sent.
+/// A step that is waiting to be sent to Synod. It is one etcd revision, or a part of one.
 #[derive(Debug)]
 struct Planned {
     step: FollowStep,
     bytes: usize,
-    /// A key that it changes, with its new value.
+    /// One key that the step changes, and its new value, or `None` for a delete. Reading this key
+    /// shows whether the step has taken effect.
     witness: (Bytes, Option<Bytes>),
-    /// If the step has ranges that hold only for an exact copy: the changes of single keys.
+    /// If the step uses range deletes: the original changes of single keys. They replace the step
+    /// if the copy diverges, because the ranges are only correct for an exact copy.
     singly: Option<Vec<Action<Bytes>>>,
-    /// If the step ends a lease: etcd's deletes of its keys.
+    /// If the step ends a lease: the deletes with which etcd removed the lease's keys.
     deletes: Vec<Action<Bytes>>,
 }
 
+/// Converts etcd's watch events into steps, and applies those steps to Synod.
 #[derive(Debug)]
 pub(super) struct Follower {
     client: Client,
-    /// Synod's limits, with a raised one once a revision has needed it.
+    /// Synod's size limits. The value limit is fetched again whenever a revision exceeds it,
+    /// because it may have been raised.
     limits: Limits,
     leases: Arc<LeaseCopies>,
-    /// Whether the cluster takes the import's administrative commands.
+    /// Whether the cluster accepts the import's administrative commands. If not, each step is sent
+    /// as an ordinary transaction or lease revocation.
     can_batch: bool,
     attachments: Attachments,
-    /// Every change up to this revision of etcd is applied or pending.
+    /// Every change up to this etcd revision is either applied or in `pending`.
     revision: i64,
     pending: VecDeque<Planned>,
-    /// While the copy is exact: Synod's revision before the pending steps.
+    /// Synod's revision before the pending steps, or `None` if the copy isn't exact.
     exact: Option<Revision>,
     baseline: Baseline,
-    /// Whether it has said that etcd's changes overwrite those of Synod's clients.
+    /// Whether the follower has printed the warning that the two stores have diverged.
     has_diverged: bool,
 }
 
@@ -80,6 +90,7 @@ fn size(action: &Action<Bytes>) -> usize {
         }
 }
 
+/// Returns the key of the first action, and its new value if the action is a put.
 fn witness(actions: &[Action<Bytes>]) -> (Bytes, Option<Bytes>) {
     match actions.first() {
         Some(Action::Put { key, value, .. }) => (key.clone(), Some(value.clone())),
@@ -112,8 +123,9 @@ impl Planned {
 }
 
 impl Follower {
-    /// Synod has etcd's keys as they were at `revision`, with these attachments. If the copy is
-    /// exact, `exact` is Synod's revision.
+    /// Creates a follower for a Synod cluster that has etcd's keys as they were at `revision`.
+    /// `attachments` has the leases of those keys. If the copy is exact, `exact` is Synod's
+    /// revision.
     pub(super) fn new(
         client: Client,
         leases: Arc<LeaseCopies>,
@@ -137,7 +149,7 @@ impl Follower {
         }
     }
 
-    /// Ends its account of what it has written.
+    /// Takes the record of which keys the import has written, and leaves an empty record behind.
     pub(super) fn take_baseline(&mut self) -> Baseline {
         std::mem::take(&mut self.baseline)
     }
@@ -146,7 +158,7 @@ impl Follower {
         self.revision
     }
 
-    /// How many of the keys etcd had at [`Follower::revision`].
+    /// The number of keys that etcd had in the imported range at [`Follower::revision`].
     pub(super) fn key_count(&self) -> u64 {
         self.attachments.key_count()
     }
@@ -155,24 +167,26 @@ impl Follower {
         self.exact.is_some()
     }
 
-    /// Whether it has found that the two stores have gone apart.
+    /// Whether the follower has detected that the two stores have diverged.
     pub(super) fn has_diverged(&self) -> bool {
         self.has_diverged
     }
 
-    /// The revision at which an exact copy has left Synod.
+    /// Synod's revision after the applied steps, if the copy is still exact.
     pub(super) fn exact_revision(&self) -> Option<Revision> {
         self.exact
     }
 
-    /// Sends what is pending, and ends the copies of leases that have ended without keys.
+    /// Sends the pending steps, and fails if a lease has expired in Synod with its keys. Then ends
+    /// the copies of the leases that have ended in etcd and have no keys.
     pub(super) async fn settle_leases(&mut self, source: &EtcdClient) -> Result<()> {
         self.flush(source).await?;
         self.leases.check_lapsed(|lease| self.attachments.keys_of(lease)).await?;
         self.leases.end_unused(|lease| self.attachments.has_keys(lease)).await
     }
 
-    /// Applies whole revisions. After an error, it goes on behind [`Follower::revision`].
+    /// Applies `events`, which must consist of complete revisions. After an error, the caller must
+    /// resume with the events after [`Follower::revision`].
     pub(super) async fn apply(&mut self, source: &EtcdClient, events: Vec<Event>) -> Result<()> {
         let named = events.iter().filter_map(|event| parse_lease_id(event.kv.as_ref()?.lease));
         let named = BTreeSet::from_iter(named);
@@ -204,8 +218,12 @@ impl Follower {
         self.flush(source).await
     }
 
-    /// The changes of one revision, without what Synod would refuse of them. The leases that they
-    /// name get the time to live that they have in etcd.
+    /// Returns the changes of one revision, without those that Synod would reject: repeated changes
+    /// of one key, and oversized puts. Dropping a change makes the copy diverge. Fails if etcd's
+    /// current value of such an oversized key is still too large.
+    ///
+    /// If etcd has granted a lease ID again with a different TTL, this function also recreates that
+    /// lease in Synod.
     async fn make_acceptable(
         &mut self,
         source: &EtcdClient,
@@ -228,7 +246,8 @@ impl Follower {
         let mut seen = BTreeSet::new();
         let mut kept = Vec::new();
         let mut reason = None;
-        // Backwards, so that the last change of each key is the one that is kept.
+
+        // Iterate backwards, so that the last change of each key is the one that is kept.
         for action in actions.into_iter().rev() {
             let (key, value) = witness(std::slice::from_ref(&action));
             let name = || excerpt(&escape(&key));
@@ -263,18 +282,25 @@ impl Follower {
         Ok(kept)
     }
 
+    /// The maximum size of one command.
     fn max_bytes(&self) -> usize {
         usize::try_from(self.limits.value_bytes).unwrap_or(usize::MAX).saturating_add(SPARE_BYTES)
     }
 
+    /// Whether these actions fit into one command.
     fn fits(&self, actions: &[Action<Bytes>]) -> bool {
         (self.can_batch || actions.len() <= MAX_CHANGES)
             && actions.iter().map(size).sum::<usize>() <= self.max_bytes()
     }
 
-    /// Plans one revision. If that fails, nothing of it is planned.
+    /// Converts one revision into steps, and appends them to `pending`. If this fails, no step of
+    /// the revision has been appended.
     async fn plan(&mut self, source: &EtcdClient, revision: i64, actions: Vec<Action<Bytes>>) -> Result<()> {
         let fits = self.fits(&actions);
+
+        // If the revision deletes exactly the keys of one lease, that lease may have ended in etcd.
+        // After an expiry, the keys must stay in Synod if a client renews the lease there. After a
+        // revocation, ending the lease is only a shorter way to delete many keys.
         if let Some(lease) = self.attachments.emptied_by(&actions) {
             let end = |unless_renewed_since| Planned {
                 step: FollowStep::End { lease, unless_renewed_since },
@@ -304,6 +330,8 @@ impl Follower {
             }
         }
 
+        // A revision that is too large may fit once its deletes are merged into ranges. Finding the
+        // ranges requires that Synod has applied all earlier revisions.
         let mut ranges = None;
         if !fits {
             self.flush(source).await?;
@@ -326,6 +354,7 @@ impl Follower {
         Ok(())
     }
 
+    /// Splits the changes of one revision into several steps, each of which fits into a command.
     fn in_parts(&self, actions: Vec<Action<Bytes>>) -> Vec<Planned> {
         let (mut parts, mut bytes): (Vec<Vec<Action<Bytes>>>, _) = (Vec::new(), 0);
         for action in actions {
@@ -341,9 +370,12 @@ impl Follower {
         parts.into_iter().map(Planned::change).collect()
     }
 
-    /// The same changes, with one range for each run of deleted keys. Synod has what etcd had
-    /// before them, so a run is a stretch in which it has no other key. They are found by
-    /// bisection.
+    /// Returns the same changes, with each run of deleted keys replaced by one range delete.
+    ///
+    /// Synod has exactly the keys that etcd had before these changes. A run of deletes can
+    /// therefore become a range if Synod has no other key in that range, and none of the puts falls
+    /// into it. The runs are found by bisection. For example, if Synod has the keys `a` to `e`, and
+    /// all but `c` are deleted, the result is one range from `a` to `b` and one from `d` to `e`.
     async fn with_ranges(&self, actions: &[Action<Bytes>]) -> Result<Vec<Action<Bytes>>> {
         let mut result = Vec::new();
         for same_kind in actions.chunk_by(|one, other| match (one, other) {
@@ -379,6 +411,7 @@ impl Follower {
     /// Sends all pending steps.
     async fn flush(&mut self, source: &EtcdClient) -> Result<()> {
         while !self.pending.is_empty() {
+            // The range deletes are wrong if the copy has diverged since they were planned.
             if !self.is_exact()
                 && let Some(actions) = self.pending[0].singly.take()
             {
@@ -404,11 +437,13 @@ impl Follower {
         Ok(())
     }
 
-    /// Fails if one of the first `count` steps would delete a key that a client has written, and
-    /// warns of the first such key that is overwritten.
+    /// Checks the first `count` pending steps against the writes of Synod's clients. Fails if a
+    /// step would delete a key that a client has written. Prints a warning the first time that a
+    /// step overwrites a client's change.
     async fn check_steps(&mut self, count: usize) -> Result<()> {
         let mut deleted = BTreeSet::new();
-        // An earlier attempt at these steps may have taken effect.
+        // A record that equals one of these puts isn't a client's write, because an earlier attempt
+        // to send these steps may have taken effect.
         let mut puts = BTreeSet::new();
         for planned in self.pending.iter().take(count) {
             let actions = match &planned.step {
@@ -464,7 +499,7 @@ impl Follower {
         Ok(())
     }
 
-    /// How many of the pending steps the next command carries.
+    /// The number of pending steps that the next command carries.
     fn batch_length(&self) -> usize {
         let mut bytes = 0;
         let has_space = |planned: &&Planned| {
@@ -474,7 +509,7 @@ impl Follower {
         self.pending.iter().take_while(has_space).count().max(1)
     }
 
-    /// Returns how many of the first `count` steps have taken effect.
+    /// Sends the first `count` pending steps. Returns how many of them have taken effect.
     async fn send(&self, count: usize) -> Result<usize, CallError> {
         let mut steps = self.pending.iter().take(count).map(|planned| planned.step.clone());
         if self.can_batch {
@@ -491,6 +526,7 @@ impl Follower {
         Ok(1)
     }
 
+    /// Removes the first `count` pending steps, which Synod has applied, and records their effects.
     async fn on_taken(&mut self, count: usize) {
         self.exact = self.exact.map(|before| Revision(before.0 + count as u64));
         for planned in Vec::from_iter(self.pending.drain(..count)) {
@@ -505,7 +541,8 @@ impl Follower {
         }
     }
 
-    /// The first pending step is refused.
+    /// Handles Synod's rejection of the first pending step. Returns an error unless the step can be
+    /// retried or skipped.
     async fn on_refused(&mut self, source: &EtcdClient, refusal: Refusal) -> Result<()> {
         match (refusal, &self.pending[0].step) {
             (Refusal::NotEmpty { .. }, _) => {
@@ -538,8 +575,9 @@ impl Follower {
         Ok(())
     }
 
-    /// Finds out whether a command with `count` steps, whose outcome is unknown, has taken effect.
-    /// Without an exact copy that doesn't matter, since they can be repeated.
+    /// Determines whether a command with `count` steps took effect, after its outcome was unknown.
+    /// If so, removes those steps from `pending`. This only matters for an exact copy, because the
+    /// steps can otherwise be repeated safely.
     async fn find_out(&mut self, count: usize) {
         let Some(before) = self.exact else { return };
         let (key, value) = self.pending[count - 1].witness.clone();
@@ -549,6 +587,7 @@ impl Follower {
                 Err(_) => wait_for_synod(&self.client).await,
             }
         };
+
         let after = Revision(before.0 + count as u64);
         let is_own = found.record.map(|record| (record.value, record.stamp.modified))
             == value.map(|value| (value, after));
@@ -557,6 +596,8 @@ impl Follower {
         }
     }
 
+    /// Reports that a lease has expired in etcd, but keeps its keys in Synod because a client
+    /// renews it there.
     fn keep_expired(&mut self, lease: LeaseId) {
         let reason = format!(
             "lease {lease} has expired at etcd, but its holder renews it at Synod, so its keys stay here"
@@ -564,7 +605,8 @@ impl Follower {
         if self.is_exact() { self.diverge(&reason) } else { println!("WARNING: {reason}") }
     }
 
-    /// The copy stops being exact.
+    /// Marks the copy as no longer exact, and prints a warning. Does nothing if the copy isn't
+    /// exact.
     fn diverge(&mut self, reason: &str) {
         let Some(last) = self.exact.take() else { return };
         self.baseline.claim_until(last);

@@ -1,4 +1,5 @@
-//! Reads etcd's watch stream for the follower, and says when Synod is level with etcd.
+//! The main loop of a live migration after the initial copy. It passes the events of a watch on
+//! etcd to the `Follower`, and reports when Synod has caught up with etcd.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,17 +18,21 @@ use crate::api::etcdserverpb::{Event, RangeRequest, WatchCreateRequest, WatchRes
 use crate::convert::to_i64;
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
-/// How often leases are settled, and the import checks whether it is to stop.
+/// How often the loop cleans up the leases that have ended, and checks whether the import should
+/// stop.
 const TICK: Duration = Duration::from_millis(50);
-/// How long it waits for changes, before it asks etcd whether there are any.
+/// How long the loop waits for the events up to its target revision, before it checks whether any
+/// changes are still missing.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// Events that have arrived are applied together, up to about this number.
+/// Events that have already arrived are applied as one batch, up to about this number.
 const MAX_EVENTS: usize = 4_096;
 
-/// What the work of an import and its end know of each other.
+/// The flags through which the import's work and its shutdown logic communicate.
 #[derive(Default)]
 pub(super) struct Signals {
+    /// Whether the initial copy is complete, and the import is following etcd's changes.
     pub(super) is_following: AtomicBool,
+    /// Whether the import has been asked to stop.
     pub(super) is_stopping: AtomicBool,
 }
 
@@ -38,18 +43,21 @@ pub(super) struct Following<'a> {
     pub(super) follower: &'a mut Follower,
 }
 
-/// A revision of etcd that the follower is to reach.
+/// An etcd revision that the follower must reach to count as caught up.
 struct Target {
     revision: i64,
-    /// When etcd is next asked whether it has changes that Synod lacks.
+    /// When to check next whether etcd has changes that Synod lacks.
     ask_at: Instant,
 }
 
 impl Following<'_> {
-    /// Follows until the import is to stop, and has the changes that etcd had by then.
+    /// Follows etcd's changes until the import is asked to stop. Returns once Synod has all changes
+    /// that etcd had at that moment.
     pub(super) async fn run(mut self, signals: &Signals) -> Result<()> {
-        // Watch from the last copied revision, not the next: a compaction at the next one drops its
-        // deletes. But a restored Synod has no changes at the revision from which it goes on.
+        // Watch from the last copied revision rather than the next, because a compaction at the
+        // next revision would drop that revision's deletes. However, the source may be a restored
+        // Synod cluster, which has no history for the revision that it was restored at. If that
+        // revision is still readable, watch from the next revision instead.
         let last = self.follower.revision();
         match self.watch_from(last, signals).await {
             Err(error) if source::is_compacted(&error) && self.follower.revision() == last => {
@@ -69,7 +77,7 @@ impl Following<'_> {
 
         let mut target = Some(self.target().await?);
         let mut is_draining = false;
-        // The first `whole` of the events make up complete revisions.
+        // The first `whole` entries of `events` form complete revisions.
         let mut events = Vec::new();
         let mut whole = 0;
         let mut tick_at = Instant::now();
@@ -104,7 +112,8 @@ impl Following<'_> {
                         let WatchResponse { events: more, fragment, .. } =
                             arrived?.ok_or_else(|| Status::unavailable("the watch has broken"))?;
                         events.extend(more);
-                        // A gateway may fragment a large revision. Half of it must not be copied.
+                        // A Synod gateway may split a large revision into fragments. A revision
+                        // must be applied only when all its fragments have arrived.
                         if !fragment {
                             whole = events.len();
                         }
@@ -121,6 +130,7 @@ impl Following<'_> {
         self.follower.apply(self.source, events).await
     }
 
+    /// Returns etcd's current revision as the target. Fails if etcd's revision has gone backwards.
     async fn target(&self) -> Result<Target> {
         let revision = source::header(self.source, self.keys, 0).await?.revision;
         let own = self.follower.revision();
@@ -129,18 +139,24 @@ impl Following<'_> {
             "etcd is at revision {revision}, and was at {own}: it was restored or replaced. Synod stays as it is; to copy that \
              state, import into a new cluster"
         );
-        // Of a whole store, every revision arrives.
+
+        // A watch on the whole store receives every revision, so waiting for the target is enough.
+        // A watch on a prefix may never see the target revision.
         let patience = if *self.keys == KeyRange::all() { PATIENCE } else { Duration::ZERO };
         Ok(Target { revision, ask_at: Instant::now() + patience })
     }
 
-    /// Whether the target is reached, or etcd has no change that Synod lacks. etcd's progress
-    /// notifications won't do: before 3.5.13 they can overtake events.
+    /// Whether the follower has reached the target, or etcd has no change that Synod lacks. This
+    /// doesn't use etcd's progress notifications, because before etcd 3.5.13 they can overtake
+    /// events.
     async fn has_reached(&self, target: &mut Target) -> Result<bool> {
         let own = self.follower.revision();
         if own >= target.revision || Instant::now() < target.ask_at {
             return Ok(own >= target.revision);
         }
+
+        // No change is missing if etcd has no newer key, and its number of keys shows no further
+        // delete.
         if !self.follower.is_exact() {
             let newer =
                 RangeRequest { min_mod_revision: own + 1, limit: 1, keys_only: true, ..Default::default() };
@@ -149,6 +165,7 @@ impl Following<'_> {
                 return Ok(true);
             }
         }
+
         println!("following: at revision {own} of {}", target.revision);
         target.ask_at = Instant::now() + PATIENCE;
         Ok(false)

@@ -1,10 +1,17 @@
-//! Synod's copies of etcd's leases. A copy lives while etcd's lease does.
+//! Maintains Synod's copies of etcd's leases during a live migration. The import keeps each copy
+//! alive for as long as the lease exists in etcd.
 //!
-//! A holder that has moved renews only the copy. Then it counts on the copy for a whole time to
-//! live, whatever happens at etcd (D24). So such renewals are forwarded, and an expiry at etcd ends
-//! the copy only if nobody has renewed it. The import's own renewals must not hide the holder's:
-//! it *prolongs* the copies, which reports the renewals of others. Without that command it can
-//! only guess them from the time since the last one, and so leaves every expiry to Synod.
+//! A lease holder that has switched to Synod renews only the copy. Such a copy is called *held*.
+//! Its holder relies on it for a whole TTL after each renewal, whatever happens in etcd (rule D24:
+//! a lease expires only if it wasn't renewed for its whole TTL). The import therefore forwards
+//! these renewals to etcd, and an expiry in etcd ends the copy only if no client has renewed the
+//! copy.
+//!
+//! The import's own renewals must not hide the holder's. It therefore renews the copies with the
+//! `Prolong` command, which also reports whether a client has renewed a lease since the previous
+//! `Prolong`. If the import can't use that command, it can only infer a client's renewal from the
+//! lease's idle time. It then never ends a copy because of an expiry in etcd, and lets the copy
+//! expire in Synod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -23,49 +30,53 @@ use tokio::time::{Instant, sleep, timeout};
 use super::source::{self, Life};
 use crate::etcd_client::EtcdClient;
 
-/// The pause between two rounds. etcd's shortest lease lasts 2 seconds.
+/// The pause between two rounds of lease maintenance. etcd's shortest lease lasts 2 seconds.
 const ROUND: Duration = Duration::from_millis(250);
-/// How long a round at etcd may take, before it begins anew.
+/// How long one round of requests to etcd may take before it is restarted.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Calls in flight to either store.
+/// Maximum number of concurrent requests to either store.
 const MAX_CALLS: usize = 64;
-/// The time to live of a copy whose lease has ended already: its keys are about to be deleted.
+/// The TTL for the copy of a lease that has already ended in etcd. The changes that delete its keys
+/// will arrive soon.
 pub(super) const ENDED_TTL: Duration = Duration::from_secs(60);
 
-/// What is known of a lease at etcd.
+/// The last known state of a lease in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It doesn't expire before this moment.
+    /// The lease exists, and won't expire before this moment.
     Lives(Instant),
-    /// It has ended before it could expire, or before it was copied.
+    /// The lease ended before it could have expired, or had already ended when it was copied.
     Revoked,
-    /// It has ended, and may have expired.
+    /// The lease has ended, possibly by expiry.
     Expired,
 }
 
+/// The import's record of one lease that it has copied to Synod.
 #[derive(Debug)]
 struct LeaseCopy {
     ttl: Duration,
     fate: Fate,
-    /// When etcd last told its fate.
+    /// When etcd last reported the lease's state.
     asked_at: Instant,
-    /// When the import last renewed or prolonged it.
+    /// When the import last renewed or prolonged the copy.
     renewed_at: Instant,
-    /// Its last prolongation.
+    /// The renewal slot that the last `Prolong` recorded for the copy. If Synod has a different
+    /// slot, a client has renewed the copy since.
     mark: Option<Slot>,
-    /// Without prolongations: its time since a renewal in the last round, unless the import renewed
-    /// it then.
+    /// Used only without `Prolong`: the copy's idle time as Synod reported it in the last round.
+    /// `None` if the import renewed the copy in that round.
     idle_ms: Option<u64>,
-    /// When somebody else was last seen to have renewed it.
+    /// When the import last noticed that a client had renewed the copy.
     held_at: Option<Instant>,
+    /// Whether a client's renewal has yet to be forwarded to etcd.
     needs_forwarding: bool,
-    /// When the import last saw to it.
+    /// When the import last prolonged the copy, or checked whether it needs a renewal.
     tended_at: Instant,
-    /// Whether the import was away for so long that it may have expired at Synod.
+    /// Whether the import was delayed for so long that the copy may have expired in Synod.
     may_have_lapsed: bool,
-    /// Whether etcd has granted its id anew, with another time to live.
+    /// Whether etcd has granted the same lease ID again, with a different TTL.
     is_outdated: bool,
-    /// Whether it has ended at Synod.
+    /// Whether the copy has ended in Synod.
     is_gone: bool,
 }
 
@@ -87,11 +98,13 @@ impl LeaseCopy {
         }
     }
 
-    /// How often it is prolonged, and how often etcd is asked at most.
+    /// The interval at which the copy is prolonged. It is also the minimum interval for polling
+    /// etcd about a lease that will expire soon.
     fn period(&self) -> Duration {
         ROUND.max(self.ttl / 10)
     }
 
+    /// Whether a client has renewed the copy within the last TTL, as far as the import knows.
     fn is_held(&self) -> bool {
         self.held_at.is_some_and(|at| at.elapsed() < self.ttl)
     }
@@ -101,8 +114,9 @@ impl LeaseCopy {
         self.needs_forwarding = true;
     }
 
-    /// Whether the import keeps it alive. Once its holder has moved, only etcd's word does that, so
-    /// that a stopped etcd keeps no lock for ever.
+    /// Whether the import should keep the copy alive. Once a client has renewed the copy, the
+    /// import stops doing so when etcd's last reported expiry time has passed. Otherwise a stopped
+    /// etcd would keep that client's locks alive forever.
     fn is_kept(&self) -> bool {
         !self.is_gone
             && (self.held_at.is_none()
@@ -114,6 +128,7 @@ impl LeaseCopy {
         self.tended_at = Instant::now();
     }
 
+    /// Updates the lease's state from etcd's reply. `life` is `None` if the lease has ended.
     fn on_life(&mut self, life: Option<Life>) {
         self.asked_at = Instant::now();
         self.is_outdated = life.is_some_and(|life| life.ttl != self.ttl);
@@ -127,21 +142,26 @@ impl LeaseCopy {
     }
 }
 
+/// All leases that the import has copied to Synod.
 #[derive(Debug)]
 pub(super) struct LeaseCopies {
     client: Client,
-    /// Whether the cluster takes the import's administrative commands.
+    /// Whether the cluster accepts the import's administrative commands, including `Prolong`.
     can_prolong: bool,
-    /// Whether all leases are copied, and not only those of the copied keys.
+    /// Whether the whole store is imported. If so, all leases are copied, and not only the leases
+    /// of the copied keys.
     is_whole: bool,
-    /// The leases that Synod had before. If etcd has one of their ids, the import never ends it.
+    /// The leases that Synod had before the import. The import never ends them, even if etcd has a
+    /// lease with the same ID.
     foreign: BTreeSet<LeaseId>,
-    /// Locked while a call that changes or uses marks is in flight.
+    /// Stays locked while a command that changes or uses the copies' `mark`s is in flight.
     copies: Mutex<BTreeMap<LeaseId, LeaseCopy>>,
+    /// Whether the warning that etcd denies forwarded renewals has been printed.
     has_failed_to_forward: AtomicBool,
 }
 
-/// Runs `call` for each item, some at a time.
+/// Runs `call` for each item, with limited concurrency. Returns the results in the order of the
+/// items.
 pub(super) async fn for_each<I, T, F: Future<Output = Result<T>>>(
     items: Vec<I>,
     call: impl FnMut(I) -> F,
@@ -181,7 +201,7 @@ impl LeaseCopies {
         self.copies.lock().await.get_mut(&lease).map(change);
     }
 
-    /// Takes over a copy that exists.
+    /// Starts maintaining a copy that already exists in Synod.
     pub(super) async fn insert(&self, lease: LeaseId, life: Option<Life>) {
         let mut copies = self.copies.lock().await;
         if copies.get(&lease).is_none_or(|known| known.is_gone) {
@@ -190,7 +210,8 @@ impl LeaseCopies {
         }
     }
 
-    /// Leaves a copy to Synod, if it hasn't ended: it lives for as long as its holder renews it.
+    /// Stops maintaining a copy. If the copy still exists in Synod, it lives for as long as its
+    /// holder renews it.
     pub(super) async fn release(&self, lease: LeaseId) {
         self.copies.lock().await.remove(&lease);
     }
@@ -200,7 +221,7 @@ impl LeaseCopies {
         !self.foreign.contains(&lease)
     }
 
-    /// Asks etcd for those of these leases that have a copy.
+    /// Fetches the state in etcd of each lease in `leases` that already has a copy.
     pub(super) async fn refresh_known(&self, source: &EtcdClient, leases: &BTreeSet<LeaseId>) -> Result<()> {
         let copies = self.copies.lock().await;
         let known = Vec::from_iter(leases.iter().copied().filter(|id| copies.contains_key(id)));
@@ -212,12 +233,14 @@ impl LeaseCopies {
         self.is_own(lease) && self.copies.lock().await.get(&lease).is_some_and(|copy| copy.is_outdated)
     }
 
-    /// Whether the import may end this lease, to which it has attached no key: a client may have.
+    /// Whether this is the import's own lease, and it exists in Synod without any keys. Even if the
+    /// import has attached no key to the lease, a client may have.
     async fn is_unused(&self, lease: LeaseId) -> Result<bool> {
         Ok(self.is_own(lease) && self.client.granted(lease).await?.is_some_and(|info| info.keys == 0))
     }
 
-    /// Ends a copy that has none of etcd's keys. One with a client's is left to its holder.
+    /// Revokes a copy that has none of etcd's keys, and stops maintaining it. If a client has
+    /// attached keys, the copy isn't revoked, and is left to its holder.
     pub(super) async fn revoke(&self, lease: LeaseId) -> Result<()> {
         if self.is_unused(lease).await? {
             self.client.revoke(lease).await?;
@@ -226,7 +249,8 @@ impl LeaseCopies {
         Ok(())
     }
 
-    /// Fails if a copy has expired with its keys while the import was held up.
+    /// Fails if a copy has expired in Synod, and lost its keys, while the import was delayed.
+    /// `key_count` returns the number of keys that a lease should have.
     pub(super) async fn check_lapsed(&self, key_count: impl Fn(LeaseId) -> usize) -> Result<()> {
         let key_count = &key_count;
         let check = |lease| async move {
@@ -246,7 +270,8 @@ impl LeaseCopies {
         for_each(self.select(|_, copy| copy.may_have_lapsed).await, check).await.map(drop)
     }
 
-    /// Grants the copies that are missing, with the ids and times to live that they have in etcd.
+    /// Grants a copy in Synod for each of `leases` that has none, with the same ID and TTL as in
+    /// etcd.
     pub(super) async fn ensure(
         &self,
         source: &EtcdClient,
@@ -264,11 +289,13 @@ impl LeaseCopies {
         if life.is_none() && !even_if_ended {
             return Ok(());
         }
+
         match self.client.grant_as(lease, life.map_or(ENDED_TTL, |life| life.ttl)).await {
-            // The copy may remain from an earlier import.
+            // The copy may already exist because of an earlier import.
             Ok(()) | Err(CallError::Failed(Failure::Refused(Refusal::LeaseExists))) => {}
             Err(error) => return Err(error.into()),
         }
+
         if !self.is_own(lease) {
             println!(
                 "WARNING: Synod had a lease {lease} already. It gets etcd's keys too, and the import never ends it"
@@ -278,8 +305,8 @@ impl LeaseCopies {
         Ok(())
     }
 
-    /// What has become of a lease whose keys etcd has all deleted. While it can't have expired,
-    /// etcd is asked only if the caller `needs_certainty`.
+    /// Returns the state of a lease after etcd has deleted all of its keys. If the lease can't have
+    /// expired yet, etcd is queried only if `needs_certainty` is true.
     pub(super) async fn fate(
         &self,
         source: &EtcdClient,
@@ -292,7 +319,8 @@ impl LeaseCopies {
             self.refresh(source, lease).await?;
         }
         if may_have_expired(known().await) {
-            // etcd's leader answers, and may apply the expiry later than the watched member did.
+            // The reply comes from etcd's leader, which may apply the expiry later than the member
+            // that the import watches. Query again after a pause.
             sleep(ROUND).await;
             self.refresh(source, lease).await?;
         }
@@ -305,12 +333,15 @@ impl LeaseCopies {
         Ok(())
     }
 
-    /// Whether somebody has renewed the copy within its time to live, as far as the import knows.
+    /// Whether a client has renewed the copy within the last TTL, as far as the import knows.
     pub(super) async fn is_held(&self, lease: LeaseId) -> bool {
         self.copies.lock().await.get(&lease).is_some_and(LeaseCopy::is_held)
     }
 
-    /// Sends steps of which some may end leases. Those with a mark get the current one.
+    /// Sends a `Follow` command, and returns the number of steps that took effect.
+    ///
+    /// A step that ends a lease unless it was renewed first gets the copy's current `mark`. For a
+    /// held copy it gets slot 0 instead, so that Synod rejects the step.
     pub(super) async fn follow(&self, mut command: AdminCommand) -> Result<u64, CallError> {
         let mut copies = None;
         if let AdminCommand::Follow { steps, .. } = &mut command {
@@ -327,7 +358,8 @@ impl LeaseCopies {
         Ok(self.client.administer_for_number(&command).await?.value)
     }
 
-    /// Ends the copies whose leases have ended without keys.
+    /// Ends the copies of the leases that have no keys, and that have ended in etcd or were granted
+    /// again with a different TTL.
     pub(super) async fn end_unused(&self, has_keys: impl Fn(LeaseId) -> bool) -> Result<()> {
         let revoked =
             self.select(|id, copy| (copy.fate == Fate::Revoked || copy.is_outdated) && !has_keys(id)).await;
@@ -337,7 +369,7 @@ impl LeaseCopies {
         for lease in expired {
             if self.can_prolong && self.is_unused(lease).await? {
                 let steps = vec![FollowStep::End { lease, unless_renewed_since: Some(Slot::ZERO) }];
-                // If this fails, the copy is left to expire at Synod.
+                // If this fails, the copy expires in Synod by itself.
                 let _ = self.follow(AdminCommand::Follow { after: None, steps }).await;
             }
             self.release(lease).await;
@@ -345,8 +377,8 @@ impl LeaseCopies {
         Ok(())
     }
 
-    /// Keeps the copies alive, and learns the fates of their leases. If a round fails, the next may
-    /// still be in time.
+    /// Runs forever, keeping the copies alive and polling the state of their leases in etcd. A
+    /// failed round is ignored, because the next round may still be in time.
     pub(super) async fn keep(&self, source: EtcdClient) -> Infallible {
         let at_synod = async {
             loop {
@@ -366,11 +398,12 @@ impl LeaseCopies {
         never
     }
 
-    /// One round at Synod.
+    /// Runs one round of requests to Synod, which keeps the copies alive.
     pub(super) async fn tend(&self) {
         if self.can_prolong { self.prolong().await } else { self.renew_idle().await }
     }
 
+    /// Prolongs the copies that are due, and records which of them a client has renewed.
     async fn prolong(&self) {
         let mut copies = self.copies.lock().await;
         let is_due = |copy: &LeaseCopy| {
@@ -378,7 +411,9 @@ impl LeaseCopies {
         };
         let due = copies.iter().filter(|(_, copy)| is_due(copy));
         let due = Vec::from_iter(due.map(|(id, copy)| (*id, copy.mark.unwrap_or(Slot::ZERO))));
-        // A reply is one number, with a bit for each lease of its command.
+
+        // The reply to `Prolong` is a `u64` with one bit per lease, so a command carries at most 64
+        // leases.
         let commands =
             Vec::from_iter(due.chunks(u64::BITS as usize).map(|some| AdminCommand::Prolong(some.into())));
 
@@ -387,7 +422,8 @@ impl LeaseCopies {
             join_all(commands.iter().map(|command| self.client.administer_for_number(command))).await;
 
         for (some, reply) in due.chunks(u64::BITS as usize).zip(replies) {
-            // After a lost reply the mark is old, and the lease only seems held for a while.
+            // If a reply is lost, the copy keeps its old mark. The next `Prolong` then reports a
+            // renewal, which only makes the copy seem held for a while.
             let Ok(reply) = reply else { continue };
             for (bit, (lease, _)) in some.iter().enumerate() {
                 let Some(copy) = copies.get_mut(lease) else { continue };
@@ -400,7 +436,9 @@ impl LeaseCopies {
         }
     }
 
-    /// Renews the copies that nobody else renews. Holders renew after a third of the time to live.
+    /// The fallback without `Prolong`: renews the copies that have been idle for two fifths of
+    /// their TTL. A holder renews after a third of the TTL, so only copies without a holder become
+    /// due.
     async fn renew_idle(&self) {
         let listed = match self.client.leases().await {
             Err(error) if error.is_retryable() => return,
@@ -424,17 +462,19 @@ impl LeaseCopies {
             }
         }
 
-        // A copy whose renewal fails becomes due again.
+        // If a renewal fails, its copy becomes due again in a later round.
         let _ = self.client.renew(&due).await;
     }
 
-    /// Gives every copy its whole time to live, for its holder to move in.
+    /// Renews the copy of every lease that still exists in etcd, so that its holder has a whole TTL
+    /// to switch to Synod.
     pub(super) async fn renew_all(&self) {
         let _tried =
             self.client.renew(&self.select(|_, copy| matches!(copy.fate, Fate::Lives(_))).await).await;
     }
 
-    /// One round at etcd: forwards renewals, asks for the leases that may end, and copies new ones.
+    /// Runs one round of requests to etcd. Forwards clients' renewals, refreshes the leases that
+    /// may have ended or will end soon, and copies new leases.
     pub(super) async fn survey(&self, source: &EtcdClient) -> Result<()> {
         let held = self.select(|_, copy| copy.needs_forwarding).await;
         for_each(held, |lease| self.forward(source, lease)).await?;
@@ -456,10 +496,12 @@ impl LeaseCopies {
         for_each(Vec::from_iter(new), |lease| self.grant(source, lease, false)).await.map(drop)
     }
 
+    /// Forwards a client's renewal of a copy to the original lease in etcd.
     async fn forward(&self, source: &EtcdClient, lease: LeaseId) -> Result<()> {
         self.update(lease, |copy| copy.needs_forwarding = false).await;
 
-        // A prolongation reports the end of a copy as it does a renewal.
+        // `Prolong` reports a copy that has ended in the same way as a renewed copy, so check which
+        // of the two happened.
         if self.client.granted(lease).await?.is_none() {
             self.on_gone(lease).await;
             return Ok(());
@@ -483,7 +525,7 @@ impl LeaseCopies {
         Ok(())
     }
 
-    /// The copy has ended at Synod.
+    /// Records that the copy has ended in Synod.
     pub(super) async fn on_gone(&self, lease: LeaseId) {
         self.update(lease, |copy| copy.is_gone = true).await;
     }

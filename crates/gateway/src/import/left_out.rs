@@ -1,4 +1,5 @@
-//! Neither an import nor a comparison covers users and roles. They say so where it matters.
+//! Warns that users and roles are neither imported nor compared, if that could make access control
+//! differ between etcd and Synod.
 
 use synod_client::Client;
 use synod_console::println;
@@ -10,13 +11,16 @@ use crate::api::etcdserverpb::{
 };
 use crate::etcd_client::EtcdClient;
 
+/// Whether authentication is enabled in etcd.
 async fn has_logins(source: &EtcdClient) -> bool {
     if let Ok(AuthStatusResponse { enabled, .. }) =
         source.read("/etcdserverpb.Auth/AuthStatus", AuthStatusRequest {}).await
     {
         return enabled;
     }
-    // etcd 3.4 lacks that call, and later ones may answer it only to root.
+
+    // etcd 3.4 lacks `AuthStatus`, and later versions may allow it only for root. Try an empty
+    // login instead, whose error shows whether authentication is enabled.
     let login = source
         .unary::<_, AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", AuthenticateRequest::default());
     login.await.is_err_and(|error| {
@@ -24,9 +28,9 @@ async fn has_logins(source: &EtcdClient) -> bool {
     })
 }
 
-/// Warns if who may read differs between the two stores, or may differ.
+/// Prints a warning if access control differs, or may differ, between the two stores.
 pub(super) async fn warn(client: &Client, source: &EtcdClient) {
-    // A loading cluster has none.
+    // A cluster that is still loading has no users, so an error is treated as an empty list.
     let own = client.rights().await.unwrap_or_default();
     let listed = source.read("/etcdserverpb.Auth/UserList", AuthUserListRequest {}).await;
     let AuthUserListResponse { users, .. } = listed.unwrap_or_default();

@@ -1,4 +1,5 @@
-//! What an import asks of etcd: its keys at one revision, and the lives of its leases.
+//! The import's requests to its source, the etcd cluster: reading the keys at one revision in
+//! pages, and querying, renewing and listing leases.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,29 +19,31 @@ use crate::api::etcdserverpb::{
 use crate::convert::{etcd_lease_id, parse_lease_id, to_i64};
 use crate::etcd_client::EtcdClient;
 
-/// The most keys of a page. etcd counts all remaining keys for each page, so pages grow while their
-/// keys are small.
+/// Maximum number of keys in a page. etcd counts all remaining keys for each page, so few large
+/// pages are cheaper. Pages therefore grow up to this limit if the keys and values are small.
 const PAGE_KEYS: Cap<i64> = Cap::size(20_000, 2..=9);
 const FIRST_PAGE_KEYS: i64 = 64;
+/// The size of keys and values that a page aims for.
 const PAGE_BYTES: usize = 8 << 20;
-/// A larger page is dropped unread, and asked for with fewer keys.
+/// A larger page is dropped without being read, and requested again with fewer keys.
 const MAX_PAGE_BYTES: Cap<usize> = Cap::size(32 << 20, 300..=3_000);
 
 pub(super) fn range_of(prefix: Bytes) -> KeyRange {
     if prefix.is_empty() { KeyRange::all() } else { KeyRange::prefix(prefix) }
 }
 
-/// The code and the text with which etcd has failed a call, if that is the error.
+/// Returns the gRPC status code and message, if `error` is a failed request to etcd.
 pub(super) fn status(error: &anyhow::Error) -> Option<(Code, &str)> {
     error.downcast_ref::<Status>().map(|status| (status.code(), status.message()))
 }
 
-/// Whether etcd doesn't have the revision that a call has named.
+/// Whether a request failed because etcd doesn't have the requested revision.
 pub(super) fn is_compacted(error: &anyhow::Error) -> bool {
     matches!(status(error), Some((Code::OutOfRange, _)))
 }
 
-/// etcd's header at its current revision. With another `revision`, it fails if that is compacted.
+/// Returns a response header with etcd's current revision. If `revision` isn't 0, fails unless etcd
+/// can still read that revision.
 pub(super) async fn header(source: &EtcdClient, keys: &KeyRange, revision: i64) -> Result<ResponseHeader> {
     let one =
         KeyRange::one(if keys.first.is_empty() { Bytes::from_static(&[0]) } else { keys.first.clone() });
@@ -49,21 +52,21 @@ pub(super) async fn header(source: &EtcdClient, keys: &KeyRange, revision: i64) 
     Ok(response.header.unwrap_or_default())
 }
 
-/// The keys of a range at one revision.
+/// Reads the keys of a range from etcd at one revision, a page at a time.
 #[derive(Debug)]
 pub(super) struct Pages {
     remaining: Option<KeyRange>,
     revision: i64,
     limit: i64,
-    /// The number of keys so far.
+    /// The number of keys that have been read so far.
     count: i64,
 }
 
 pub(super) struct Page {
-    /// The part of the range whose keys these are.
+    /// The part of the range that this page covers.
     pub(super) keys: KeyRange,
     pub(super) kvs: Vec<KeyValue>,
-    /// What to print once it is copied.
+    /// The progress message to print once the page is copied.
     pub(super) progress: String,
 }
 
@@ -94,14 +97,15 @@ impl Pages {
         }
     }
 
-    /// The next page. After an error, it asks for the same one again.
+    /// Reads the next page. After an error, calling this again retries the same page.
     pub(super) async fn next(&mut self, source: &EtcdClient) -> Result<Option<Page>> {
         let Some(remaining) = self.remaining.clone() else { return Ok(None) };
         let revision = self.revision;
         let page = self.fetch(source, &remaining).await?;
         let next = page.kvs.last().filter(|_| page.more).and_then(|last| KeyRange::one(last.key.clone()).end);
 
-        // The next page's limit follows from the sizes in this one, but grows at most fourfold.
+        // Choose the next page's key limit from the average size in this page. The limit grows at
+        // most fourfold per page.
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let fitting = to_i64((PAGE_BYTES * page.kvs.len() / bytes.max(1)) as u64);
         self.limit = fitting.min(4 * self.limit).clamp(1, PAGE_KEYS.get());
@@ -120,11 +124,11 @@ impl Pages {
     }
 }
 
-/// A lease that etcd has.
+/// The granted TTL and the earliest expiry of a lease that exists in etcd.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Life {
     pub(super) ttl: Duration,
-    /// It doesn't expire before this moment.
+    /// The lease won't expire before this moment.
     pub(super) until: Instant,
 }
 
@@ -132,7 +136,7 @@ fn seconds(number: i64) -> Duration {
     Duration::from_secs(number.clamp(0, i64::from(u32::MAX) * 4).unsigned_abs())
 }
 
-/// Returns `None` if the lease has ended.
+/// Queries a lease's TTL and remaining time. Returns `None` if the lease has ended.
 pub(super) async fn life(source: &EtcdClient, lease: LeaseId) -> Result<Option<Life>> {
     let (request, asked_at) =
         (LeaseTimeToLiveRequest { id: etcd_lease_id(Some(lease)), keys: false }, Instant::now());

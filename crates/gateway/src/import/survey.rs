@@ -1,9 +1,19 @@
-//! Before a resumed import changes anything: would it undo what a client has written at Synod?
+//! Checks, before a resumed import changes anything, that copying etcd's keys again wouldn't undo a
+//! write that a client has made in Synod.
 //!
-//! Nothing in a record says who wrote it, and an etcd that was set up anew may have the old id. So
-//! a record may be deleted only if etcd's history has that value at the very same revision. It may
-//! also be replaced if the first copy had it; and in a copy without revisions, if etcd has had that
-//! value at all. A key that Synod has had may come back only if etcd has deleted it too.
+//! A record doesn't show who wrote it, and an etcd cluster that was set up again may have its old
+//! ID. The survey therefore looks for evidence in etcd's history that each differing record came
+//! from etcd:
+//!
+//! - A record in Synod may be deleted only if etcd had the same value at the same revision.
+//! - A record may be replaced under the same condition, or if it belongs to the initial copy. If
+//!   the earlier copy didn't preserve revisions, it is enough that etcd had the value at any
+//!   revision.
+//! - A key that was deleted in Synod may be recreated only if etcd deleted it too, and created it
+//!   again later.
+//!
+//! If the key's lease has ended in Synod, or Synod's history doesn't show whether it ever had the
+//! key, recreating the key only causes a warning.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -23,28 +33,34 @@ use crate::api::etcdserverpb::{KeyValue, WatchCreateRequest};
 use crate::convert::{etcd_revision, parse_lease_id};
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
-/// A watch that is silent for this long has delivered its history.
+/// If a watch is silent for this long, it is assumed to have delivered all of etcd's history.
 const SILENCE: Duration = Duration::from_secs(2);
-/// Synod's revision is this far above etcd's only if a copy has raised it.
+/// If one of Synod's revisions is this far above etcd's, an earlier import has raised it, because
+/// that import couldn't preserve revisions.
 const RAISED_BY: i64 = 500_000_000;
 
-/// What a copy would do to a key that a client may have changed. Values are given as [`content`].
+/// A change that the copy would make, and that might undo a client's write. Each `value` is the
+/// [`content`] hash of Synod's record.
 enum Doubt {
+    /// The key has a different value in etcd. `revision` is the record's revision, if Synod and
+    /// etcd number their revisions alike.
     Replace {
         value: u64,
         revision: Option<i64>,
     },
+    /// The key exists only in Synod.
     Delete {
         value: u64,
         revision: i64,
     },
-    /// It was copied, and a client has deleted it, unless etcd has deleted this value too.
+    /// The key exists only in etcd, but Synod may have had it. A client is assumed to have deleted
+    /// the key, unless etcd's history shows a delete of the same `value`.
     Revive {
         value: Option<u64>,
     },
 }
 
-/// The last record of a key that Synod has deleted.
+/// The last value, lease and revision of a key that was deleted in Synod.
 struct Deleted {
     value: u64,
     lease: Option<LeaseId>,
@@ -55,7 +71,8 @@ fn content_of(kv: &KeyValue) -> u64 {
     content(&kv.value, parse_lease_id(kv.lease))
 }
 
-/// Fails unless all that a copy would change is the import's own. `baseline` learns what is.
+/// Fails unless every record that the copy would change was written by an import. Adds the records
+/// that are found to be the import's to `baseline`.
 pub(super) async fn check(
     client: &Client,
     source: &EtcdClient,
@@ -89,7 +106,8 @@ pub(super) async fn check(
     )
 }
 
-/// Fails if keys at Synod have a lease that etcd doesn't have: its holder may have moved.
+/// Fails if keys in Synod are attached to a lease that doesn't exist in etcd. The lease's holder
+/// may have switched to Synod, and may still be using it.
 pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &KeyRange) -> Result<()> {
     let theirs = source::leases(source).await?;
     let ended = Vec::from_iter(
@@ -109,8 +127,9 @@ pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &Ke
     )
 }
 
-/// Compares Synod with etcd at its revision `last`. Also returns the keys that Synod lacks, where
-/// nothing shows whether a client has deleted them.
+/// Compares Synod with etcd at etcd's revision `last`, and returns the changes that might undo a
+/// client's write. Also returns the keys that Synod lacks, and for which there is no evidence
+/// whether a client deleted them.
 async fn find_doubts(
     client: &Client,
     source: &EtcdClient,
@@ -120,7 +139,8 @@ async fn find_doubts(
 ) -> Result<(BTreeMap<Bytes, Doubt>, Vec<Bytes>)> {
     let first_copy = baseline.first_copy();
     let (deleted, compacted) = deleted_at_synod(client, keys).await?;
-    // Synod's revision as one of etcd's, if they count alike.
+    // Converts one of Synod's revisions into etcd's, if the two stores number their revisions
+    // alike.
     let shared = |revision: i64| (first_copy > 0 && revision < last + RAISED_BY).then_some(revision);
 
     let mut pages = Pages::new(keys, last);
@@ -132,9 +152,13 @@ async fn find_doubts(
             let value = content(&found.record.value, found.record.lease);
             let [created, revision] =
                 [found.record.stamp.created, found.record.stamp.modified].map(etcd_revision);
+
+            // Synod's record is from the initial copy if the key has the same create revision in
+            // etcd, the record is no newer than that copy, and etcd changed the key after the copy.
             let is_of_first_copy = |kv: &KeyValue| {
                 kv.create_revision == created && (revision..kv.mod_revision).contains(&first_copy)
             };
+
             match theirs.remove(&found.key) {
                 _ if baseline.is_own(&found) => {}
                 Some(kv) if content_of(&kv) == value || is_of_first_copy(&kv) => {
@@ -147,24 +171,31 @@ async fn find_doubts(
             }
         }
 
+        // The remaining keys of the page exist only in etcd. Check whether a client may have
+        // deleted them in Synod.
         for kv in theirs.values().filter(|kv| baseline.may_have_copied(&kv.key)) {
             let key = Bytes::copy_from_slice(&kv.key);
             let deleted = deleted.get(&fingerprint(&kv.key));
-            // Synod had the key up to this revision at most.
+            // If Synod ever had the key, it last modified the key at or before this revision.
             let had_until = shared(deleted.map_or(compacted, |it| it.revision));
             let lease = deleted.map_or(parse_lease_id(kv.lease), |it| it.lease);
+
+            // A key that etcd created after the initial copy, and after that revision, is simply
+            // new.
             let is_later = kv.create_revision > first_copy;
             if is_later && had_until.map_or(deleted.is_none() && compacted == 0, |it| it < kv.create_revision)
             {
                 continue;
             }
 
-            // The copy of a lease expires while no import runs.
+            // The copy of a lease expires while no import is running, which deletes its keys
+            // without any client's action.
             let has_expired = lease.is_some_and(|lease| !baseline.had_lease(lease));
             if has_expired || (is_later && deleted.is_none() && had_until.is_none()) {
                 unproven.push(key);
             } else {
-                // A delete at etcd explains nothing if the key may have had that value again since.
+                // A delete of this value in etcd's history is evidence only if the key can't have
+                // had the same value again since that delete.
                 let is_earlier =
                     |value: &u64| had_until.is_none() && kv.version == 1 && *value != content_of(kv);
                 let value = deleted.map(|it| it.value).filter(is_earlier);
@@ -176,8 +207,8 @@ async fn find_doubts(
     Ok((doubts, unproven))
 }
 
-/// What Synod's history shows as deleted, by the hashes of the keys; and the revision up to which
-/// that history is compacted, or 0.
+/// Reads Synod's history. Returns the last record of each deleted key, by the hash of the key. Also
+/// returns the revision up to which the history is compacted, or 0.
 async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u64, Deleted>, i64)> {
     let last = client.record("", Consistency::Linearizable).await?.value.revision;
     let mut reached = Revision::ZERO;
@@ -206,7 +237,8 @@ async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u
     Ok((deleted, compacted))
 }
 
-/// Removes the doubts about records that etcd has replaced or deleted up to the revision `last`.
+/// Replays etcd's history up to the revision `last`. Removes each doubt whose record turns out to
+/// be an earlier value from etcd, and claims that record for the import.
 async fn consult_history(
     source: &EtcdClient,
     keys: &KeyRange,
@@ -257,7 +289,8 @@ async fn consult_history(
     Ok(())
 }
 
-/// The first revision from `low` on that etcd hasn't compacted, by bisection. It has `high`.
+/// Finds by bisection the first revision from `low` on that etcd hasn't compacted. etcd must have
+/// the revision `high`.
 async fn oldest_revision(source: &EtcdClient, keys: &KeyRange, mut low: i64, mut high: i64) -> Result<i64> {
     while low < high {
         let middle = low.midpoint(high);

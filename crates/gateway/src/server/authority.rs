@@ -1,12 +1,13 @@
 //! Tolerates clients that send an invalid `:authority` header in HTTP/2.
 //!
 //! etcdctl 3.4 sends `http://10.0.0.1:2379`, and etcd's Go client 3.5.0 sends `#initially=[...]`.
-//! gRPC's C core sends its list of endpoints, or the path of a socket. h2 refuses them all. So
-//! header blocks are scanned before h2 sees them, and an invalid authority is overwritten in place.
-//! Every length stays as it is (RFC 9113, 6.2; RFC 7541, 5 and 6).
+//! gRPC's C core sends its list of endpoints, or the path of a socket. The h2 crate rejects all of
+//! these. A filter therefore scans header blocks before h2 sees them, and overwrites an invalid
+//! authority in place, so that no length changes (RFC 9113, 6.2; RFC 7541, 5 and 6).
 //!
-//! The scan also counts frames. h2 buffers all that it can read, at some hundred bytes each, before
-//! any call can take them. So this reader makes it yield now and then.
+//! The filter also counts frames. h2 buffers every frame that it can read, at a cost of a few
+//! hundred bytes each, before any request handler can consume them. To limit that memory, the
+//! filter makes the connection's task yield after a number of frames.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -20,12 +21,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 /// The byte with which an invalid authority is overwritten.
 pub(crate) const BLANK: u8 = b'~';
-/// What an HTTP/2 connection begins with, before its first frame.
+/// The bytes with which every HTTP/2 connection begins, before its first frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
-/// Maximum size of a frame. h2 refuses longer ones.
+/// Maximum size of a frame. h2 rejects longer frames.
 pub(super) const MAX_FRAME_BYTES: usize = 16 << 10;
-/// After so many frames, the connection's task lets its calls run.
+/// After this many frames, the connection's task yields, so that the request handlers can run.
 const FRAMES_PER_TURN: usize = 512;
 /// Frame types.
 const HEADERS: u8 = 1;
@@ -36,7 +37,7 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
-/// That name as a literal: plain, and in the Huffman code.
+/// The name `:authority` as an HPACK literal, first in plain text and then Huffman-coded.
 const AUTHORITY_NAMES: [&[u8]; 2] = [b":authority", b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f"];
 /// The symbols that take 5, 6, 7 and 8 bits in HPACK's Huffman code, in the order of their codes.
 const HUFFMAN_SYMBOLS: [&[u8]; 4] =
@@ -51,10 +52,11 @@ pub(crate) struct AuthorityFilter<R> {
     /// How many of the next bytes may be passed on without scanning. `None` until the protocol is
     /// known.
     scanned: Option<usize>,
-    /// Frames that were scanned since the task last waited.
+    /// The number of frames scanned since the task last yielded or waited for input.
     frames: usize,
     /// Set once the client has acknowledged the server's HTTP/2 settings.
     is_established: Arc<AtomicBool>,
+    /// Set whenever bytes arrive. The keepalive check uses it as a sign of life.
     was_heard: Arc<AtomicBool>,
 }
 
@@ -70,12 +72,12 @@ impl<R> AuthorityFilter<R> {
         }
     }
 
-    /// A flag that is set whenever bytes arrive.
+    /// Returns a flag that is set whenever bytes arrive from the client.
     pub(crate) fn was_heard(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.was_heard)
     }
 
-    /// Scans the frames that have arrived, and repairs their headers.
+    /// Scans the frames that have arrived, and overwrites invalid authorities in their headers.
     fn scan(&mut self) {
         let scanned = match &mut self.scanned {
             Some(scanned) => scanned,
@@ -105,7 +107,7 @@ impl<R> AuthorityFilter<R> {
 }
 
 impl<R: AsyncRead + Unpin> AuthorityFilter<R> {
-    /// Waits until the first bytes show the protocol.
+    /// Waits until the first bytes reveal the protocol, and returns whether it is HTTP/2.
     pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
         while self.scanned.is_none() && self.reader.read_buf(&mut self.bytes).await? > 0 {
             self.scan();
@@ -149,7 +151,8 @@ impl<R: AsyncRead + Unpin> AsyncRead for AuthorityFilter<R> {
     }
 }
 
-/// What h2 reads of a client's bytes. It is the way in for the fuzz target.
+/// Wraps a client's byte stream in the filter that overwrites invalid `:authority` headers. This is
+/// the entry point for the fuzz target.
 pub fn filter_authorities(reader: impl AsyncRead + Unpin) -> impl AsyncRead + Unpin {
     AuthorityFilter::new(reader, Arc::default())
 }
@@ -157,7 +160,8 @@ pub fn filter_authorities(reader: impl AsyncRead + Unpin) -> impl AsyncRead + Un
 /// Overwrites the authority in the header block that starts at `at`, unless it is valid.
 fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
     loop {
-        // HPACK's fields: indexed, literal with indexing, table size update, and other literals.
+        // The first bits give the kind of HPACK field. In the order of the arms: indexed field,
+        // literal with indexing, table size update, and the other literals.
         let (bits, is_literal) = match headers.get(at)? {
             0x80.. => (7, false),
             0x40.. => (6, true),
@@ -170,6 +174,9 @@ fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
         }
 
         let mut is_authority = name == AUTHORITY_INDEX;
+
+        // Index 0 means that the name follows as a literal. The top bit of a literal's first byte
+        // marks the Huffman code.
         if name == 0 {
             let (first, length) = (at, read_integer(headers, &mut at, 7)?);
             is_authority =
@@ -191,7 +198,7 @@ fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
     }
 }
 
-/// Reads an HPACK integer whose prefix is the lowest `bits` of a byte.
+/// Reads an HPACK integer whose prefix is the lowest `bits` bits of its first byte.
 fn read_integer(bytes: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     let mut next = || bytes.get(*at).map(|byte| usize::from(*byte)).inspect(|_| *at += 1);
     let full = (1 << bits) - 1;
@@ -209,8 +216,8 @@ fn read_integer(bytes: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     None
 }
 
-/// Decodes a Huffman-coded string. Returns `None` if it has a symbol of more than 8 bits, which no
-/// host name has.
+/// Decodes a Huffman-coded string. Returns `None` if it has a symbol of more than 8 bits, because
+/// such symbols don't occur in host names.
 fn huffman_decode(encoded: &[u8]) -> Option<Vec<u8>> {
     let (mut text, mut code, mut bits) = (Vec::new(), 0, 0_usize);
     for bit in encoded.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1)) {

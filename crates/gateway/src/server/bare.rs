@@ -1,4 +1,5 @@
-//! The gateway's HTTP/2 server with nothing behind it, for the floor of the benchmark.
+//! Runs the gateway's HTTP/2 server without a cluster behind it. The benchmark program
+//! `synod-floor` uses this to measure the cost of the server alone.
 
 use std::error::Error;
 use std::sync::atomic::AtomicBool;
@@ -14,7 +15,7 @@ use crate::server::http2;
 use crate::server::rules::PortRules;
 use crate::server::write_buffer::write_batched;
 
-/// Serves one connection, and passes each call straight to `handle`.
+/// Serves one HTTP/2 connection, and passes each request directly to `handle`.
 pub async fn serve_bare<F: Future<Output = Response<Body>> + Send + 'static>(
     socket: TcpStream,
     handle: impl Fn(Box<Request<Body>>) -> F,

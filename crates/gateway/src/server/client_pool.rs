@@ -1,11 +1,14 @@
-//! The pool of Synod clients of one worker thread.
+//! The Synod clients through which one worker thread sends its requests to the cluster.
 //!
-//! Each actor has its own client, and the cluster decides what that actor may do. Anonymous callers
-//! share one client: they may do everything, unless logins are required.
+//! Each actor (the user on whose behalf a request runs) has its own client, and the cluster checks
+//! that actor's permissions. All anonymous requests share one client, which has full access unless
+//! authentication is enabled.
 //!
-//! A cluster may have a certificate name for each of thousands of hosts. So all but the first few
-//! clients are [frugal](Client::frugal). The cluster still knows the actor of each request, and the
-//! pool never needs to know whether logins are on (A7, A8).
+//! There can be thousands of actors, for example if each host has its own certificate name. All but
+//! the first few clients are therefore [frugal](Client::frugal): they keep only a single
+//! connection. The cluster still knows the actor of each request, so it can enforce permissions
+//! (rule A7) and per-user limits (rule A8). The pool never needs to know whether authentication is
+//! enabled.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -29,14 +32,16 @@ use crate::membership::Membership;
 use crate::server::router::lasting_call_bytes;
 use crate::settings::RETRY_PAUSE;
 
-/// The number of cached user contexts at which the unused ones are dropped.
+/// Once this many user contexts are cached, the unused ones are dropped before another is added.
 const MAX_CACHED_USERS: Cap<usize> = Cap::size(256, 1..=2);
-/// So many users get clients with their own sockets to the leader, which is the quickest route.
+/// The number of users whose clients get their own connections to the leader, which is the fastest
+/// route for writes.
 const MAX_DIRECT_USERS: usize = 4;
-/// How long an applied delete waits for the count of its keys, which etcd's response must contain.
+/// How long a delete that was applied waits for the number of deleted keys, which etcd's response
+/// must contain.
 const DELETE_COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// The call contexts of one worker thread.
+/// The request contexts of one worker thread, with one Synod client for each actor.
 pub(crate) struct ClientPool {
     cluster: ScopedCluster,
     options: Options,
@@ -84,14 +89,14 @@ impl ClientPool {
         }
     }
 
-    /// The context for anonymous callers at this address.
+    /// Creates the context for the anonymous requests from this address.
     pub(crate) fn anonymous(&self, address: IpAddr) -> Arc<CallContext> {
         let limiter = self.base_context.membership.limiters().of(Caller::Address(address.to_canonical()));
         Arc::new(CallContext { limiter, ..CallContext::clone(&self.base_context) })
     }
 
-    /// The context for a request. If a token identifies the caller, its `Login` is added to the
-    /// request's extensions.
+    /// Authenticates a request, and returns the context of its actor. If a token identified the
+    /// actor, a `Login` is added to the request's extensions.
     pub(crate) async fn context_for<B>(
         &self,
         request: &mut Request<B>,
@@ -107,7 +112,7 @@ impl ClientPool {
         let (actor, login) = loop {
             match self.authenticator.identify(identity, request.headers()).await {
                 Err(error) if error.is_outage() && waits_through_outages(request) => {
-                    // The wait may be long, so the call counts against its address.
+                    // The wait may be long, so charge the request's memory to the client's address.
                     let reservation =
                         reservation.get_or_insert_with(|| anonymous.limiter.empty_reservation());
                     reservation.resize(lasting_call_bytes(request))?;
@@ -126,7 +131,7 @@ impl ClientPool {
     fn user_context(&self, actor: Actor) -> Arc<CallContext> {
         let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
         if users.len() >= MAX_CACHED_USERS.get() && !users.contains_key(&actor) {
-            // Running calls hold a reference to their context.
+            // Requests in progress hold a reference to their context, and so keep it cached.
             users.retain(|_, ctx| Arc::strong_count(ctx) > 1);
         }
 
@@ -156,7 +161,9 @@ impl ClientPool {
         let users: Vec<_> =
             self.users.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
         join_all(users.iter().chain([&self.base_context]).map(|ctx| ctx.client.close())).await;
-        // That has ended the calls that waited for locks. Wait until their keys are removed.
+
+        // Closing those clients has failed the requests that were waiting for locks. Closing the
+        // admin client waits until their keys are deleted.
         if let Err(error) = self.base_context.admin_client.close().await {
             tracing::warn!(
                 %error,
@@ -166,8 +173,9 @@ impl ClientPool {
     }
 }
 
-/// Whether this is a watch that requires no leader. Go's client would never resume it after the
-/// error "no leader".
+/// Whether this request opens a watch stream without etcd's "require leader" option. Such a request
+/// waits for an outage to end, because etcd's Go client would never resume the watch after a "no
+/// leader" error.
 fn waits_through_outages<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     (path == "/etcdserverpb.Watch/Watch" || path.ends_with("/watch")) && !requires_leader(request.headers())

@@ -1,4 +1,5 @@
-//! One client connection: the TLS handshake, HTTP/1 or HTTP/2, and the checks that precede routing.
+//! Serves one client connection: performs the TLS handshake, detects HTTP/1 or HTTP/2, and checks
+//! and authenticates each request before it is routed.
 
 use std::error::Error;
 use std::net::Ipv4Addr;
@@ -43,28 +44,30 @@ use crate::slow_requests::CallTimer;
 
 /// How long the TLS handshake may take.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a client may then take to send its first request, or to complete the HTTP/2 handshake.
+/// How long a client may take after the TLS handshake to send its first request, or to complete the
+/// HTTP/2 handshake.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// etcd's text.
+/// etcd's error message for a JSON request whose client certificate has a common name.
 const IGNORED_SUBJECT: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
-/// For etcd, a certificate without a common name identifies its holder too, as no existing user.
+/// The identity of a client whose certificate has no common name. As in etcd, such a client counts
+/// as identified, but as a user who doesn't exist.
 static NAMELESS: ClientIdentity = ClientIdentity::Subject(Some(String::new()));
 
 type ConnectionError = Box<dyn Error + Send + Sync>;
 
-/// What the calls on a connection share.
+/// The state that all requests on a connection share.
 struct Connection {
     pool: Arc<ClientPool>,
     exporter: Arc<Exporter>,
     peer: Arc<Peer>,
-    /// Whom the client's certificate names.
+    /// The identity in the client's certificate.
     identity: ClientIdentity,
-    /// The context for calls that name no user.
+    /// The context for anonymous requests.
     anonymous: Arc<CallContext>,
-    /// The context for calls of [`NAMELESS`].
+    /// The context for requests with the identity [`NAMELESS`].
     nameless: OnceLock<Arc<CallContext>>,
     /// Whether the connection came over loopback, without TLS.
     is_local: bool,
@@ -73,8 +76,8 @@ struct Connection {
     is_active: Arc<AtomicBool>,
 }
 
-/// Serves a connection until it ends. When `stopping` changes, the client is told to make its next
-/// calls elsewhere.
+/// Serves a connection until it ends. When `stopping` changes, the client is told to send its
+/// further requests to another gateway.
 pub(crate) async fn serve(
     pool: Arc<ClientPool>,
     exporter: Arc<Exporter>,
@@ -91,11 +94,12 @@ pub(crate) async fn serve(
         Socket::Memory(socket) => Either::Left(synod_link::Socket::Memory(socket)),
         Socket::Unix(unix) => Either::Right(unix),
     };
+
     let (caller, is_loopback) = match &socket {
         Either::Left(socket) => {
             (socket.peer_address()?.ip(), socket.local_address()?.ip().to_canonical().is_loopback())
         }
-        // No browser connects to a file.
+        // Browsers can't connect to a Unix socket, so it needs no check against DNS rebinding.
         Either::Right(_) => (Ipv4Addr::LOCALHOST.into(), false),
     };
 
@@ -123,7 +127,8 @@ pub(crate) async fn serve(
     });
     let reader = AuthorityFilter::new(reader, Arc::clone(&connection.is_active));
 
-    // A stopping worker waits for pending responses as long as `stopping` lives.
+    // A worker that is shutting down waits for all receivers of `stopping`. Keep this receiver
+    // until the pending responses are written.
     let served = write_batched(writer, |buffer| connection.serve_http(reader, buffer, stopping.clone()));
     let silence = async {
         tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
@@ -172,7 +177,8 @@ impl Connection {
         Ok(http1::serve(stream, stopping, handle).await?)
     }
 
-    /// Handles one request. Over HTTP/2, `inbox` has what has arrived of its body.
+    /// Handles one request, and adds CORS headers to the response if its origin is allowed. With
+    /// HTTP/2, `inbox` holds the part of the request's body that has arrived.
     fn handle(
         self: Arc<Self>,
         request: Box<Request<Body>>,
@@ -187,14 +193,17 @@ impl Connection {
         })
     }
 
-    /// Whom the certificate names in this call.
+    /// Returns the certificate's identity as it applies to this request. Depending on the port's
+    /// rules and the protocol, the certificate's common name may be ignored.
     fn identity_in(&self, request: &Request<Body>, is_grpc: bool) -> &ClientIdentity {
         let ClientIdentity::Subject(name) = &self.identity else { return &self.identity };
         let counts = match self.port.rules.subject_counts {
             SubjectCounts::Always => name.is_some(),
-            // A proxy that translates JSON has that header, and a certificate of its own.
+            // A proxy that translates JSON to gRPC sets this header. The certificate is then the
+            // proxy's, and doesn't identify the client.
             SubjectCounts::InGrpc if is_grpc => !request.headers().contains_key("grpcgateway-accept"),
-            // etcd's own translator makes that header of `Accept`, which Go's clients don't send.
+            // etcd's built-in JSON proxy derives that header from `Accept`. Go clients don't send
+            // `Accept`, so in etcd their certificate counts even in JSON.
             SubjectCounts::InGrpc => name.is_none() && !request.headers().contains_key("accept"),
             SubjectCounts::Never => false,
         };
@@ -204,14 +213,16 @@ impl Connection {
         if name.is_some() { &self.identity } else { &NAMELESS }
     }
 
-    /// Certificates without a name have nothing in common, so each has the limits of its address.
+    /// Returns the context for a certificate without a common name. Clients with such certificates
+    /// are unrelated to each other, so each counts against the limits of its own address.
     fn limited_by_address(&self, nameless: &CallContext) -> Arc<CallContext> {
         Arc::clone(self.nameless.get_or_init(|| {
             Arc::new(CallContext { limiter: Arc::clone(&self.anonymous.limiter), ..nameless.clone() })
         }))
     }
 
-    /// Whether the certificate names a user that wouldn't count in JSON, while logins are on.
+    /// Whether authentication is enabled, and the certificate has a common name that this port
+    /// ignores in JSON requests. etcd rejects such requests.
     async fn would_ignore_subject(&self) -> bool {
         matches!(self.identity, ClientIdentity::Subject(Some(_)))
             && self.port.rules.subject_counts == SubjectCounts::InGrpc
@@ -223,6 +234,7 @@ impl Connection {
                 .is_ok_and(|rights| rights.login)
     }
 
+    /// Checks and authenticates one request, and passes it to the handler of its method.
     async fn respond(
         self: Arc<Self>,
         mut request: Box<Request<Body>>,
@@ -232,7 +244,8 @@ impl Connection {
         let content_type =
             request.headers().get(CONTENT_TYPE).map_or(&b""[..], |content_type| content_type.as_bytes());
         let is_grpc = content_type.starts_with(b"application/grpc");
-        // Browsers don't speak HTTP/2 without TLS, and gRPC clients send all kinds of host names.
+        // gRPC over HTTP/2 is exempt from the checks of `Host`. Browsers don't speak HTTP/2 without
+        // TLS, and gRPC clients send all kinds of host names.
         let is_web = !(is_grpc && request.version() == Version::HTTP_2);
 
         let PortPlan { config, rules } = &*self.port;
@@ -257,7 +270,7 @@ impl Connection {
         {
             return response;
         }
-        // HAProxy's plain `option httpchk` asks so.
+        // HAProxy's plain `option httpchk` sends OPTIONS requests as health checks.
         if request.method() == Method::OPTIONS {
             return text_response(StatusCode::OK, "text/plain", String::new());
         }
@@ -281,15 +294,19 @@ impl Connection {
         };
         let method = json_method.unwrap_or(request.uri().path().trim_start_matches('/'));
         let is_watch = method == "etcdserverpb.Watch/Watch";
-        // Clients of JSON streams expect each message in one chunk, so it can't be sliced.
+        // Clients of JSON streams expect each message in one HTTP chunk, so these responses must
+        // not be split into slices.
         let is_json_stream =
             !is_grpc && ["/Observe", "/RangeStream", "/Snapshot"].iter().any(|end| method.ends_with(end));
+
         let recorder = RpcRecorder::start(method, request.headers());
         let origin = Origin::new(&self.peer, recorder.method());
         let mut timer =
             CallTimer::start(recorder.method(), recorder.began(), self.peer.address(), &mut request);
 
-        // Few callers would wait for the reason until this gateway's own deadline.
+        // If the gateway has no leader and rejects the cluster that answers, fail immediately with
+        // the reason. Few clients would wait for the gateway's own deadline, so most would never
+        // see the reason.
         let is_hopeless = !self.anonymous.membership.poller().has_leader()
             && self.anonymous.client.firm_refusal().is_some();
         let found = if is_hopeless {
@@ -336,6 +353,8 @@ impl Connection {
         };
         timer.observe(&mut response, |response| response.extensions().get::<Paced>().is_some());
 
+        // Track how fast the client reads a watch stream, or a response whose tenant holds part of
+        // the response budget. A client that stops reading can then be disconnected.
         match origin.progress() {
             Some(progress) if version != Version::HTTP_2 => {
                 response.extensions_mut().insert(progress.clone());

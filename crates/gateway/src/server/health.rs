@@ -1,4 +1,5 @@
-//! Health probes, `/version`, `/metrics` and gRPC's health service. None of them needs a login.
+//! Serves the health checks (`/health`, `/readyz`, `/livez` and gRPC's health service), `/version`
+//! and `/metrics`. None of these endpoints requires authentication.
 
 use futures::future::join_all;
 use futures::{Stream, StreamExt, stream};
@@ -18,19 +19,19 @@ use crate::metrics::activity::{HEALTHY, UNHEALTHY};
 use crate::server::http::text_response;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
-/// etcd's readiness checks. Only the second counts for `/livez`, because restarting
-/// a gateway that responds would fix nothing.
+/// etcd's readiness checks. `/livez` runs only `serializable_read`, which always passes, because
+/// restarting a gateway that responds would fix nothing.
 const CHECKS: [&str; 4] = ["linearizable_read", "serializable_read", "data_corruption", "non_learner"];
 
-/// The check that a server adds: whether all its roles are ready.
+/// The extra readiness check of a `synod-server`: whether all its roles are ready.
 const ROLES: &str = "roles";
 
-/// The checks of `/health` beside its read: etcd's alarms, and whether the cluster can rely on this
-/// member.
+/// The etcd alarms that make `/health` fail.
 const ALARMS: [&str; 2] = ["NOSPACE", "CORRUPT"];
+/// The check in `/health` of whether the cluster can rely on this member.
 const VOTE: &str = "vote";
 
-/// Responds to a probe or a scrape. Returns `None` for any other path.
+/// Responds to a health check, `/version` or `/metrics`. Returns `None` for any other path.
 pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> Option<Response<Body>> {
     let params = || uri.query().unwrap_or_default().split('&');
     let has_param = |param: &str| params().any(|part| part == param);
@@ -63,7 +64,9 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
     };
 
     checks.retain(|check| !has_param(&format!("exclude={check}")));
-    // The roles need a quorum, and those of etcd's learner a promotion.
+    // The roles only become ready with a quorum and, on a non-voting member (a learner in etcd's
+    // sense), after its promotion. If the request excludes the check for either condition,
+    // `/readyz` must skip the roles too.
     if !checks.contains(&CHECKS[0]) || !checks.contains(&CHECKS[3]) && ctx.membership.is_learner() {
         checks.retain(|check| *check != ROLES || uri.path() != "/readyz");
     }
@@ -75,6 +78,8 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
     } else {
         Condition::of(&ctx.membership).await
     };
+
+    // If `/health` is already known to fail, skip its linearizable read.
     if uri.path() == "/health" && checks.iter().any(|check| known_failure(&condition, check).is_some()) {
         checks.retain(|check| *check != CHECKS[0]);
     }
@@ -102,7 +107,7 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
     Some(text_response(code, "text/plain", text))
 }
 
-/// Why this check fails, if it does.
+/// Runs one check. Returns the reason if it fails.
 async fn failure(ctx: &CallContext, condition: &Condition, check: &str) -> Option<String> {
     match check {
         "linearizable_read" => ctx
@@ -118,7 +123,8 @@ async fn failure(ctx: &CallContext, condition: &Condition, check: &str) -> Optio
     }
 }
 
-/// Why this check fails, if the condition says so. The texts are etcd's.
+/// Returns the reason why a check fails, if `condition` alone shows the failure. The texts of the
+/// alarms are the same as in etcd.
 fn known_failure(condition: &Condition, check: &str) -> Option<String> {
     match check {
         VOTE => (!condition.defects.is_empty()).then(|| condition.defects.join("; ")),
@@ -132,7 +138,8 @@ fn known_failure(condition: &Condition, check: &str) -> Option<String> {
 }
 
 impl CallContext {
-    /// As in etcd, a server that responds is serving, and only the server as a whole has a status.
+    /// Handles gRPC's `Health/Check`. As in etcd, a server that responds reports `SERVING`, and
+    /// individual services have no status.
     pub(crate) async fn check_health(
         &self,
         request: HealthCheckRequest,
@@ -144,6 +151,7 @@ impl CallContext {
     }
 }
 
+/// Handles gRPC's `Health/Watch`. The stream has a single response, and then stays open.
 pub(crate) fn watch(
     request: &HealthCheckRequest,
 ) -> impl Stream<Item = Result<HealthCheckResponse, Status>> + use<> {

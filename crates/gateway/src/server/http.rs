@@ -1,4 +1,4 @@
-//! Builds the plain HTTP responses of probes and of the JSON API.
+//! Helpers that build plain HTTP responses, for the health checks and the JSON API.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -16,7 +16,8 @@ pub(crate) fn text_response(code: StatusCode, content_type: &'static str, text: 
     respond(code, content_type, Body::new(Full::new(Bytes::from(text))))
 }
 
-/// A stream of JSON.
+/// Builds a streamed JSON response, whose next frame is produced only after the previous frame has
+/// been written.
 pub(crate) fn paced_response(body: Body) -> Response<Body> {
     let mut response = respond(StatusCode::OK, "application/json", body);
     response.extensions_mut().insert(Paced);

@@ -1,5 +1,5 @@
-//! Serves HTTP/1 with hyper. Each frame of a response is one chunk, however large: some clients
-//! take each chunk of a watch for one answer.
+//! Serves HTTP/1 connections with hyper. Each frame of a response is sent as one HTTP chunk,
+//! however large it is, because some clients parse each chunk of a watch as one response.
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
@@ -22,7 +22,8 @@ use crate::server::rules::IDLE_TIMEOUT;
 use crate::server::unread;
 use crate::util::lock;
 
-/// Maximum size of a request's head, and of what waits to be written before a stream pauses.
+/// Maximum size of a request's line and headers. A streamed response also pauses while this many
+/// bytes are waiting to be written.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Maximum number of a request's headers.
 const MAX_HEADERS: usize = 100;
@@ -39,12 +40,16 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
         let response = handle(Box::new(Request::from_parts(head, Body::new(LentBody(Arc::clone(&shared))))));
         async move {
             let mut response = response.await;
+
+            // If the handler has dropped the request's body before its end, read and discard the
+            // rest, so that the client receives the response.
             if let Some(Ok(mut rest)) = Arc::into_inner(shared).map(Mutex::into_inner)
                 && !rest.is_end_stream()
             {
                 let drain = async move { while let Some(Ok(_)) = rest.frame().await {} };
                 unread::discard(drain, unread::PATIENCE).await;
             }
+
             let progress = response.extensions_mut().remove();
             Ok::<_, Infallible>(response.map(|inner| Tracked { inner, progress }))
         }
@@ -52,9 +57,10 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
 
     let mut http = Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-    // A client that closes its side has given up: its call is cancelled.
+    // A client that closes its side of the connection has given up, so its request is cancelled.
     http.max_buf_size(BUFFER_BYTES).max_headers(MAX_HEADERS).half_close(false);
-    // Otherwise hyper would copy each chunk at once, and hide the client's progress.
+    // Without vectored writes, hyper would copy each chunk immediately, which would hide how fast
+    // the client reads.
     http.writev(true);
 
     let mut served = pin!(http.serve_connection(TokioIo::new(stream), service));
@@ -66,7 +72,8 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
     served.await
 }
 
-/// The body of a request, which the connection takes back when the call drops it.
+/// A request body that is shared with the connection, so that the connection can drain it after the
+/// handler has dropped it.
 struct LentBody(Arc<Mutex<Incoming>>);
 
 impl hyper::body::Body for LentBody {
@@ -85,7 +92,8 @@ impl hyper::body::Body for LentBody {
     }
 }
 
-/// The body of a response, or one chunk of it, that notes when the connection takes its bytes.
+/// Wraps a response body, or one chunk of it, and records progress whenever the connection consumes
+/// bytes.
 struct Tracked<T> {
     inner: T,
     progress: Option<ReadProgress>,

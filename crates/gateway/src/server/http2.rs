@@ -1,8 +1,9 @@
-//! Serves HTTP/2 with h2, and sets each of its limits for what etcd's clients send.
+//! Serves HTTP/2 connections with the h2 crate, and sets h2's limits to suit the traffic of etcd
+//! clients.
 //!
-//! hyper's server hides the limits and the flow control that the [inbox](super::inbox) needs. Each
-//! call has a task, which ends when the client resets the call or the connection ends. The manual
-//! lists these limits with their reasons.
+//! h2 is used directly because hyper's server hides the limits and the flow control that the
+//! [inbox](super::inbox) needs. Each RPC has its own task, which ends when the client resets the
+//! stream or the connection ends. `deploy/docs/etcd.md` lists the connection limits for users.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -34,26 +35,28 @@ use crate::server::router::head_bytes;
 use crate::server::rules::PortRules;
 use crate::server::unread;
 
-/// Maximum unread bytes of one call: some 70,000 renewals, or a large value in two round trips.
+/// The flow-control window of one stream, which limits its unread bytes. That is enough for about
+/// 70,000 lease renewals, or for a large value in two round trips.
 const STREAM_WINDOW_BYTES: u64 = 1 << 20;
-/// A connection's window is this many times as large, so a call that reads nothing blocks no other.
-/// It still fits into the memory quota.
+/// A connection's window is this many times as large as a stream's, so an RPC that reads nothing
+/// doesn't block the others. The connection's window still fits into the memory quota.
 const WINDOWS_PER_CONNECTION: u32 = 16;
-/// Maximum size of a call's headers. A token has about 200 bytes.
+/// Maximum size of a request's headers. For comparison, a token has about 200 bytes.
 const MAX_HEADER_BYTES: u32 = 16 << 10;
-/// Maximum number of resets of each kind that h2 tracks or tolerates. Clients cancel all their
-/// calls at once when a deadline passes.
+/// Maximum number of stream resets of each kind that h2 tracks or tolerates. The limit is high
+/// because clients cancel all their requests at once when a deadline passes.
 const MAX_RESETS: usize = 1 << 16;
-/// How long frames are ignored that a client sent before it learned that their call has ended.
+/// How long h2 ignores frames for a stream that it has reset. The client may have sent them before
+/// it learned of the reset.
 const RESET_DURATION: Duration = Duration::from_secs(10);
 
-/// The most concurrent calls on a connection: twice what the memory quota admits, so that a call
-/// beyond the quota is refused, rather than left waiting in the client.
+/// Maximum number of concurrent RPCs on a connection. This is twice as many as the memory quota
+/// allows, so that an RPC beyond the quota gets an error instead of waiting in the client.
 pub(crate) fn max_calls(held_bytes: u64) -> u32 {
     (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32
 }
 
-/// The settings of a connection whose caller has this memory quota.
+/// Builds h2's settings for a connection, given the per-tenant memory quota `held_bytes`.
 fn settings(held_bytes: u64, rules: &PortRules) -> Builder {
     let window =
         (held_bytes / u64::from(WINDOWS_PER_CONNECTION)).clamp(u16::MAX.into(), STREAM_WINDOW_BYTES) as u32;
@@ -66,18 +69,21 @@ fn settings(held_bytes: u64, rules: &PortRules) -> Builder {
         .max_concurrent_streams(max_calls.min(rules.max_streams))
         .max_frame_size(MAX_FRAME_BYTES as u32)
         .max_header_list_size(MAX_HEADER_BYTES)
-        // No small frame stays in h2. It would also count those of calls that have ended, for ever.
+        // Disable h2's budget for unread small frames. The inbox removes frames from h2
+        // immediately, and the budget would permanently count the frames of RPCs that have ended.
         .data_frame_budget(usize::MAX)
         .max_pending_accept_reset_streams(MAX_RESETS)
         .max_concurrent_reset_streams(MAX_RESETS)
         .max_local_error_reset_streams(Some(MAX_RESETS))
         .reset_stream_duration(RESET_DURATION)
-        // So a stream has capacity only when all that it has sent is written.
+        // With this size, a stream has send capacity only when everything that it has sent is
+        // written. `BodySender` relies on that to pace responses.
         .max_send_buffer_size(1);
     builder
 }
 
-/// Serves a connection until it ends. Requests count against `limiter` until their caller is known.
+/// Serves a connection until it ends. A request's memory is charged to `limiter` until the request
+/// has been authenticated.
 pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     limiter: &Arc<CallerLimiter>,
@@ -112,12 +118,13 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
     }
 }
 
-/// How a request is answered.
+/// The kinds of request whose responses are sent differently.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Without a body.
+    /// A `HEAD` request, whose response has no body.
     Head,
-    /// While the client may wait with its request open.
+    /// An RPC in which the client may keep its request stream open while it waits for a response.
+    /// The response must not wait for the end of the request.
     ClientStream,
     Other,
 }
@@ -133,7 +140,8 @@ impl Kind {
     }
 }
 
-/// Completes when the client sends nothing after a ping. Its answer may wait behind its data.
+/// Sends keepalive pings, and completes when the client sends nothing at all within the timeout
+/// after a ping. Any bytes count, because the pong may be queued behind the client's data.
 async fn until_silent(pings: Option<PingPong>, rules: &PortRules, was_heard: &AtomicBool) {
     let is_off = rules.ping_interval.is_zero() || rules.ping_timeout.is_zero();
     let (Some(mut pings), false) = (pings, is_off) else { return std::future::pending().await };
@@ -152,8 +160,8 @@ async fn until_silent(pings: Option<PingPong>, rules: &PortRules, was_heard: &At
     }
 }
 
-/// Waits for a call's response and sends it, and fills the inbox all the while. An error says only
-/// that the client has gone.
+/// Runs the handler of one RPC and sends its response. Meanwhile, moves arriving request frames
+/// into the inbox. An error only means that the client has disconnected or reset the stream.
 async fn serve_call(
     mut handler: Pin<Box<impl Future<Output = Response<Body>>>>,
     inbox: Inbox,
@@ -171,7 +179,9 @@ async fn serve_call(
     let mut response = response.await?;
     drop(handler);
 
-    // A caller at its quota could keep any number of refused calls open (A8).
+    // If the handler has abandoned the request, read and discard the rest. Skip this at the memory
+    // quota, or a tenant could keep any number of rejected RPCs open (rule A8: no user can take all
+    // memory).
     if let Some(drain) = inbox.drain()
         && let Ok(reservation) = limiter.reserve(SMALL_MESSAGE_BYTES)
     {
@@ -198,8 +208,9 @@ async fn serve_call(
     .await
 }
 
-/// Charges the text of a probe or of an error to the connection's address, since any number of them
-/// may stay unread. At the quota, only the status is sent.
+/// Charges a fixed-length body, such as a health check's or an error's text, to the quota of the
+/// client's address. Otherwise a client could leave any number of them unread. At the quota, the
+/// response is sent without its body.
 fn charge_text(mut response: Response<Body>, length: u64, limiter: &Arc<CallerLimiter>) -> Response<Body> {
     let Ok(reservation) = limiter.reserve(SMALL_MESSAGE_BYTES + length as usize) else {
         return response.map(|_| Body::empty());
@@ -216,8 +227,9 @@ fn was_reset<T>(reset: Result<Reason, h2::Error>) -> Result<T, h2::Error> {
 struct BodySender {
     stream: SendStream<Bytes>,
     body: Body,
+    /// Whether each frame must be written before the next frame is produced.
     is_paced: bool,
-    /// Whether the next frame waits until the last one is written.
+    /// Whether a paced response is waiting for its last frame to be written.
     is_writing: bool,
 }
 
@@ -228,7 +240,8 @@ impl BodySender {
                 while self.stream.capacity() == 0 {
                     ready!(self.stream.poll_capacity(context)).ok_or(Reason::CANCEL)??;
                 }
-                // An idle stream keeps nothing of the connection's window.
+                // Release the capacity, so that an idle stream holds no part of the connection's
+                // window.
                 self.stream.reserve_capacity(0);
                 self.is_writing = false;
             }

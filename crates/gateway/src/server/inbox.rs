@@ -1,9 +1,11 @@
-//! The body of an HTTP/2 request that has arrived, and that its call hasn't read yet.
+//! Buffers the part of an HTTP/2 request's body that has arrived, but that the handler hasn't read
+//! yet.
 //!
-//! etcd's clients send each renewal and each watch request in a frame of a few bytes, and h2 keeps
-//! some hundred bytes for an unread frame. So frames are taken from h2 at once, and joined here.
-//! The client's window reopens only when the call reads them: flow control bounds the bytes (RFC
-//! 9113, 5.2), and they count against the caller's memory quota (A8).
+//! etcd clients send each lease renewal and each watch request in a frame of a few bytes, but h2
+//! needs a few hundred bytes of memory per unread frame. The inbox therefore removes frames from h2
+//! immediately, and concatenates them. The client's window reopens only when the handler reads the
+//! bytes, so flow control still limits them (RFC 9113, 5.2). They also count against the tenant's
+//! memory quota (rule A8: no user can take all memory).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -21,7 +23,8 @@ use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 use crate::util::lock;
 
-/// Smaller frames are joined into chunks of this size. Each would keep its whole read buffer alive.
+/// Smaller frames are copied into chunks of this size. Otherwise each small frame would keep its
+/// whole read buffer alive.
 const CHUNK_BYTES: usize = 4 << 10;
 
 /// A handle to the unread bytes of one request.
@@ -29,29 +32,32 @@ const CHUNK_BYTES: usize = 4 << 10;
 pub(super) struct Inbox(Arc<Mutex<Unread>>);
 
 struct Unread {
-    /// `None` once it is abandoned, and has ended or was taken.
+    /// `None` if the request was abandoned, and its stream has either ended or been taken by
+    /// `drain`.
     stream: Option<RecvStream>,
-    /// Whether nobody will read any more.
+    /// Whether the handler has dropped the body, or the request has exceeded the memory quota.
+    /// Further data is then discarded.
     is_abandoned: bool,
     chunks: VecDeque<Bytes>,
-    /// The small frames that follow those chunks.
+    /// The concatenated small frames that follow `chunks`.
     tail: BytesMut,
-    /// The bytes of both.
+    /// The total size of `chunks` and `tail`.
     bytes: usize,
-    /// The memory of the request's headers, if they are large.
+    /// The memory that is charged for the request's headers. It is 0 unless they are large.
     head_bytes: usize,
     reservation: Reservation,
-    /// How the request has ended, if it has.
+    /// Set when the request's body has ended, normally or with an error.
     end: Option<Result<(), Status>>,
-    /// The task that waits for more.
+    /// Wakes the handler's task, if it is waiting for more data.
     reader: Option<Waker>,
 }
 
-/// The side of an [`Inbox`] that the call reads.
+/// The request body that the handler reads, backed by an [`Inbox`].
 struct Reader(Inbox);
 
 impl Inbox {
-    /// An inbox that charges its memory to `limiter`, and the body that reads from it.
+    /// Returns an inbox that charges its memory to `limiter`, and the request body that reads from
+    /// the inbox.
     pub(super) fn new(stream: RecvStream, head_bytes: usize, limiter: &Arc<CallerLimiter>) -> (Inbox, Body) {
         // Large headers keep their read buffers alive too.
         let head_bytes = if head_bytes > SMALL_MESSAGE_BYTES / 2 { 3 * head_bytes } else { 0 };
@@ -71,14 +77,16 @@ impl Inbox {
         (inbox.clone(), Body::new(Reader(inbox)))
     }
 
-    /// Charges the memory to the caller, once that is identified.
+    /// Moves the charge for the inbox's memory to another tenant, once the request is
+    /// authenticated.
     pub(super) fn charge_to(&self, limiter: &Arc<CallerLimiter>) {
         let mut unread = lock(&self.0);
         unread.reservation = limiter.empty_reservation();
         unread.charge();
     }
 
-    /// Takes all frames that have arrived. The task is woken when there are more.
+    /// Moves all frames that have arrived from h2 into the inbox. The task of `context` is woken
+    /// when more frames arrive.
     pub(super) fn fill(&self, context: &mut Context<'_>) {
         let unread = &mut *lock(&self.0);
         let mut has_news = false;
@@ -105,7 +113,8 @@ impl Inbox {
         }
     }
 
-    /// Drops the rest of a request that the call has abandoned, if the client still sends it.
+    /// If the request was abandoned and the client may still be sending it, returns a future that
+    /// reads and discards the rest.
     pub(super) fn drain(&self) -> Option<impl Future<Output = ()> + use<>> {
         let unread = &mut *lock(&self.0);
         let mut stream = unread.stream.take_if(|_| unread.is_abandoned)?;
@@ -142,17 +151,19 @@ impl Unread {
         Some(chunk)
     }
 
-    /// Reopens the client's window by bytes that have left the inbox.
+    /// Reopens the client's flow-control window by `bytes`, which have left the inbox.
     fn release(&mut self, bytes: usize) {
         self.bytes -= bytes;
         if let Some(stream) = &mut self.stream {
-            // It fails only for a stream that h2 has closed, and whose window it has released.
+            // This fails only if h2 has closed the stream, and then h2 has released its window
+            // already.
             let _closed = stream.flow_control().release_capacity(bytes);
         }
         self.charge();
     }
 
-    /// Makes the reservation cover the unread bytes. At the quota, the request fails.
+    /// Resizes the reservation to cover the unread bytes. If that exceeds the memory quota, the
+    /// request fails.
     fn charge(&mut self) {
         let bytes = if self.bytes > SMALL_MESSAGE_BYTES { self.bytes } else { 0 };
         if let Err(error) = self.reservation.resize(self.head_bytes + bytes) {
@@ -161,7 +172,8 @@ impl Unread {
         }
     }
 
-    /// Drops what has arrived, and what will.
+    /// Drops the buffered data, and marks the request as abandoned so that later data is dropped
+    /// too.
     fn discard(&mut self) {
         if self.bytes > 0 {
             self.chunks = VecDeque::new();

@@ -1,7 +1,7 @@
-//! etcd's JSON API over plain HTTP, like its grpc-gateway, for programs without gRPC.
+//! Serves etcd's JSON API over plain HTTP, as etcd's grpc-gateway does, for programs without gRPC.
 //!
-//! A JSON request is transcoded into the same gRPC call, and the responses are transcoded back. So
-//! both protocols behave alike.
+//! A JSON request is transcoded into the equivalent gRPC request, and the responses are transcoded
+//! back, so both protocols behave the same.
 
 pub(super) mod metadata;
 mod request;
@@ -96,7 +96,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("election/resign", "v3electionpb.Election/Resign"),
 ];
 
-/// The gRPC method that a request names, as `SERVICE/METHOD`, or else the response to it.
+/// Returns the gRPC method for a JSON request, as `SERVICE/METHOD`. If the path or the HTTP method
+/// is wrong, returns the error response instead.
 pub(crate) fn method(request: &Request<Body>) -> Result<&'static str, Box<Response<Body>>> {
     let path =
         ["/v3/", "/v3beta/", "/v3alpha/"].iter().find_map(|base| request.uri().path().strip_prefix(base));
@@ -108,7 +109,7 @@ pub(crate) fn method(request: &Request<Body>) -> Result<&'static str, Box<Respon
     }
 }
 
-/// Makes the gRPC call for a JSON request, and transcodes its response.
+/// Runs a JSON request as the gRPC method `call`, and transcodes the response.
 pub(crate) async fn transcode_call(
     ctx: Arc<CallContext>,
     call: &str,
@@ -168,7 +169,8 @@ pub(crate) async fn transcode_call(
         return Err(status);
     }
 
-    // The body is one frame, which isn't copied here, and still holds the call's reservations.
+    // The body is a single frame, so `to_bytes` doesn't copy it, and it keeps holding the request's
+    // memory reservations.
     let frame = body.to_bytes();
     if frame.len() < grpc::PREFIX_BYTES {
         return Err(Status::internal("there is no answer"));
@@ -177,7 +179,8 @@ pub(crate) async fn transcode_call(
     Ok(ctx.limiter.empty_reservation().attach_to_response(response))
 }
 
-/// Responds with one message, which is kept until all of its text is written.
+/// Transcodes one message into a response. The message, and thus its memory reservation, is kept
+/// until all of the JSON text is written.
 fn unary_response(descriptor: MessageDescriptor, message: Bytes) -> Result<Response<Body>, Status> {
     if message.len() <= PART_BYTES.get() {
         let mut text = Vec::new();
@@ -191,8 +194,8 @@ fn unary_response(descriptor: MessageDescriptor, message: Bytes) -> Result<Respo
     Ok(paced_response(Body::new(StreamBody::new(frames))))
 }
 
-/// Streams a long range as one JSON object while it is read. If a read fails, the connection ends
-/// in the middle of the response.
+/// Handles a `Range` request. A large range is streamed as a single JSON object while its pages are
+/// read. If a later page fails, the response is cut off in the middle.
 async fn transcode_range(
     ctx: &CallContext,
     request: Request<Body>,
@@ -221,7 +224,8 @@ async fn transcode_range(
             append_json(&key, kv.encode_to_vec().into(), &mut text)?;
         }
         if part.header.is_some() {
-            // The last part's other fields close the array of keys, and continue the same object.
+            // The last part has the response's other fields. Close the array of keys, and merge
+            // those fields into the same object by replacing their opening brace with a comma.
             text.push(b']');
             let brace = text.len();
             append_json(&descriptor, part.encode_to_vec().into(), &mut text)?;
@@ -232,7 +236,7 @@ async fn transcode_range(
     Ok(reservation.attach_to_response(paced_response(Body::new(StreamBody::new(chunks)))))
 }
 
-/// Transcodes one message of a stream.
+/// Transcodes one message of a stream into the line `{"result":...}`.
 fn result_line(descriptor: &MessageDescriptor, message: Bytes) -> Result<Bytes, Status> {
     let mut line = br#"{"result":"#.to_vec();
     append_json(descriptor, message, &mut line)?;
@@ -257,7 +261,8 @@ fn transcode_stream(
 
             if let Some(message) = grpc::take_frame(&mut bytes) {
                 if bytes.is_empty() {
-                    // An empty buffer would keep the memory of the largest message.
+                    // Replace the empty buffer, which would otherwise keep the capacity of the
+                    // largest message.
                     bytes = BytesMut::new();
                 }
                 let own = descriptor.clone();
@@ -278,8 +283,9 @@ fn transcode_stream(
     lines.fuse().boxed()
 }
 
-/// As in etcd, an error in the first line sets the status. A stream that `may_be_quiet` sends its
-/// head without waiting for that line.
+/// Builds the HTTP response for a stream of JSON lines. As in etcd, an error in the first line
+/// determines the HTTP status. If `may_be_quiet` is true, the first line may take arbitrarily long,
+/// so the headers are sent without waiting for it.
 async fn stream_response(
     mut lines: BoxStream<'static, Result<Bytes, Status>>,
     may_be_quiet: bool,

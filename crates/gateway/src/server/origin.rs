@@ -1,9 +1,11 @@
-//! Checks `Origin` and `Host`, against cross-site requests and DNS rebinding from a browser.
+//! Checks the `Origin` and `Host` headers, to protect against cross-site requests and DNS rebinding
+//! from a browser.
 //!
-//! A browser lets any page send a POST anywhere, and names the page's site in `Origin`. A page may
-//! also read the responses if its site's name resolves to this host; then that name is in `Host`.
-//! With TLS the browser itself detects that. Connections from other hosts may use any name, since
-//! load balancers and services have their own.
+//! A browser lets any web page send a POST request to any address, but names the page's site in
+//! `Origin`. The page can also read the response if its site's name resolves to this host (DNS
+//! rebinding), but then that name appears in `Host`. With TLS, the browser itself detects the wrong
+//! name. Connections from other hosts may use any name in `Host`, because load balancers and
+//! services have their own names.
 
 use hyper::header::{self, HOST, HeaderMap, HeaderValue, ORIGIN};
 use hyper::{Request, StatusCode};
@@ -22,7 +24,7 @@ pub(crate) fn allowed<'a, B>(request: &'a Request<B>, rules: &PortRules) -> Opti
         .find_map(|one| request.headers().get(ORIGIN).filter(|origin| one == "*" || one == *origin))
 }
 
-/// Lets the pages of `origin` read a response.
+/// Adds the CORS headers that let pages from `origin` read the response.
 pub(crate) fn share_with(origin: HeaderValue, headers: &mut HeaderMap) {
     let text = HeaderValue::from_static;
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
@@ -31,7 +33,7 @@ pub(crate) fn share_with(origin: HeaderValue, headers: &mut HeaderMap) {
     headers.append(header::VARY, text("origin"));
 }
 
-/// The text that refuses a request whose host isn't in etcd's `--host-whitelist`.
+/// Returns an error message if the request's host isn't in etcd's `--host-whitelist`.
 pub(crate) fn unlisted_host<B>(request: &Request<B>, rules: &PortRules) -> Option<String> {
     let in_header = || request.headers().get(HOST)?.to_str().ok();
     let name = host(request.uri().authority().map(|it| it.as_str()).or_else(in_header).unwrap_or_default());
@@ -40,8 +42,9 @@ pub(crate) fn unlisted_host<B>(request: &Request<B>, rules: &PortRules) -> Optio
     (!is_listed).then(|| format!("{name:?} isn't in this member's --host-whitelist\n"))
 }
 
-/// The status and text with which a request is refused, if it is. `names` are the gateway's own.
-/// `is_local` says that the request came over loopback, without TLS.
+/// Returns the status and the error message if a request looks like a cross-site request or like
+/// DNS rebinding. `names` are the gateway's own host names. `is_local` is true if the request
+/// arrived over loopback without TLS.
 pub(crate) fn refusal<B>(
     request: &Request<B>,
     names: &[String],
@@ -51,10 +54,12 @@ pub(crate) fn refusal<B>(
     if !is_local && header(ORIGIN).is_none() {
         return None;
     }
+
     let authority = request.uri().authority().map(|authority| authority.as_str());
     let authority = authority.or_else(|| header(HOST)).unwrap_or("localhost");
     let name = host(authority).trim_end_matches('.');
-    // An authority that the filter has overwritten is no site's name.
+    // `AuthorityFilter` overwrites an invalid authority with `BLANK`. That can't be a web site's
+    // name, so it is accepted.
     let is_own = host_check::is_allowed(authority, names.iter().map(String::as_str))
         || name.bytes().all(|byte| byte == BLANK);
     if is_local && !is_own {
@@ -63,6 +68,7 @@ pub(crate) fn refusal<B>(
         );
         return Some((StatusCode::MISDIRECTED_REQUEST, text));
     }
+
     let foreign =
         header(ORIGIN).filter(|origin| !is_own || !address(origin).eq_ignore_ascii_case(authority))?;
     Some((StatusCode::FORBIDDEN, format!("pages of {foreign} may not call this gateway\n")))

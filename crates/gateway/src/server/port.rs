@@ -1,4 +1,5 @@
-//! A socket on which the gateway listens: at a TCP address, on every interface, or at a file.
+//! The gateway's listening sockets. A port listens on one TCP address, on all interfaces, or on a
+//! Unix socket.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -17,13 +18,13 @@ use crate::settings::socket_path;
 /// A listening socket.
 #[derive(Debug)]
 pub(crate) enum Port {
-    /// With the address that the gateway announces.
+    /// A TCP listener, and the address that the gateway announces for it.
     Tcp(Listener, SocketAddr),
-    /// With its file, which is removed when this is dropped.
+    /// A Unix socket, and its file. The file is removed when the port is dropped.
     Unix(UnixListener, PathBuf),
 }
 
-/// An accepted connection, which belongs to no runtime yet.
+/// An accepted connection. It isn't registered with a Tokio runtime, so any worker can take it.
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(TcpStream),
@@ -36,12 +37,14 @@ impl Port {
     pub(crate) async fn bind(plan: &PortPlan) -> io::Result<Port> {
         let address = &plan.config.address;
         if let Some(path) = socket_path(address) {
-            // A killed process leaves its socket behind. No other file is ever removed.
+            // A killed process leaves its socket file behind. Remove the file only if it is a
+            // socket on which no process listens.
             if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())
                 && UnixStream::connect(path).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
             {
                 std::fs::remove_file(path)?;
             }
+
             let port = Port::Unix(UnixListener::bind(path)?, path.into());
             if let Some(mode) = plan.rules.socket_mode {
                 std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
@@ -65,7 +68,7 @@ impl Port {
         }
     }
 
-    /// The next connection. Cancel-safe.
+    /// Accepts the next connection. This method is cancel-safe.
     pub(crate) async fn accept(&mut self) -> io::Result<Socket> {
         match self {
             Port::Tcp(listener, _) => match listener.accept_socket().await?.0 {
@@ -80,14 +83,14 @@ impl Port {
 impl Drop for Port {
     fn drop(&mut self) {
         if let Port::Unix(_, path) = self {
-            // If the file stays, the next start removes it.
+            // If this fails, the next start removes the file.
             let _removed = std::fs::remove_file(path);
         }
     }
 }
 
 impl Socket {
-    /// Whether enough file descriptors are left beside it.
+    /// Whether the process has enough file descriptors left if it keeps this connection.
     pub(crate) fn is_admitted(&self) -> bool {
         match self {
             Socket::Tcp(stream) => file_limit::admits(stream),

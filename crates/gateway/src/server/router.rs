@@ -24,16 +24,18 @@ use crate::server::health;
 use crate::settings::RETRY_PAUSE;
 use crate::watch;
 
-/// The memory of a stream or a waiting lock call, beside its headers and its messages.
+/// The memory that is charged for a long-lived RPC, in addition to its headers and its messages.
+/// Streams and waiting `Lock` or `Campaign` requests are long-lived.
 const LASTING_CALL_BYTES: usize = 8 << 10;
 
 type ResponseFuture<'a> = BoxFuture<'a, Result<Response<Body>, Status>>;
 
-/// Marks a stream of watches whose token isn't valid.
+/// A request extension that marks a watch stream whose token is invalid. The stream is accepted,
+/// but each of its watches is cancelled.
 #[derive(Clone, Copy)]
 pub(super) struct RefusedToken;
 
-/// Handles one gRPC call, and charges its memory to the caller.
+/// Handles one gRPC request, and charges its memory to the tenant.
 pub(crate) async fn dispatch(
     ctx: Arc<CallContext>,
     request: Box<Request<Body>>,
@@ -46,8 +48,9 @@ pub(crate) async fn dispatch(
     })
 }
 
-/// Whether the call is a stream that asks to end without a leader. Go's client takes any other
-/// text than etcd's for a broken connection, and would try again in silence.
+/// Whether the client compares error messages literally, so that no explanation may be appended.
+/// That is the case for watch and keep-alive streams with the "require leader" option. etcd's Go
+/// client treats any message other than etcd's as a broken connection, and silently retries.
 pub(super) fn compares_errors<B>(request: &Request<B>) -> bool {
     is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive"]) && requires_leader(request.headers())
 }
@@ -64,7 +67,8 @@ async fn respond(
     let reservation =
         ctx.limiter.reserve(if is_lasting { lasting_call_bytes(&request) } else { SMALL_MESSAGE_BYTES })?;
 
-    // These calls may respond long after their token has become invalid.
+    // A long-lived RPC may respond long after its token has become invalid, so it keeps the login
+    // in order to check it again.
     let login = if is_lasting { request.extensions().get::<Login>().cloned() } else { None };
     let is_refused = is_lasting && request.extensions().get::<RefusedToken>().is_some();
     let reader = RequestReader::new(&ctx.limiter, Some(Arc::clone(ctx)), request, max_bytes);
@@ -81,7 +85,7 @@ async fn respond(
     Ok(reservation.attach_to_first_frame(response))
 }
 
-/// The memory of a call that may last for ever: its tasks, and its headers.
+/// The memory of a long-lived RPC, which covers its tasks and its headers.
 pub(super) fn lasting_call_bytes<B>(request: &Request<B>) -> usize {
     LASTING_CALL_BYTES + head_bytes(request)
 }
@@ -96,16 +100,17 @@ fn is_one_of(uri: &Uri, calls: &[&str]) -> bool {
     calls.iter().any(|call| uri.path().ends_with(call))
 }
 
-/// What must still hold whenever a long-lived call responds.
+/// The conditions that are checked again whenever a long-lived RPC responds.
 #[derive(Default)]
 struct Guards {
-    /// The stream fails when the cluster has no leader.
+    /// Whether the stream fails when the cluster has no leader.
     needs_leader: bool,
-    /// The token is confirmed, which waits through an outage unless a leader is needed.
+    /// The login whose token must still be valid. During an outage, this check waits, unless
+    /// `needs_leader` is set.
     login: Option<Login>,
 }
 
-/// Responds with a stream of batches of messages.
+/// Responds with a stream of batches of messages, and checks `guards` before each batch is sent.
 fn streaming_response<A: Framed>(
     ctx: Arc<CallContext>,
     origin: Origin,
@@ -137,7 +142,7 @@ fn streaming_response<A: Framed>(
     }))
 }
 
-/// Makes each message a batch of its own.
+/// Wraps each message in its own batch.
 fn one_by_one<A>(
     messages: impl Stream<Item = Result<A, Status>>,
 ) -> impl Stream<Item = Result<Vec<A>, Status>> {

@@ -1,37 +1,40 @@
-//! What etcd's flags say of one port, beyond the frozen [`ListenConfig`].
+//! The per-port settings that come from etcd's flags. They are separate from [`ListenConfig`],
+//! which is a released type that can't get new fields.
 
 use std::time::Duration;
 
 use crate::server::ListenConfig;
 
-/// How long a connection may be idle. With HTTP/2 it gets a ping at this interval, and as long
-/// again to answer, unless its port has other rules.
+/// How long a connection may be idle. By default, an HTTP/2 connection is pinged at this interval,
+/// and the client has the same time again to answer.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The calls for which the common name of a client's certificate is the user.
+/// In which requests the common name (the subject) of a client's certificate identifies the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SubjectCounts {
     Always,
-    /// As in etcd with `--client-cert-auth`.
+    /// Only in gRPC requests, as in etcd with `--client-cert-auth`.
     InGrpc,
     Never,
 }
 
-/// The rules of a port. The default is that of a gateway with a cluster file.
+/// The settings of a port. The default applies to a gateway that is configured by a cluster file.
 #[derive(Clone, Debug)]
 pub(crate) struct PortRules {
     pub(crate) subject_counts: SubjectCounts,
     pub(crate) serves_grpc: bool,
     pub(crate) serves_json: bool,
-    /// Unless this is empty, the only hosts that a request may name, except in gRPC.
+    /// The only host names that a request may have in `Host`. An empty list allows all names. gRPC
+    /// requests are exempt.
     pub(crate) only_hosts: Vec<String>,
-    /// The origins whose pages may call, or `*`.
+    /// The CORS origins whose web pages may send requests. `*` allows all origins.
     pub(crate) origins: Vec<String>,
-    /// If either is zero, clients get no pings.
+    /// The interval of HTTP/2 keepalive pings. If this or `ping_timeout` is zero, no pings are
+    /// sent.
     pub(crate) ping_interval: Duration,
     pub(crate) ping_timeout: Duration,
     pub(crate) max_streams: u32,
-    /// The permissions of its socket file, if they aren't those of this process's other files.
+    /// The file mode of a Unix socket. If it is `None`, the process's umask determines the mode.
     pub(crate) socket_mode: Option<u32>,
 }
 
@@ -51,7 +54,7 @@ impl Default for PortRules {
     }
 }
 
-/// A port with its rules.
+/// The complete configuration of a port.
 #[derive(Debug)]
 pub(crate) struct PortPlan {
     pub(crate) config: ListenConfig,

@@ -1,8 +1,9 @@
 //! Closes the connection of a client that has stopped reading a large response, once other requests
-//! wait for the memory that it holds (A8). A client may pause for any time while memory is free.
+//! are waiting for memory from the response budget (rule A8: no user can take all memory). As long
+//! as no request is waiting, a client may pause for any length of time.
 //!
-//! A connection drops a buffer when it has written it. So the response is handed over in slices,
-//! and each dropped slice counts as progress.
+//! A connection drops each buffer after writing it. The response is therefore passed to the
+//! connection in slices, and each dropped slice counts as progress.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -24,7 +25,7 @@ use crate::read_progress::{MAX_STALL, ReadProgress, take_slice};
 
 /// Time between two checks of an unfinished response.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Smaller frames aren't worth a check.
+/// Frames below this size aren't monitored.
 const MIN_FRAME_BYTES: usize = 4 << 10;
 
 /// Keeps the kernel from queueing megabytes for a client, which would make a slow reader look
@@ -37,24 +38,27 @@ pub(super) fn limit_unsent_bytes(socket: &std::net::TcpStream) {
     let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
 }
 
-/// Returns the same body, and evicts its client if that stalls.
+/// Wraps a response body, so that the client is disconnected if it stops reading while other
+/// requests need the memory.
 pub(super) fn supervise(body: Body, may_slice: bool, limiter: Arc<CallerLimiter>, origin: Origin) -> Body {
     Body::new(Supervised { body, may_slice, rest: Bytes::new(), unwritten: Weak::new(), limiter, origin })
 }
 
 struct Supervised {
     body: Body,
-    /// Whether a frame may be handed over in several parts.
+    /// Whether a frame may be passed to the connection in several slices.
     may_slice: bool,
-    /// The part of the current frame that the connection hasn't taken.
+    /// The part of the current frame that hasn't been passed to the connection yet.
     rest: Bytes,
-    /// Lives while the connection holds a slice, so a response that waits for data isn't stalled.
+    /// The client's progress. It is alive only while the connection holds an unwritten slice, so a
+    /// response that is waiting for its own data doesn't count as stalled.
     unwritten: Weak<ReadProgress>,
     limiter: Arc<CallerLimiter>,
     origin: Origin,
 }
 
-/// Goes with one slice, and records progress when that has been written.
+/// A guard that is attached to one slice. It is dropped when the slice has been written, and then
+/// records progress.
 struct Receipt(Arc<ReadProgress>);
 
 impl Drop for Receipt {
@@ -64,6 +68,8 @@ impl Drop for Receipt {
 }
 
 impl Supervised {
+    /// Returns the guard for the next slice. Starts a monitoring task if no other slice is
+    /// unwritten.
     fn receipt(&mut self) -> Receipt {
         if let Some(progress) = self.unwritten.upgrade() {
             return Receipt(progress);

@@ -1,5 +1,6 @@
-//! Answers probes while a member waits for the others, or loads. A restart wouldn't help it, so it
-//! is alive, but neither ready nor healthy.
+//! Answers health checks while a member in etcd mode is still starting, because it is waiting for
+//! the other members or loading data. A restart wouldn't help such a member, so it reports itself
+//! as alive, but as neither ready nor healthy.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -28,12 +29,13 @@ use crate::server::{ACCEPT_BACKOFF, ListenConfig};
 /// How long a connection may last.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The ports. Dropping this closes them.
+/// The tasks that listen for health checks during startup. Dropping this value closes their ports.
 #[derive(Debug, Default)]
 pub(crate) struct StartingProbes(JoinSet<()>);
 
 impl StartingProbes {
-    /// Answers at one more port. `why` is the reason that readiness probes get.
+    /// Starts answering health checks on another port. `why` is the reason that failing checks
+    /// report.
     pub(crate) async fn listen(&mut self, plan: PortPlan, why: &'static str) -> io::Result<()> {
         let mut port = Port::bind(&plan).await?;
         let config = Arc::new(plan.config);
@@ -50,7 +52,7 @@ impl StartingProbes {
         Ok(())
     }
 
-    /// Waits until the ports are free.
+    /// Closes all ports, and waits until they can be bound again.
     pub(crate) async fn close(&mut self) {
         self.0.shutdown().await;
     }

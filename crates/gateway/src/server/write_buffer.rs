@@ -1,5 +1,5 @@
-//! Collects a connection's responses, and writes all that are ready in one system call. On its own,
-//! h2 makes one for each response of more than 256 bytes.
+//! Buffers a connection's responses, and writes all that are ready with one system call. Without
+//! this buffer, h2 would make a system call for each response of more than 256 bytes.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -15,19 +15,20 @@ use crate::util::lock;
 /// Maximum bytes of responses in one write.
 const WRITE_BATCH_BYTES: Cap<usize> = Cap::size(128 << 10, 100..=2_000);
 
-/// What the HTTP server writes to. It works only within [`write_batched`], which wakes the task.
+/// The buffer to which the HTTP server writes instead of the socket. It only works inside
+/// [`write_batched`], which sends the bytes and wakes the task when the buffer has space again.
 #[derive(Clone, Default)]
 pub(super) struct WriteBuffer(Arc<Mutex<Batch>>);
 
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
-    /// How many of them the socket has taken.
+    /// The number of `bytes` that have been written to the socket.
     written: usize,
 }
 
-/// Runs `serve`, and sends what it has written whenever it waits. Its last bytes are sent after an
-/// error too: they may explain it.
+/// Runs `serve`, and sends the bytes that it has buffered to `socket` whenever it yields. The last
+/// bytes are sent even if `serve` fails, because they may explain the error to the client.
 pub(super) async fn write_batched<F: Future>(
     mut socket: impl AsyncWrite + Unpin,
     serve: impl FnOnce(WriteBuffer) -> F,
@@ -36,7 +37,7 @@ pub(super) async fn write_batched<F: Future>(
     let mut served = pin!(serve(buffer.clone()));
     let output = poll_fn(|context| {
         let output = served.as_mut().poll(context);
-        // If the socket is full, it wakes this task when it has room for the rest.
+        // `Pending` can be ignored: a full socket wakes this task when it can take more bytes.
         let _ = buffer.poll_send(&mut socket, context)?;
         output.map(io::Result::Ok)
     });
@@ -60,8 +61,10 @@ impl WriteBuffer {
                 taken => *written += taken,
             }
         }
+
         if bytes.len() >= WRITE_BATCH_BYTES.get() {
-            // The server may wait for space. Other connections have their turn first.
+            // The buffer was full, so the HTTP server may be waiting for space. Wake its task,
+            // which runs again after the other connections have had their turn.
             context.waker().wake_by_ref();
         }
         bytes.clear();

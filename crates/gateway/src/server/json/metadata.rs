@@ -1,4 +1,5 @@
-//! The headers of a JSON request that grpc-gateway passes on: metadata, and the deadline.
+//! Handles the HTTP headers of a JSON request that etcd's grpc-gateway passes on to gRPC: the
+//! metadata and the deadline.
 
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
@@ -8,18 +9,19 @@ use tonic::Status;
 use crate::authentication::identity::looks_like_token;
 use crate::metrics::client_timeout;
 
-/// The metadata that means something to etcd, by its header in JSON. Any other is left alone, so
-/// that it can't pass for a header of HTTP.
+/// The gRPC metadata that etcd uses, as pairs of the header's name in JSON and in gRPC. Other
+/// `Grpc-Metadata-*` headers aren't renamed, so that they can't impersonate ordinary HTTP headers.
 const METADATA: [(&str, &str); 3] = [
     ("grpc-metadata-token", "token"),
     ("grpc-metadata-authorization", "authorization"),
     ("grpc-metadata-hasleader", "hasleader"),
 ];
 
-/// Gives the metadata the names that it has in gRPC.
+/// Renames the metadata headers of a JSON request to their gRPC names.
 pub(crate) fn rename(headers: &mut HeaderMap) {
-    // etcd ignores a plain `Token`. Programs written for Synod may send theirs in it, while
-    // `Authorization` is for a proxy.
+    // etcd ignores a plain `Token` header in JSON, so it must not hide the token in
+    // `Authorization`. The exception is a `Token` that looks like Synod's: programs written for
+    // Synod may send their token there, and use `Authorization` for a proxy.
     let has_other =
         headers.contains_key(AUTHORIZATION) || headers.contains_key("grpc-metadata-authorization");
     if has_other && !headers.get("token").is_some_and(looks_like_token) {
@@ -33,8 +35,8 @@ pub(crate) fn rename(headers: &mut HeaderMap) {
     }
 }
 
-/// When a call ends by its `Grpc-Timeout`. A gRPC client keeps that time itself; one in JSON relies
-/// on the server.
+/// The deadline from a request's `Grpc-Timeout` header. A gRPC client enforces its deadline itself,
+/// but a JSON client relies on the server.
 #[derive(Clone, Copy)]
 pub(super) struct Deadline(Option<Instant>);
 
@@ -49,7 +51,7 @@ impl Deadline {
         Ok(Deadline((!timeout.is_zero()).then(|| Instant::now() + timeout)))
     }
 
-    /// The result of `work`, which is cancelled at the deadline.
+    /// Runs `work`, and cancels it with `DEADLINE_EXCEEDED` at the deadline.
     pub(super) async fn limit<T>(self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let Some(deadline) = self.0 else { return work.await };
         let exceeded = |_| Status::deadline_exceeded("context deadline exceeded");

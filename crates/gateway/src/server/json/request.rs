@@ -1,7 +1,7 @@
 //! Transcodes a JSON request into protobuf, field by field.
 //!
-//! The request is checked against the caller's limits while it arrives (A8). No JSON tree is built,
-//! since that would take many times the request's size.
+//! The request is checked against the tenant's limits while it arrives (rule A8: no user can take
+//! all memory). No JSON tree is built, because a tree would take many times the request's size.
 
 use std::fmt;
 
@@ -35,10 +35,11 @@ static BASE64: [GeneralPurpose; 2] =
     [GeneralPurpose::new(&STANDARD, ANY_PADDING), GeneralPurpose::new(&URL_SAFE, ANY_PADDING)];
 /// Maximum length of a string that isn't base64: a name, a password or a number.
 const MAX_TEXT_BYTES: usize = 1 << 20;
-/// Messages in which an unknown field is refused: a misspelt one would set the wrong password.
+/// The messages in which an unknown field is an error, because ignoring a misspelt field would set
+/// the wrong password.
 const STRICT_MESSAGES: [&str; 3] = ["AuthUserAddRequest", "AuthUserChangePasswordRequest", "UserAddOptions"];
 
-/// Reads a request to its end. Returns its messages as gRPC frames.
+/// Reads the whole body of a JSON request. Returns its messages as gRPC frames.
 pub(super) async fn read(
     ctx: &CallContext,
     headers: &HeaderMap,
@@ -49,6 +50,7 @@ pub(super) async fn read(
     let mut json = Vec::new();
     let mut reservation = ctx.limiter.empty_reservation();
     let announced = body.size_hint().lower();
+
     while let Some(frame) = body.frame().await {
         let data = frame.map_err(|_| unreadable())?.into_data().unwrap_or_default();
         let bytes = json.len() + data.len();
@@ -88,12 +90,13 @@ fn transcode(descriptor: &MessageDescriptor, json: &[u8]) -> serde_json::Result<
         let length = (out.len() - start) as u32;
         out[start - 4..start].copy_from_slice(&length.to_be_bytes());
     }
+
     // An empty body means one empty message.
     out.resize(out.len().max(PREFIX_BYTES), 0);
     Ok(out)
 }
 
-/// Encodes the fields of a message.
+/// Encodes the fields of a JSON object as protobuf, and appends them to the buffer.
 struct MessageEncoder<'a>(&'a MessageDescriptor, &'a mut Vec<u8>);
 
 impl<'de> Visitor<'de> for MessageEncoder<'_> {
@@ -125,11 +128,13 @@ impl<'de> Visitor<'de> for MessageEncoder<'_> {
 /// Encodes a field, or one element of a repeated field.
 struct FieldEncoder<'a> {
     field: &'a FieldDescriptor,
+    /// Whether a JSON array is expected. It is false for the elements of a repeated field.
     is_list: bool,
     out: &'a mut Vec<u8>,
 }
 
 impl FieldEncoder<'_> {
+    /// Encodes a length-delimited field, whose contents `write` appends.
     fn with_length<E>(self, write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<(), E> {
         encode_key(self.field.number(), WireType::LengthDelimited, self.out);
         let (start, mut length) = (self.out.len(), Vec::new());
@@ -139,7 +144,8 @@ impl FieldEncoder<'_> {
         Ok(())
     }
 
-    /// Encodes a number, string, boolean or null, by way of a message that has only this field.
+    /// Encodes a number, string, boolean or null. To reuse the JSON mapping of `prost_reflect`, it
+    /// builds a message that has only this field.
     fn scalar<E: Error>(self, value: Value) -> Result<(), E> {
         let value = if self.field.is_list() && !self.is_list { json!([value]) } else { value };
         let descriptor = self.field.parent_message().clone();

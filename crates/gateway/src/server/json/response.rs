@@ -1,8 +1,9 @@
-//! Transcodes protobuf to JSON a part at a time (I14).
+//! Transcodes a protobuf response to JSON in parts, so that a large response needs little extra
+//! memory (rule I14: memory stays within its limits).
 //!
-//! A decoded `DynamicMessage` takes many times the size of its encoding. So a large message is
-//! walked field by field, and only small ones are decoded. Fields keep etcd's order, because
-//! scripts search the text.
+//! A decoded `DynamicMessage` takes many times the size of its encoding. A large message is
+//! therefore transcoded field by field, and only small messages are decoded whole. Fields keep the
+//! same order as in etcd, because scripts search the JSON text.
 
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
@@ -10,7 +11,8 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Se
 use synod_protocol::metamorphic::Cap;
 use tonic::Status;
 
-/// The size at which a part is full, and up to which a message is decoded whole.
+/// The size at which a part of the JSON text is complete. Messages up to this size are decoded
+/// whole.
 pub(super) const PART_BYTES: Cap<usize> = Cap::size(16 << 10, 20..=200);
 
 /// Appends a message as JSON.
@@ -25,12 +27,14 @@ pub(super) fn append_json(
     parts.fill(text, usize::MAX)
 }
 
-/// The parts of one JSON object. It relies on prost's order: a field's entries are adjacent.
+/// An iterator over the parts of one message's JSON text. It relies on prost encoding all entries
+/// of a repeated field next to each other.
 pub(super) struct JsonParts {
-    /// The objects that have begun, with the innermost last.
+    /// The JSON objects that have been opened but not closed, with the innermost last.
     open: Vec<Object>,
 }
 
+/// A message that is being transcoded field by field.
 struct Object {
     descriptor: MessageDescriptor,
     /// The fields that aren't transcoded yet.
@@ -43,6 +47,8 @@ impl JsonParts {
         JsonParts { open: vec![Object { descriptor, rest: message, last_field: None }] }
     }
 
+    /// Appends a small message whole. A large message is opened instead, and `fill` appends its
+    /// fields.
     fn begin(
         &mut self,
         descriptor: &MessageDescriptor,
@@ -56,6 +62,7 @@ impl JsonParts {
         Ok(())
     }
 
+    /// Appends fields until `text` has at least `max_bytes`, or all objects are closed.
     fn fill(&mut self, text: &mut Vec<u8>, max_bytes: usize) -> Result<(), Status> {
         while text.len() < max_bytes
             && let Some(object) = self.open.last_mut()
@@ -83,7 +90,8 @@ impl Iterator for JsonParts {
 }
 
 impl Object {
-    /// Appends the next field. If its value is a message, that is returned instead of appended.
+    /// Appends the next field. If its value is a message, appends only the text before that
+    /// message, and returns the message for the caller to transcode.
     fn append_field(&mut self, text: &mut Vec<u8>) -> Result<Option<(MessageDescriptor, Bytes)>, Status> {
         let (number, mut length) =
             first_entry(&self.rest).ok_or_else(|| internal("a response is malformed"))?;
@@ -103,7 +111,8 @@ impl Object {
                 length += more;
             }
 
-            // Scalars are transcoded as an object of their own, which then loses its braces.
+            // Transcode the scalar field as a separate object. Then replace the opening brace with
+            // the separator, and remove the closing brace.
             let start = text.len();
             append_decoded(&self.descriptor, self.rest.split_to(length), text)?;
             text[start] = separator;
@@ -116,7 +125,7 @@ impl Object {
             text.extend(format!("\"{}\":{}", field.name(), if field.is_list() { "[" } else { "" }).bytes());
         }
 
-        // The message follows its key and its length.
+        // Skip the entry's key and length, which leaves the nested message.
         let mut entry = self.rest.split_to(length);
         decode_key(&mut entry).and_then(|_| decode_varint(&mut entry)).map_err(internal)?;
         Ok(Some((descriptor, entry)))
@@ -149,7 +158,8 @@ fn append_decoded(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec
     message.serialize_with_options(&mut serde_json::Serializer::new(text), &options).map_err(internal)
 }
 
-/// Base64 takes a third more, and names take some bytes. A buffer that had to grow would double.
+/// Reserves space for the JSON text of a message, because a buffer that had to grow would double in
+/// size. Base64 adds a third to the size, and field names add a little more.
 fn reserve_for(message: &[u8], text: &mut Vec<u8>) {
     if text.capacity() - text.len() < message.len() / 3 * 4 {
         text.reserve(message.len() / 5 * 7 + 256);
