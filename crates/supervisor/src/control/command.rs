@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::logs::Logs;
 use super::lookup::{Lookup, WhichSupervisor};
 use super::request::{Request, Victim};
-use super::socket::{ask, peer};
+use super::socket::{peer_process, send_request};
 
 /// How long `down` waits for the supervisor to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -147,7 +147,7 @@ impl ControlCommand {
             ControlCommand::Wipe(it) => (Request::Wipe(it.victim()), it.supervisor),
             ControlCommand::Heal(supervisor) => (Request::Heal, supervisor),
         };
-        let reply = ask(supervisor.connect().await?, &request).await?;
+        let reply = send_request(supervisor.connect().await?, &request).await?;
         println!("{reply}");
         Ok(())
     }
@@ -165,8 +165,8 @@ async fn down(supervisor: &WhichSupervisor) -> Result<()> {
         }
     };
 
-    let process = peer(&stream);
-    let cluster = ask(stream, &Request::Down).await?;
+    let process = peer_process(&stream);
+    let cluster = send_request(stream, &Request::Down).await?;
 
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while process.is_some_and(|process| process.is_alive()) {
@@ -182,7 +182,7 @@ impl Exec {
     /// then replaces this process with the command. The supervisor recognizes the process by its
     /// id, which `exec` preserves.
     async fn run(self) -> Result<()> {
-        let file = ask(self.supervisor.connect().await?, &Request::Place(self.beside)).await?;
+        let file = send_request(self.supervisor.connect().await?, &Request::Place(self.beside)).await?;
 
         let mut command = Command::new(&self.command[0]);
         command.args(&self.command[1..]).env("SYNOD_CLUSTER", file);

@@ -70,7 +70,7 @@ impl Flip {
 /// Whether `path` is a journal segment that log truncation has dropped. A dropped segment keeps its
 /// file name until it is recycled. Returns `None` if the file isn't in a journal's directory.
 fn is_dropped_segment(path: &Path) -> Option<bool> {
-    let segments = numbered(path.parent()?, "segment-");
+    let segments = numbered_entries(path.parent()?, "segment-");
     let (_, newest) = segments.last_key_value()?;
     let oldest = u64::from_le_bytes(read_at(newest, OLDEST_SEGMENT_OFFSET)?);
     Some(segments.range(..oldest).any(|(_, dropped)| dropped == path))
@@ -200,7 +200,7 @@ impl Target {
 
     fn find(directory: &Path) -> Option<Target> {
         // For an acceptor, use the newest segment. Older ones may only be waiting to be recycled.
-        if let Some((_, path)) = numbered(directory, "segment-").pop_last() {
+        if let Some((_, path)) = numbered_entries(directory, "segment-").pop_last() {
             let repair =
                 "keeps voting, and has log truncation drop that segment; it can't restart until then";
             return Some(Target { path, offset: SEGMENT_OFFSET, repair });
@@ -208,11 +208,15 @@ impl Target {
 
         // For a learner, use the oldest table of the disk engine, or else the oldest checkpoint. A
         // newer store or table may be unfinished, and a newer checkpoint is soon replaced.
-        let ((_, path), repair) = match numbered(directory, "store-").pop_first() {
-            Some((_, store)) => {
-                (numbered(&store.join("tables"), "").pop_first()?, "fetches the state from another learner")
-            }
-            None => (numbered(directory, "checkpoint-").pop_first()?, "rewrites its checkpoint from memory"),
+        let ((_, path), repair) = match numbered_entries(directory, "store-").pop_first() {
+            Some((_, store)) => (
+                numbered_entries(&store.join("tables"), "").pop_first()?,
+                "fetches the state from another learner",
+            ),
+            None => (
+                numbered_entries(directory, "checkpoint-").pop_first()?,
+                "rewrites its checkpoint from memory",
+            ),
         };
         let offset = path.metadata().ok()?.len().checked_sub(1)? / 2;
         Some(Target { path, offset, repair })
@@ -221,7 +225,7 @@ impl Target {
 
 /// The entries of `directory` whose names consist of `prefix` and a number, ordered by that number.
 /// All numbers are parsed as hexadecimal, which also preserves the order of decimal numbers.
-fn numbered(directory: &Path, prefix: &str) -> BTreeMap<u64, PathBuf> {
+fn numbered_entries(directory: &Path, prefix: &str) -> BTreeMap<u64, PathBuf> {
     let entries = directory.read_dir().into_iter().flatten().flatten();
     let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();
     entries.filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path()))).collect()

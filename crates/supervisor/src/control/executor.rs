@@ -48,7 +48,7 @@ pub(crate) struct Executor<'a> {
     /// Notified when the user runs `down`.
     down: Notify,
     /// Held while a request injects or undoes a fault, so that these requests don't overlap.
-    turn: Mutex<()>,
+    fault_lock: Mutex<()>,
     corruptions: Mutex<Corruptions>,
 }
 
@@ -68,7 +68,7 @@ impl<'a> Executor<'a> {
             guests,
             is_formed: watch::Sender::new(false),
             down: Notify::new(),
-            turn: Mutex::new(()),
+            fault_lock: Mutex::new(()),
             corruptions: Mutex::default(),
         }
     }
@@ -86,7 +86,7 @@ impl<'a> Executor<'a> {
     /// Executes `request`, and returns the text of the reply. `sender` is the process that sent the
     /// request, if it is visible in `/proc`.
     pub(super) async fn execute(&self, request: Request, sender: Option<ProcessStat>) -> Result<String> {
-        let _turn = self.prepare(&request).await?;
+        let _fault_lock = self.prepare(&request).await?;
         let cluster = format!("cluster {:?} in {}", self.local.cluster.name, self.local.data_dir.display());
 
         let mut details = String::new();
@@ -154,7 +154,7 @@ impl<'a> Executor<'a> {
         let is_formed_within = async |limit| {
             timeout(limit, self.is_formed.subscribe().wait_for(|is_formed| *is_formed)).await.is_ok()
         };
-        let turn = match request {
+        let fault_lock = match request {
             Request::Down | Request::Place(_) => return Ok(None),
             // `ps` changes nothing, so it goes ahead even if the cluster is slow to form.
             Request::Ps | Request::PsJson => {
@@ -166,7 +166,7 @@ impl<'a> Executor<'a> {
                     is_formed_within(FORMATION_TIMEOUT).await,
                     "the cluster isn't formed yet; nothing was done; see `ps` and `logs`"
                 );
-                Some(self.turn.lock().await)
+                Some(self.fault_lock.lock().await)
             }
         };
 
@@ -181,7 +181,7 @@ impl<'a> Executor<'a> {
         ) {
             self.end_random_kills().await;
         }
-        Ok(turn)
+        Ok(fault_lock)
     }
 
     /// Implements `exec`: partitions will treat the process `sender` like the member `name`.
@@ -373,7 +373,7 @@ impl<'a> Executor<'a> {
     }
 
     async fn start(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse(nodes, is_paused, "paused; nothing was done; use `resume` or `restart`")?;
+        self.refuse_if_any(nodes, is_paused, "paused; nothing was done; use `resume` or `restart`")?;
         let done = self.describe(nodes, |state, node| !state.fleet.is_up(node), "started", "up already");
 
         self.hold(nodes, None);
@@ -406,7 +406,7 @@ impl<'a> Executor<'a> {
     }
 
     async fn pause(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse(nodes, stays_down, "down; nothing was done; use `start`")?;
+        self.refuse_if_any(nodes, stays_down, "down; nothing was done; use `start`")?;
         // `chaos` may have just killed one of these processes without the user's knowledge, so
         // restart them first.
         Kill::new(self.supervisor, nodes.to_vec()).end().await;
@@ -420,7 +420,7 @@ impl<'a> Executor<'a> {
     }
 
     async fn resume(&self, nodes: &[NodeId]) -> Result<String> {
-        self.refuse(nodes, stays_down, "down; nothing was done; use `start`")?;
+        self.refuse_if_any(nodes, stays_down, "down; nothing was done; use `start`")?;
         let done = self.describe(nodes, is_paused, "resumed", "not paused");
 
         self.hold(nodes, None);
@@ -435,7 +435,7 @@ impl<'a> Executor<'a> {
             "a cut needs relays; nothing was done; run `down`, and start it again with --relays, which keeps the data"
         );
         let members = Vec::from_iter(self.supervisor.state().members().nodes().map(|(node, _)| node));
-        self.refuse(
+        self.refuse_if_any(
             &members,
             |state, node| !state.is_supervised(node),
             "not behind a relay, and would bridge the cut; nothing was done; start the supervisor with the file that `synod \
@@ -463,7 +463,7 @@ impl<'a> Executor<'a> {
 
     /// Fails if `is_unfit` is true for any of `nodes`. The message names those nodes and ends with
     /// `what`, as in "a1 is paused; nothing was done".
-    fn refuse(
+    fn refuse_if_any(
         &self,
         nodes: &[NodeId],
         is_unfit: fn(&ClusterState, NodeId) -> bool,

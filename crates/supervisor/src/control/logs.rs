@@ -14,7 +14,7 @@ use synod_console::{eprintln, println};
 use synod_protocol::printable;
 
 use super::lookup::{Lookup, WhichSupervisor};
-use super::socket::peer;
+use super::socket::peer_process;
 
 /// Time between two checks for new lines.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
@@ -38,7 +38,7 @@ pub struct Logs {
 impl Logs {
     pub(super) async fn run(mut self) -> Result<()> {
         let (directory, supervisor) = match self.supervisor.find().await? {
-            Lookup::Running { data_dir, stream } => (data_dir.join("logs"), peer(&stream)),
+            Lookup::Running { data_dir, stream } => (data_dir.join("logs"), peer_process(&stream)),
             Lookup::Absent { data_dirs, message } => match &data_dirs[..] {
                 [] => bail!("found no logs (--data-dir names those of a stopped cluster), and {message}"),
                 [data_dir] => {

@@ -53,7 +53,7 @@ fn rows(state: &ClusterState, local: &LocalCluster) -> Vec<Row> {
     let daemons = state.fleet.nodes().map(|node| Row {
         id: node.to_string(),
         pid: state.fleet.pid(node),
-        state: condition(state, node),
+        state: own_process_state(state, node),
         cut_off: state.partition().borrow().names(node),
         supervised: true,
         restarts: Some(state.fleet.restarts(node)),
@@ -76,7 +76,7 @@ fn rows(state: &ClusterState, local: &LocalCluster) -> Vec<Row> {
     let others = members.nodes().filter(|(node, _)| !state.is_supervised(*node)).map(|(node, address)| Row {
         id: node.to_string(),
         pid: None,
-        state: service(state, node),
+        state: state_from_status(state, node),
         cut_off: false,
         supervised: false,
         restarts: None,
@@ -107,19 +107,19 @@ pub(super) fn process_table(state: &ClusterState, local: &LocalCluster) -> Strin
 }
 
 /// The value of the `state` column for one of the supervisor's own processes.
-fn condition(state: &ClusterState, node: NodeId) -> &'static str {
+fn own_process_state(state: &ClusterState, node: NodeId) -> &'static str {
     match state.fleet.hold(node) {
         _ if !state.is_supervised(node) => "no member",
         Some(Hold::Killed) => "killed",
         Some(Hold::Paused) => "paused",
-        None if state.fleet.is_up(node) => service(state, node),
+        None if state.fleet.is_up(node) => state_from_status(state, node),
         None if state.fleet.failure(node).is_some() => "failed",
         None => "restarting",
     }
 }
 
 /// The value of the `state` column that follows from a member's latest status reply.
-fn service(state: &ClusterState, node: NodeId) -> &'static str {
+fn state_from_status(state: &ClusterState, node: NodeId) -> &'static str {
     match state.statuses.get(&node) {
         None => "silent",
         Some(_) if state.leader().is_some_and(|ballot| node == ballot.proposer.into()) => "leader",

@@ -44,7 +44,7 @@ impl Registration {
             cluster_file: resolved(&local.cluster_file),
             data_dir: resolved(&local.data_dir),
             only: local.only,
-            addresses: local.cluster.nodes().map(|(_, address)| numeric(address)).collect(),
+            addresses: local.cluster.nodes().map(|(_, address)| normalize_address(address)).collect(),
         };
         let mut file = File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?);
         file.write_all(&serde_json::to_vec(&registration)?)?;
@@ -75,12 +75,12 @@ impl Registration {
 
     /// Whether a member of this supervisor's cluster has `address`.
     pub(super) fn has_address(&self, address: &str) -> bool {
-        self.addresses.contains(&numeric(address))
+        self.addresses.contains(&normalize_address(address))
     }
 }
 
 /// Replaces `localhost` with `127.0.0.1`, so that addresses can be compared as strings.
-fn numeric(address: &str) -> String {
+fn normalize_address(address: &str) -> String {
     address.trim().replace("localhost:", "127.0.0.1:")
 }
 

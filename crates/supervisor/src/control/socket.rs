@@ -138,7 +138,9 @@ async fn answer(mut stream: UnixStream, executor: &Executor<'_>) -> io::Result<(
     (&mut stream).take(MAX_REQUEST_BYTES).read_to_end(&mut bytes).await?;
 
     let reply: Reply = match serde_json::from_slice(&bytes) {
-        Ok(request) => executor.execute(request, peer(&stream)).await.map_err(|error| format!("{error:#}")),
+        Ok(request) => {
+            executor.execute(request, peer_process(&stream)).await.map_err(|error| format!("{error:#}"))
+        }
         Err(error) => {
             Err(format!("the running supervisor doesn't know this request ({error}); nothing was done"))
         }
@@ -148,12 +150,12 @@ async fn answer(mut stream: UnixStream, executor: &Executor<'_>) -> io::Result<(
 
 /// The process at the other end of `stream`. `None` if it isn't visible, as in another PID
 /// namespace.
-pub(super) fn peer(stream: &UnixStream) -> Option<ProcessStat> {
+pub(super) fn peer_process(stream: &UnixStream) -> Option<ProcessStat> {
     ProcessStat::read(stream.peer_cred().ok()?.pid()?.try_into().ok()?)
 }
 
 /// Sends a request, waits until the supervisor has executed it, and returns the reply.
-pub(super) async fn ask(mut stream: UnixStream, request: &Request) -> Result<String> {
+pub(super) async fn send_request(mut stream: UnixStream, request: &Request) -> Result<String> {
     let exchange = async {
         stream.write_all(&serde_json::to_vec(request)?).await?;
         stream.shutdown().await?;

@@ -19,7 +19,7 @@ use synod_protocol::cluster::is_loopback;
 use synod_protocol::{AcceptorId, Cluster, NodeId};
 
 use super::ports::Ports;
-use super::program::{GATEWAY_PROGRAM, Program, attach};
+use super::program::{GATEWAY_PROGRAM, Program, add_lifeline_and_log};
 
 /// The name of the file that marks a data directory whose acceptors are new, and may not be formed
 /// yet.
@@ -170,7 +170,7 @@ impl LocalCluster {
     pub fn gateway_command(&self, address: &str) -> io::Result<Command> {
         let mut command = Command::new(self.bin_dir.join(GATEWAY_PROGRAM));
         command.arg("--cluster").arg(&self.cluster_file).args(["--listen", address, "--lifeline"]);
-        attach(command, &self.gateway_log())
+        add_lifeline_and_log(command, &self.gateway_log())
     }
 
     /// Whether the acceptors must be formed into a cluster. That is the case if no acceptor has a

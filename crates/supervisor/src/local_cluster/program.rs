@@ -69,7 +69,7 @@ impl Program {
         for name in PER_PROCESS_VARIABLES {
             command.env_remove(name);
         }
-        attach(command, &self.log)
+        add_lifeline_and_log(command, &self.log)
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn gateway_dir(bin_dir: &Path) -> Option<PathBuf> {
 }
 
 /// Gives `command` a lifeline and a process group of its own, and appends its output to `log`.
-pub(super) fn attach(mut command: Command, log: &Path) -> io::Result<Command> {
+pub(super) fn add_lifeline_and_log(mut command: Command, log: &Path) -> io::Result<Command> {
     if let Some(directory) = log.parent() {
         // The directory exists unless the user has deleted it. Any other error is reported when the
         // log is opened.

@@ -17,14 +17,14 @@ pub(crate) struct Guests(Arc<Mutex<Vec<(ProcessStat, NodeId)>>>);
 
 impl Guests {
     pub(crate) fn place(&self, process: ProcessStat, beside: NodeId) {
-        self.living().push((process, beside));
+        self.lock_and_prune().push((process, beside));
     }
 
     /// Maps the id of each placed process, and of each of its descendants, to the member with which
     /// it was placed.
     pub(super) fn members(&self) -> BTreeMap<u32, NodeId> {
         let mut members =
-            BTreeMap::from_iter(self.living().iter().map(|(process, node)| (process.pid, *node)));
+            BTreeMap::from_iter(self.lock_and_prune().iter().map(|(process, node)| (process.pid, *node)));
         if members.is_empty() {
             return members;
         }
@@ -40,7 +40,7 @@ impl Guests {
     }
 
     /// Locks the list, and removes the processes that have exited.
-    fn living(&self) -> MutexGuard<'_, Vec<(ProcessStat, NodeId)>> {
+    fn lock_and_prune(&self) -> MutexGuard<'_, Vec<(ProcessStat, NodeId)>> {
         let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         guests.retain(|(process, _)| process.is_alive());
         guests

@@ -34,7 +34,7 @@ const EXIT_CONFIGURATION: i32 = 2;
 const EXIT_DATA: i32 = 3;
 /// The minimum delay before a restart after `EXIT_DATA`, in milliseconds. If the process was
 /// removed from the cluster, this gives the supervisor time to learn of the removal.
-const REFUSED_DELAY_MS: u64 = 3_000;
+const DATA_EXIT_DELAY_MS: u64 = 3_000;
 
 /// A state into which the user has put a process with a control command. The end of another fault
 /// doesn't undo it.
@@ -88,7 +88,7 @@ enum State {
     },
     Down {
         /// The time at which to restart the process, unless it is kept down or held.
-        back_at: Instant,
+        restart_at: Instant,
     },
 }
 
@@ -119,7 +119,7 @@ impl Fleet {
 
         let now = Instant::now();
         for program in programs {
-            let state = State::Down { back_at: now };
+            let state = State::Down { restart_at: now };
             let backoff = Backoff::default();
             let member = Member {
                 program,
@@ -175,8 +175,8 @@ impl Fleet {
         member.hold = hold;
         member.failure = None;
         member.backoff = Backoff::default();
-        if let State::Down { back_at } = &mut member.state {
-            *back_at = Instant::now();
+        if let State::Down { restart_at } = &mut member.state {
+            *restart_at = Instant::now();
         }
     }
 
@@ -241,8 +241,8 @@ impl Fleet {
     /// Starts the processes whose restart delay has passed.
     pub fn start_due(&mut self, now: Instant) {
         let due = |member: &Member| match member.state {
-            State::Down { back_at } => {
-                back_at <= now && !member.kept_down && member.hold.is_none() && !self.is_stopping
+            State::Down { restart_at } => {
+                restart_at <= now && !member.kept_down && member.hold.is_none() && !self.is_stopping
             }
             State::Up { .. } => false,
         };
@@ -273,7 +273,8 @@ impl Fleet {
                 let restart = member.backoff.on_death(0);
                 let why = error.to_string();
                 member.failure = Some(why.clone());
-                member.state = State::Down { back_at: Instant::now() + Duration::from_millis(restart.in_ms) };
+                member.state =
+                    State::Down { restart_at: Instant::now() + Duration::from_millis(restart.in_ms) };
                 self.record(&Event::NotStarted { node: node.to_string(), why, back_in_ms: restart.in_ms });
                 None
             }
@@ -330,28 +331,28 @@ impl Fleet {
         // A paused process that has exited must not stay marked as paused.
         member.hold.take_if(|hold| *hold == Hold::Paused);
         if member.killer.is_some() || self.is_stopping {
-            member.state = State::Down { back_at: Instant::now() };
+            member.state = State::Down { restart_at: Instant::now() };
             return;
         }
 
         let uptime_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut restart = member.backoff.on_death(uptime_ms);
         let node = exit.node.to_string();
-        let how = exit.status.as_ref().map_or_else(ToString::to_string, |status| how(*status));
+        let how = exit.status.as_ref().map_or_else(ToString::to_string, |status| describe_exit(*status));
         let log = member.program.log.clone();
         self.counts.deaths += 1;
 
         // Mark the process as failed if another start is unlikely to help. It is retried all the
         // same.
         let code = exit.status.as_ref().ok().and_then(ExitStatus::code);
-        let why = format!("{how}; {}", last_words(&log));
+        let why = format!("{how}; {}", quote_log_end(&log));
         if restart.crash_loop || matches!(code, Some(EXIT_CONFIGURATION | EXIT_DATA)) {
             member.failure = Some(why);
         }
         if code == Some(EXIT_DATA) {
-            restart.in_ms = restart.in_ms.max(REFUSED_DELAY_MS);
+            restart.in_ms = restart.in_ms.max(DATA_EXIT_DELAY_MS);
         }
-        member.state = State::Down { back_at: Instant::now() + Duration::from_millis(restart.in_ms) };
+        member.state = State::Down { restart_at: Instant::now() + Duration::from_millis(restart.in_ms) };
 
         self.record(&Event::Died { node: node.clone(), pid: exit.pid, how, back_in_ms: restart.in_ms });
         if restart.crash_loop {
@@ -382,7 +383,7 @@ impl Fleet {
 }
 
 /// Describes an exit status for the user.
-fn how(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
         (None, Some(9)) => "killed by SIGKILL".into(),
@@ -393,7 +394,7 @@ fn how(status: ExitStatus) -> String {
 }
 
 /// Quotes the end of a log, for a message about why its process has exited.
-pub(super) fn last_words(log: &Path) -> String {
+pub(super) fn quote_log_end(log: &Path) -> String {
     let lines = tail(log);
     if lines.is_empty() {
         return format!("{} is empty or gone", log.display());

@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-use super::fleet::last_words;
+use super::fleet::quote_log_end;
 use super::readiness::is_serving;
 use super::supervisor::Supervisor;
 use crate::local_cluster::{GATEWAY_PROGRAM, LocalCluster, gateway_dir};
@@ -76,7 +76,7 @@ impl Gateway {
         let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let output = child.stdout.as_mut().expect("its output is a pipe");
         let line = BufReader::new(output).lines().next_line().await?;
-        ensure!(line.is_some(), "{GATEWAY_PROGRAM} has exited; {}", last_words(&local.gateway_log()));
+        ensure!(line.is_some(), "{GATEWAY_PROGRAM} has exited; {}", quote_log_end(&local.gateway_log()));
 
         self.supervisor.state().on_gateway(&self.address, child.id());
         Ok(child)

@@ -50,11 +50,11 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
         supervisor.set_ready();
     };
 
-    let tell = async {
-        let mut told = Finding::default();
+    let report_losses = async {
+        let mut reported = Finding::default();
         loop {
             let found = supervisor
-                .wait_for(|state| Some(Finding::of(&state.statuses)).filter(|found| *found != told))
+                .wait_for(|state| Some(Finding::of(&state.statuses)).filter(|found| *found != reported))
                 .await;
 
             // Report only a finding that persists.
@@ -63,16 +63,16 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
             if found != Finding::of(&state.statuses) {
                 continue;
             }
-            if found.adds_to(&told)
+            if found.adds_to(&reported)
                 && let Some(text) =
                     advice(&found, is_serving(&state), &state.members(), &local.data_dir, &synod)
             {
                 println!("{text}");
             }
-            told = found;
+            reported = found;
         }
     };
-    tokio::join!(ready, tell);
+    tokio::join!(ready, report_losses);
 }
 
 /// The evidence of data loss in the latest status replies.
@@ -88,7 +88,7 @@ struct Finding {
 
 impl Finding {
     fn of(statuses: &BTreeMap<NodeId, Status>) -> Finding {
-        let lacks = |status: &Status| match status {
+        let lacks_data = |status: &Status| match status {
             Status::Acceptor(acceptor) => acceptor.formation == Formation::Empty,
             Status::Learner(learner) => learner.transfer.is_some(),
             Status::Proposer(_) => false,
@@ -101,14 +101,14 @@ impl Finding {
             Status::Proposer(_) => false,
         });
         let without_data =
-            statuses.iter().filter(|(_, status)| lacks(status)).map(|(node, _)| *node).collect();
+            statuses.iter().filter(|(_, status)| lacks_data(status)).map(|(node, _)| *node).collect();
         Finding { without_data, was_formed }
     }
 
     /// Whether this finding has news compared with the previous one: another process without data,
     /// or the first proof that the cluster was formed.
-    fn adds_to(&self, told: &Finding) -> bool {
-        !self.without_data.is_subset(&told.without_data) || (self.was_formed && !told.was_formed)
+    fn adds_to(&self, reported: &Finding) -> bool {
+        !self.without_data.is_subset(&reported.without_data) || (self.was_formed && !reported.was_formed)
     }
 }
 
@@ -185,17 +185,17 @@ mod tests {
     fn only_a_cluster_that_was_formed_is_told_of_a_loss() {
         let tables = synod_protocol::cluster::tables((3, 1, 1), |node| format!("{node}:1"));
         let members = Cluster::parse(&format!("name = 'x'\n{tables}"), &[]).unwrap();
-        let told = |formations: &[Formation]| {
+        let reported = |formations: &[Formation]| {
             advice(&finding(formations), false, &members, Path::new("data"), "synod")
         };
         for unformed in
             [&[EMPTY][..], &[EMPTY, EMPTY], &[EMPTY, EMPTY, PREPARED], &[EMPTY, PREPARED, PREPARED]]
         {
-            assert_eq!(told(unformed), None, "a new cluster has lost nothing");
+            assert_eq!(reported(unformed), None, "a new cluster has lost nothing");
         }
-        assert!(told(&[EMPTY, EMPTY, EMPTY]).unwrap().contains("admin form"));
-        assert!(told(&[EMPTY, EMPTY, OPEN]).unwrap().contains("admin recover"));
-        assert!(told(&[EMPTY, OPEN]).unwrap().contains("--replace a1"));
+        assert!(reported(&[EMPTY, EMPTY, EMPTY]).unwrap().contains("admin form"));
+        assert!(reported(&[EMPTY, EMPTY, OPEN]).unwrap().contains("admin recover"));
+        assert!(reported(&[EMPTY, OPEN]).unwrap().contains("--replace a1"));
 
         assert!(finding(&[EMPTY, OPEN]).adds_to(&finding(&[EMPTY])), "a late proof is passed over");
         assert!(!finding(&[EMPTY, OPEN]).adds_to(&finding(&[EMPTY, EMPTY, OPEN])));

@@ -140,9 +140,9 @@ impl Targets {
     pub(super) fn position_percent(&self, node: NodeId) -> usize {
         let node = self.servers.process_of(node);
         let alike = |other: &&NodeId| RoleKind::of(**other) == RoleKind::of(node);
-        let kind: Vec<_> = self.network.parties().iter().filter(alike).collect();
-        let position_percent = kind.iter().position(|other| **other == node).unwrap_or(0);
-        100 * position_percent / (kind.len() - 1).max(1)
+        let same_role: Vec<_> = self.network.parties().iter().filter(alike).collect();
+        let index = same_role.iter().position(|other| **other == node).unwrap_or(0);
+        100 * index / (same_role.len() - 1).max(1)
     }
 }
 
