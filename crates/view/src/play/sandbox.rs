@@ -52,7 +52,7 @@ pub(crate) struct Process {
     pub(crate) disk: Option<Disk>,
     /// For an acceptor with the deliberate bug "saves nothing": the initial disk, to which each
     /// crash resets it.
-    unsaved: Option<Disk>,
+    initial_disk: Option<Disk>,
     /// How many times the process was started.
     incarnation: u64,
     pub(crate) is_paused: bool,
@@ -134,10 +134,10 @@ impl Sandbox {
                         // have truncated it.
                         disk.0.apply(&Record::Truncated { floor: cast.first_slot });
                     }
-                    let unsaved = (mistake == Some(Mistake::Forgets(node))).then(|| disk.clone());
+                    let initial_disk = (mistake == Some(Mistake::Forgets(node))).then(|| disk.clone());
                     sandbox
                         .processes
-                        .insert(node, Process { disk: Some(disk), unsaved, ..Process::default() });
+                        .insert(node, Process { disk: Some(disk), initial_disk, ..Process::default() });
                 }
                 NodeId::Proposer(_) | NodeId::Learner(_) => {
                     sandbox.processes.insert(node, Process::default());
@@ -203,12 +203,12 @@ impl Sandbox {
         process.actor = Some(actor);
 
         self.clients.values_mut().for_each(|client| client.dead.retain(|dead| *dead != node));
-        self.post(node, sent);
+        self.send_messages(node, sent);
         self.step(node, |actor| actor.learn(&rosters));
         for peer in self.peers(node) {
             self.link(node, peer, true);
         }
-        self.settle();
+        self.deliver_background();
         self.observe(node);
     }
 
@@ -245,8 +245,8 @@ impl Sandbox {
         let peers = self.peers(node);
         if let Some(process) = self.processes.get_mut(&node) {
             (process.actor, process.is_paused) = (None, false);
-            if process.unsaved.is_some() {
-                process.disk = process.unsaved.clone();
+            if process.initial_disk.is_some() {
+                process.disk = process.initial_disk.clone();
                 self.lanes.promises.entry(node).or_default().push((self.at, Ballot::NONE));
             }
         }
@@ -255,7 +255,7 @@ impl Sandbox {
         for peer in peers {
             self.step(peer, |actor| actor.link(node, false));
         }
-        self.settle();
+        self.deliver_background();
     }
 
     /// Whether `node` is alive, even if it is paused. Clients are always alive.
@@ -280,8 +280,8 @@ impl Sandbox {
         let Some(attached_learner) = self.attached_learner() else { return };
         let sent: Vec<(NodeId, Sent)> =
             self.clients.values().map(|client| (client.id(), client.attach(attached_learner))).collect();
-        sent.into_iter().for_each(|(client, sent)| self.post(client, sent));
-        self.settle();
+        sent.into_iter().for_each(|(client, sent)| self.send_messages(client, sent));
+        self.deliver_background();
     }
 
     /// Runs one step of a process. Returns the visible messages that the process has sent, as a
@@ -292,14 +292,14 @@ impl Sandbox {
         let Some(actor) = process.actor.as_mut() else { return first..first };
         let sent = does(actor);
         process.disk = actor.disk().cloned();
-        self.post(node, sent);
+        self.send_messages(node, sent);
         self.observe(node);
         first..self.envelopes.len()
     }
 
     /// Puts messages into the network. Visible messages wait for a move, and all others are queued
     /// as background messages. Messages to nodes outside the sandbox are dropped.
-    fn post(&mut self, from: NodeId, sent: Sent) {
+    fn send_messages(&mut self, from: NodeId, sent: Sent) {
         for (to, message) in sent {
             let mut summaries = Vec::new();
             message.brief(&mut |summary| summaries.push(summary));
@@ -345,7 +345,7 @@ impl Sandbox {
     }
 
     /// Delivers background messages, until all that remain are waiting behind a visible message.
-    fn settle(&mut self) {
+    fn deliver_background(&mut self) {
         for _ in 0..MAX_BACKGROUND_MESSAGES {
             let free = |background: &BackgroundMessage| {
                 let before = self.envelopes[..background.before].iter();
@@ -531,7 +531,7 @@ impl Sandbox {
 
     /// Finds the first message in the range `envelopes` for which `wanted` returns a result.
     /// Returns that result, and the message's values.
-    pub(crate) fn among<A>(
+    pub(crate) fn find_message<A>(
         &self,
         envelopes: &Range<usize>,
         wanted: impl Fn(&MessageSummary) -> Option<A>,

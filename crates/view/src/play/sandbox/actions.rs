@@ -13,7 +13,7 @@ use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{AcceptorId, Ballot, ClientId, DiskId, NodeId, Roster};
 
 use super::Sandbox;
-use super::narration::{self, Delivered};
+use super::narration::{self, BeforeDelivery, Delivered};
 use crate::play::actor::{Actor, Disk, Sent};
 use crate::play::envelope::{Envelope, Fate};
 use crate::play::mistake::Mistake;
@@ -135,21 +135,25 @@ impl Sandbox {
         }
         if delivery == Delivery::Lost {
             self.envelopes[index].end = Some((self.at, Fate::Lost));
-            self.settle();
+            self.deliver_background();
             let what = format!("A message from {from} to {to} is lost.");
             let why = "Messages may always be lost, delayed or duplicated. The sender isn’t told.";
             return Ok(Moment::new(to, Mark::Fault, Explanation::new(what, why)).doing(Deed::LosesMessage));
         }
         if !self.runs(to) {
             self.envelopes[index].end = Some((self.at, Fate::Lost));
-            let said = Explanation::new(
+            let explanation = Explanation::new(
                 format!("{to} is dead: the message is lost."),
                 "The others will try again, or do without it.",
             );
-            return Ok(Moment::new(to, Mark::Fault, said).doing(Deed::LosesMessage));
+            return Ok(Moment::new(to, Mark::Fault, explanation).doing(Deed::LosesMessage));
         }
 
-        let before = (self.status(to), self.applied(to), self.chosen.keys().copied().collect());
+        let before = BeforeDelivery {
+            status: self.status(to),
+            applied: self.applied(to),
+            chosen: self.chosen.keys().copied().collect(),
+        };
         let replies = match &message {
             Message::Client(message) => {
                 let first = self.envelopes.len();
@@ -164,7 +168,7 @@ impl Sandbox {
                 {
                     client.give_up(*tag);
                 }
-                self.post(to, sent);
+                self.send_messages(to, sent);
                 first..self.envelopes.len()
             }
             _ => {
@@ -177,7 +181,7 @@ impl Sandbox {
         };
 
         // The receiver's response shows whether it has refused the message.
-        let fate = self.among(&replies, |reply| match (summary, reply) {
+        let fate = self.find_message(&replies, |reply| match (summary, reply) {
             (_, MessageSummary::Nack { .. }) => Some(Fate::Refused),
             (MessageSummary::Propose | MessageSummary::Forward, MessageSummary::Refused { reason }) => {
                 let is_redirect = matches!(reason, ProposeRefusal::NotLeader { .. });
@@ -187,7 +191,7 @@ impl Sandbox {
         });
         let fate = fate.map_or(Fate::Arrived, |(fate, _)| fate);
         self.envelopes[index].end = Some((self.at, fate));
-        self.settle();
+        self.deliver_background();
 
         if delivery == Delivery::Twice {
             let drink_names = self.envelopes[index].drink_names.clone();
@@ -213,7 +217,7 @@ impl Sandbox {
         if let Some((_, end, _)) = self.lanes.leads.get_mut(&node).and_then(|leads| leads.last_mut()) {
             end.get_or_insert(at);
         }
-        self.gone(node, true);
+        self.record_downtime(node, true);
         self.attach();
 
         let why = match node {
@@ -242,7 +246,7 @@ impl Sandbox {
             return Err(format!("{node} runs already"));
         }
         self.start(node);
-        self.gone(node, false);
+        self.record_downtime(node, false);
         self.attach();
 
         let empty = self.processes[&node].disk.as_ref().is_some_and(|disk| disk.0.cluster().is_none());
@@ -272,20 +276,20 @@ impl Sandbox {
             return Err(format!("{node} {}", if pause { "doesn't run" } else { "isn't paused" }));
         };
         process.is_paused = pause;
-        self.gone(node, pause);
-        self.settle();
-        let said = match pause {
+        self.record_downtime(node, pause);
+        self.deliver_background();
+        let explanation = match pause {
             true => Explanation::new(
                 format!("{node} is paused."),
                 "It doesn't know. When it goes on, it believes what it believed before.",
             ),
             false => Explanation::new(format!("{node} goes on."), "For it, no time has passed."),
         };
-        Ok(Moment::new(node, if pause { Mark::Fault } else { Mark::Plain }, said))
+        Ok(Moment::new(node, if pause { Mark::Fault } else { Mark::Plain }, explanation))
     }
 
     /// Records in the lanes that a process has become dead or paused (`gone`), or is running again.
-    fn gone(&mut self, node: NodeId, gone: bool) {
+    fn record_downtime(&mut self, node: NodeId, gone: bool) {
         let at = self.at;
         let spans = self.lanes.gone.entry(node).or_default();
         match spans.last_mut().filter(|(_, end)| end.is_none()) {
@@ -302,15 +306,15 @@ impl Sandbox {
             process.disk = Some(Disk::empty(acceptor));
         }
         self.start(node);
-        self.gone(node, false);
+        self.record_downtime(node, false);
         let at = self.at;
         self.lanes.promises.entry(node).or_default().push((at, Ballot::NONE));
 
-        let said = Explanation::new(
+        let explanation = Explanation::new(
             format!("The disk of {node} is lost. It starts with an empty one."),
             "It has forgotten its promises and its accepted proposals. If it went on, a chosen value could be lost.",
         );
-        Moment::new(node, Mark::Fault, said)
+        Moment::new(node, Mark::Fault, explanation)
     }
 
     /// Performs the operator's next step in replacing an acceptor's disk. An empty disk first joins
@@ -334,7 +338,7 @@ impl Sandbox {
                 let disk = DiskId(1_000 * u64::from(acceptor.0) + process.incarnation);
                 let rosters = Box::new(self.rosters());
                 self.form(node, FormStep::Join { disk, cluster: self.id, rosters });
-                self.relink(node);
+                self.reconnect(node);
                 disk
             }
         };
@@ -345,16 +349,16 @@ impl Sandbox {
         let mut answer = ReconfigReply::NotLeading { leader: None };
         let first = self.envelopes.len();
         for proposer in self.leaders() {
-            answer = self.ask_for(proposer, change.clone()).unwrap_or(answer);
-            self.settle();
+            answer = self.request_reconfiguration(proposer, change.clone()).unwrap_or(answer);
+            self.deliver_background();
             if matches!(answer, ReconfigReply::UnderWay(_))
                 && self.envelopes.iter().all(|envelope| envelope.end.is_some())
             {
-                self.pass(proposer, first);
+                self.advance_clock(proposer, first);
             }
         }
 
-        let said = match answer {
+        let explanation = match answer {
             _ if self.rosters().now.is_member((acceptor, disk)) => Explanation::new(
                 format!("{node} is replaced: its new disk is a member, and its old one counts no more."),
                 "A majority has accepted these members. It held everything that was chosen.",
@@ -379,11 +383,15 @@ impl Sandbox {
             ),
             ReconfigReply::Refused { why } => Explanation::new(format!("{node} can't be replaced."), why),
         };
-        Ok(Moment::new(node, Mark::Plain, said))
+        Ok(Moment::new(node, Mark::Plain, explanation))
     }
 
     /// Sends a reconfiguration request to `proposer` as the operator, and returns the reply.
-    fn ask_for(&mut self, proposer: NodeId, change: ReconfigRequest) -> Option<ReconfigReply> {
+    fn request_reconfiguration(
+        &mut self,
+        proposer: NodeId,
+        change: ReconfigRequest,
+    ) -> Option<ReconfigReply> {
         let ask = Message::Proposer(ToProposer::Change { request: 0, wish: Box::new(change) });
         let mut reply = None;
         self.step(proposer, |actor| {
@@ -400,12 +408,12 @@ impl Sandbox {
 
     /// Re-establishes the connections of an acceptor that has just joined the cluster, because its
     /// peers talk to it only from that point on.
-    fn relink(&mut self, node: NodeId) {
+    fn reconnect(&mut self, node: NodeId) {
         for peer in self.peers(node) {
             self.link(node, peer, false);
             self.link(node, peer, true);
         }
-        self.settle();
+        self.deliver_background();
     }
 
     fn form(&mut self, node: NodeId, step: FormStep) {
@@ -418,12 +426,12 @@ impl Sandbox {
             return Err("nothing there to cut".to_string());
         }
         self.link(one, other, false);
-        self.settle();
-        let said = Explanation::new(
+        self.deliver_background();
+        let explanation = Explanation::new(
             format!("Nothing gets from {one} to {other} any more, nor back."),
             "Both run. Each of them may believe that the other is dead.",
         );
-        Ok(Moment::new(one, Mark::Fault, said))
+        Ok(Moment::new(one, Mark::Fault, explanation))
     }
 
     fn on_mend(&mut self, one: NodeId, other: NodeId) -> Result<Moment, String> {
@@ -433,12 +441,12 @@ impl Sandbox {
         if self.runs(one) && self.runs(other) && self.are_peers(one, other) {
             self.link(one, other, true);
         }
-        self.settle();
-        let said = Explanation::new(
+        self.deliver_background();
+        let explanation = Explanation::new(
             format!("{one} and {other} hear each other again."),
             "What was lost is sent again when time passes.",
         );
-        Ok(Moment::new(one, Mark::Plain, said))
+        Ok(Moment::new(one, Mark::Plain, explanation))
     }
 
     fn on_put(&mut self, client: ClientId, value: &str) -> Moment {
@@ -449,15 +457,15 @@ impl Sandbox {
         client.dead = dead;
         let sent = client.put(value.to_string());
         let to = sent.first().map_or(node, |(to, _)| *to);
-        self.post(node, sent);
-        let said = Explanation::new(
+        self.send_messages(node, sent);
+        let explanation = Explanation::new(
             format!("{node} orders {value} from {to}."),
             match self.cast.two_phase {
                 true => "Only the coordinator takes orders.",
                 false => "It may ask any proposer. Only one that leads can help; others say who does.",
             },
         );
-        Moment::new(node, Mark::Plain, said)
+        Moment::new(node, Mark::Plain, explanation)
     }
 
     fn on_read(
@@ -469,8 +477,8 @@ impl Sandbox {
         let NodeId::Learner(id) = learner else { return Err("only learners answer".to_string()) };
         let node = NodeId::from(client);
         let sent = self.clients.get_mut(&node).map(|client| client.read(id, consistency)).unwrap_or_default();
-        self.post(node, sent);
-        let said = match consistency {
+        self.send_messages(node, sent);
+        let explanation = match consistency {
             Consistency::Linearizable => Explanation::new(
                 format!("{node} asks {learner} for the drink."),
                 "The learner must first find out whether it is behind.",
@@ -480,7 +488,7 @@ impl Sandbox {
                 "The learner may answer at once, from what it has.",
             ),
         };
-        Ok(Moment::new(node, Mark::Plain, said))
+        Ok(Moment::new(node, Mark::Plain, explanation))
     }
 
     /// Lets time pass for one node, until it sends a visible message.
@@ -488,7 +496,7 @@ impl Sandbox {
         if let Some(client) = self.clients.get_mut(&node) {
             let sent = client.wait();
             let Some((to, _)) = sent.first() else { return Err(format!("{node} waits for nothing")) };
-            let said = Explanation::new(
+            let explanation = Explanation::new(
                 format!("{node} has waited long enough, and asks {to}."),
                 match self.cast.two_phase {
                     true => "It can’t know what became of its order.",
@@ -496,8 +504,8 @@ impl Sandbox {
                 },
             );
             self.attach();
-            self.post(node, sent);
-            return Ok(Moment::new(node, Mark::Plain, said));
+            self.send_messages(node, sent);
+            return Ok(Moment::new(node, Mark::Plain, explanation));
         }
 
         if !self.runs(node) || self.processes[&node].is_paused {
@@ -517,7 +525,7 @@ impl Sandbox {
         }
 
         let first = self.envelopes.len();
-        self.pass(node, first);
+        self.advance_clock(node, first);
         let sent = first..self.envelopes.len();
         Ok(if self.cast.two_phase {
             narration::two_phase::wait(self, node, &sent)
@@ -533,13 +541,13 @@ impl Sandbox {
             return Err(format!("{node} doesn't watch for a leader"));
         }
         let (before, first) = (self.status(node), self.envelopes.len());
-        self.pass(node, first);
+        self.advance_clock(node, first);
         Ok(narration::probe(self, node, before.as_ref(), &(first..self.envelopes.len())))
     }
 
     /// Fires a process's timers until it sends a visible message, or `MAX_WAIT_MS` have passed.
     /// `first` is the number of visible messages before this move.
-    fn pass(&mut self, node: NodeId, first: usize) {
+    fn advance_clock(&mut self, node: NodeId, first: usize) {
         let clock =
             |sandbox: &Sandbox| sandbox.processes[&node].actor.as_ref().map_or(u64::MAX, Actor::clock_ms);
         let end = clock(self).saturating_add(MAX_WAIT_MS);
@@ -552,7 +560,7 @@ impl Sandbox {
                 }
                 None => Sent::new(),
             });
-            self.settle();
+            self.deliver_background();
             if !fired {
                 break;
             }

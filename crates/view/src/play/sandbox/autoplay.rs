@@ -93,9 +93,10 @@ impl Sandbox {
         // A membership change may need a process that is dead or partitioned. Repeating the request
         // then achieves nothing, so give up after six moments without other progress.
         let is_idle = |played: &&String| played.starts_with("replace-") || played.ends_with('x');
-        let in_vain = self.played.iter().rev().take_while(is_idle).count() >= 6;
+        let is_replacement_stuck = self.played.iter().rev().take_while(is_idle).count() >= 6;
         moves.extend(
-            new.filter(|_| !in_vain && !self.leaders().is_empty()).map(|node| format!("replace-{node}")),
+            new.filter(|_| !is_replacement_stuck && !self.leaders().is_empty())
+                .map(|node| format!("replace-{node}")),
         );
 
         // Choose the candidate that was played least recently. If there is none, let a client that
@@ -141,7 +142,7 @@ impl Sandbox {
         }
 
         // A learner must act if it has received a read and hasn't answered it.
-        let owes = |learner: &NodeId| {
+        let has_unanswered_read = |learner: &NodeId| {
             let asked = |envelope: &&Envelope| {
                 envelope.to == *learner && matches!(envelope.summary, MessageSummary::Read { .. })
             };
@@ -162,7 +163,7 @@ impl Sandbox {
             tries < 3 && !since.any(|envelope| matches!(envelope.summary, MessageSummary::ReadReplies { .. }))
         };
 
-        let readers = self.all_up(|node| matches!(node, NodeId::Learner(_))).filter(owes);
+        let readers = self.all_up(|node| matches!(node, NodeId::Learner(_))).filter(has_unanswered_read);
         nodes.into_iter().chain(attached_learner).chain(readers).chain(clients).collect()
     }
 }

@@ -35,9 +35,17 @@ pub(crate) struct Delivered {
     pub(crate) drinks: String,
     /// The visible messages that the receiver sent in response.
     pub(crate) replies: Range<usize>,
-    /// The state before the delivery: the receiver's proposer status, the receiver's applied slot,
-    /// and the chosen slots.
-    pub(crate) before: (Option<ProposerStatus>, Slot, Vec<Slot>),
+    pub(crate) before: BeforeDelivery,
+}
+
+/// The state before a message was delivered.
+pub(crate) struct BeforeDelivery {
+    /// The receiver's status, if it is a proposer.
+    pub(crate) status: Option<ProposerStatus>,
+    /// The slot that the receiver had applied, if it is a learner.
+    pub(crate) applied: Slot,
+    /// The slots that were chosen.
+    pub(crate) chosen: Vec<Slot>,
 }
 
 /// The explanation for a proposer that has collected enough promises to lead.
@@ -73,19 +81,19 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         MessageSummary::Accepted { ballot, slots } => vote(sandbox, delivered, ballot, slots),
         MessageSummary::Nack { ballot, promised } => {
             let steps_down = before
-                .0
+                .status
                 .as_ref()
                 .is_some_and(|status| status.ballot == ballot && status.phase != PhaseName::Probing);
-            let said = match steps_down {
+            let explanation = match steps_down {
                 true => Explanation::new(
                     format!("{to} hears of {promised}, and abandons proposal {ballot}."),
                     "A higher-numbered proposal has preempted it. No order is lost: clients ask again.",
                 ),
                 false => Explanation::new(format!("{to} hears an old refusal."), "It changes nothing."),
             };
-            Moment::new(to, if steps_down { Mark::Fault } else { Mark::Plain }, said)
+            Moment::new(to, if steps_down { Mark::Fault } else { Mark::Plain }, explanation)
         }
-        MessageSummary::Propose | MessageSummary::Forward => match sandbox.among(replies, accept_of) {
+        MessageSummary::Propose | MessageSummary::Forward => match sandbox.find_message(replies, accept_of) {
             Some(((ballot, slots), drinks)) => {
                 let what =
                     format!("{to} sends accept requests: proposal {ballot} ({drinks}) for slot {slots}.");
@@ -95,7 +103,9 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             }
             None => response(sandbox, delivered),
         },
-        MessageSummary::Chosen { .. } | MessageSummary::Fetched { .. } if sandbox.applied(to) > before.1 => {
+        MessageSummary::Chosen { .. } | MessageSummary::Fetched { .. }
+            if sandbox.applied(to) > before.applied =>
+        {
             Moment::new(
                 to,
                 Mark::Chosen,
@@ -103,7 +113,7 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                     format!(
                         "{to} learns that {}.",
                         sandbox
-                            .describe_chosen(|slot| before.1 < *slot && *slot <= sandbox.applied(to))
+                            .describe_chosen(|slot| before.applied < *slot && *slot <= sandbox.applied(to))
                             .unwrap_or_default()
                     ),
                     "A learner learns a value only after a majority has accepted it.",
@@ -180,13 +190,13 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         Some(answer) => {
             let refuses = matches!(answer.summary, MessageSummary::Nack { .. });
             let mark = if refuses { Mark::Fault } else { Mark::Plain };
-            let mut said = explain_envelope(answer);
+            let mut explanation = explain_envelope(answer);
             if let MessageSummary::ReadReplies { .. } = answer.summary {
-                said.why = read_reason(sandbox, answer);
+                explanation.why = read_reason(sandbox, answer);
             } else if sandbox.mistake() == Some(Mistake::Forgets(*to)) && !refuses {
-                said.why = "It keeps that in memory alone.".into();
+                explanation.why = "It keeps that in memory alone.".into();
             }
-            Moment::new(*to, mark, said).doing(Deed::of_sender(answer.summary, &carried(answer)))
+            Moment::new(*to, mark, explanation).doing(Deed::of_sender(answer.summary, &carried(answer)))
         }
         None if matches!(to, NodeId::Acceptor(_)) && !sandbox.is_member(*to) => Moment::new(
             *to,
@@ -208,12 +218,12 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     let is = |status: &Option<ProposerStatus>, phase| {
         status.as_ref().is_some_and(|status| status.phase == phase && status.ballot == ballot)
     };
-    if !is(&before.0, PhaseName::Preparing) {
-        let said = Explanation::new(
+    if !is(&before.status, PhaseName::Preparing) {
+        let explanation = Explanation::new(
             format!("{to} gets one more promise."),
             format!("It no longer collects promises for {ballot}."),
         );
-        return Moment::new(to, Mark::Plain, said);
+        return Moment::new(to, Mark::Plain, explanation);
     }
 
     let promisers = sandbox.promisers(to, ballot);
@@ -227,8 +237,8 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     // This promise has completed Phase 1.
     let leaders = sandbox.leaders();
     let (who, haves) = (names(promisers.iter().copied()), if promisers.len() == 1 { "has" } else { "have" });
-    let said = if let Some(((_, slots), _)) = sandbox.among(replies, accept_of) {
-        let (delivered, _) = sandbox.describe_phase1(ballot, slots.last);
+    let explanation = if let Some(((_, slots), _)) = sandbox.find_message(replies, accept_of) {
+        let (reported, _) = sandbox.describe_phase1(ballot, slots.last);
         let has_gap = slots.slots().any(|slot| !sandbox.describe_phase1(ballot, slot).1);
         let gap =
             if has_gap { " A slot with no reported proposal gets a no-op, which fills the gap." } else { "" };
@@ -244,7 +254,7 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
         let found = join_with_and(slots.slots().filter_map(proposed).collect());
         Explanation::new(
             format!("{who} {haves} promised: {to} leads, and {must} {found}."),
-            format!("{delivered} {rule}{gap}"),
+            format!("{reported} {rule}{gap}"),
         )
     } else if leaders.len() > 1 {
         let all = if leaders.len() == 2 { "both" } else { "all" };
@@ -258,7 +268,7 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     } else {
         elected_with(&promisers.into_iter().collect::<Vec<_>>(), to)
     };
-    Moment::new(to, Mark::Ballot, said).at(ballot)
+    Moment::new(to, Mark::Ballot, explanation).at(ballot)
 }
 
 /// A phrase such as `proposal 1.p1 (tea)`. In the paper, a proposal has only one value, so for a
@@ -274,7 +284,7 @@ fn proposal(ballot: Ballot, drinks: &str, slots: SlotRange) -> String {
 fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRange) -> Moment {
     let Delivered { from, to, drinks, replies, before, .. } = delivered;
     let proposal = proposal(ballot, drinks, slots);
-    let promised = sandbox.among(replies, |summary| match summary {
+    let promised = sandbox.find_message(replies, |summary| match summary {
         MessageSummary::Nack { promised, .. } => Some(*promised),
         _ => None,
     });
@@ -292,7 +302,7 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
     // The acceptor has voted. Check whether this vote has made a value chosen.
     let (votes, needed) = (sandbox.voters(slots.last, ballot).len(), sandbox.cluster().quorums.phase2());
     let all = sandbox.cluster().quorums.count();
-    let is_new = |slot: &Slot| !before.2.contains(slot);
+    let is_new = |slot: &Slot| !before.chosen.contains(slot);
     if let Some((slot, chosen)) =
         sandbox.chosen().keys().rfind(|slot| is_new(slot)).zip(sandbox.describe_chosen(is_new))
     {
@@ -331,16 +341,16 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRan
     let after = sandbox.status(*to);
     let leads = after.as_ref().filter(|after| after.phase == PhaseName::Leading && after.ballot == ballot);
     let Some(after) = leads else {
-        let said = Explanation::new(
+        let explanation = Explanation::new(
             format!("{to} hears that {from} accepted {proposal}."),
             "It has abandoned that proposal.",
         );
-        return Moment::new(*to, Mark::Plain, said);
+        return Moment::new(*to, Mark::Plain, explanation);
     };
 
-    let knew = before.0.as_ref().map_or(Slot::ZERO, |status| status.chosen);
+    let knew = before.status.as_ref().map_or(Slot::ZERO, |status| status.chosen);
     let needed = sandbox.cluster().quorums.phase2();
-    let (mark, said) = if let Some(chosen) =
+    let (mark, explanation) = if let Some(chosen) =
         sandbox.describe_chosen(|slot| knew < *slot && *slot <= after.chosen)
     {
         let what = format!("{to} has heard from a majority: it knows that {chosen}.");
@@ -366,7 +376,7 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRan
         );
         (Mark::Plain, Explanation::new(format!("{to} hears that {from} accepted {proposal}."), why))
     };
-    Moment::new(*to, mark, said)
+    Moment::new(*to, mark, explanation)
 }
 
 /// Explains how up to date a learner's answer to a read is, depending on whether the read was
@@ -397,11 +407,11 @@ pub(super) fn probe(
     if !sent.is_empty() {
         return wait(sandbox, node, before, sent);
     }
-    let said = Explanation::new(
+    let explanation = Explanation::new(
         format!("{node} asks the acceptors whether the leader is silent, and holds back."),
         "No majority says so, so it sends no prepare request. Without a rival, the leader can complete Phase 2.",
     );
-    Moment::new(node, Mark::Plain, said)
+    Moment::new(node, Mark::Plain, explanation)
 }
 
 /// Narrates what a process did when its clock advanced. `before` is its earlier status if it is a
@@ -414,7 +424,7 @@ pub(super) fn wait(
 ) -> Moment {
     let after = sandbox.status(node);
     let is = |status: Option<&ProposerStatus>, phase| status.is_some_and(|status| status.phase == phase);
-    let prepares = sandbox.among(sent, |summary| match summary {
+    let prepares = sandbox.find_message(sent, |summary| match summary {
         MessageSummary::Prepare { ballot } => Some(*ballot),
         _ => None,
     });
@@ -427,7 +437,7 @@ pub(super) fn wait(
         let begins = |why: &str| {
             Explanation::new(format!("{node} begins Phase 1: it sends prepare requests for {ballot}."), why)
         };
-        let said = if !is_first {
+        let explanation = if !is_first {
             Explanation::new(
                 format!("{node} repeats its prepare request for {ballot}."),
                 "Some acceptors haven't responded. It can't know why.",
@@ -445,15 +455,15 @@ pub(super) fn wait(
                 "It has heard of no leader for a while. It can't know whether the other one is dead or slow. Nobody can.",
             )
         };
-        return Moment::new(node, Mark::Ballot, said).at(ballot);
+        return Moment::new(node, Mark::Ballot, explanation).at(ballot);
     }
 
     if is(before, PhaseName::Leading) && !is(after.as_ref(), PhaseName::Leading) {
-        let said = Explanation::new(
+        let explanation = Explanation::new(
             format!("{node} steps down."),
             "For a while no majority of acceptors has answered it.",
         );
-        return Moment::new(node, Mark::Fault, said);
+        return Moment::new(node, Mark::Fault, explanation);
     }
 
     match sandbox.envelopes().get(sent.clone()).and_then(|envelopes| envelopes.first()) {

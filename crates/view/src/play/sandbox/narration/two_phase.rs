@@ -19,17 +19,17 @@ use crate::play::sandbox::Sandbox;
 pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     let Delivered { from, to, summary, drinks, replies, .. } = delivered;
     let all = sandbox.cluster().quorums.count();
-    let decides = sandbox.among(replies, accept_of);
+    let decides = sandbox.find_message(replies, accept_of);
     let is_open = |ballot| {
         delivered
             .before
-            .0
+            .status
             .as_ref()
             .is_some_and(|was| (was.phase, was.ballot) == (PhaseName::Preparing, ballot))
     };
 
-    let (mark, said) = match summary {
-        MessageSummary::Prepare { .. } => match sandbox.among(replies, yes) {
+    let (mark, explanation) = match summary {
+        MessageSummary::Prepare { .. } => match sandbox.find_message(replies, yes) {
             Some(_) => (
                 Mark::Plain,
                 Explanation::new(
@@ -70,8 +70,8 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 ),
             ),
             None => {
-                let delivered = sandbox.promisers(*to, *ballot).len();
-                let what = format!("{to} has {delivered} yes, and needs {all}.");
+                let yes_votes = sandbox.promisers(*to, *ballot).len();
+                let what = format!("{to} has {yes_votes} yes, and needs {all}.");
                 (Mark::Plain, Explanation::new(what, "A majority isn't enough here. Everybody must agree."))
             }
         },
@@ -111,23 +111,23 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     };
 
     let deed = match summary {
-        MessageSummary::Prepare { .. } if sandbox.among(replies, yes).is_some() => Deed::SaysYes,
+        MessageSummary::Prepare { .. } if sandbox.find_message(replies, yes).is_some() => Deed::SaysYes,
         MessageSummary::Prepare { .. } => Deed::SaysNo,
         _ => Deed::Other,
     };
-    Moment::new(*to, mark, said).doing(deed)
+    Moment::new(*to, mark, explanation).doing(deed)
 }
 
 /// Narrates what a process did when its clock advanced.
 pub(crate) fn wait(sandbox: &Sandbox, node: NodeId, sent: &Range<usize>) -> Moment {
-    if sandbox.among(sent, accept_of).is_some() {
-        let said = Explanation::new(
+    if sandbox.find_message(sent, accept_of).is_some() {
+        let explanation = Explanation::new(
             format!("{node} has waited long enough, and decides: no."),
             "Not everybody has answered. It can't know why, so nobody may do it.",
         );
-        return Moment::new(node, Mark::Fault, said);
+        return Moment::new(node, Mark::Fault, explanation);
     }
-    let said = match sandbox.waits_for(node) {
+    let explanation = match sandbox.waits_for(node) {
         Some(ballot) => Explanation::new(
             format!("{node} waits on."),
             format!(
@@ -137,7 +137,7 @@ pub(crate) fn wait(sandbox: &Sandbox, node: NodeId, sent: &Range<usize>) -> Mome
         ),
         None => Explanation::new(format!("Time passes. {node} has nothing to do."), "It waits for others."),
     };
-    Moment::new(node, Mark::Plain, said)
+    Moment::new(node, Mark::Plain, explanation)
 }
 
 fn yes(summary: &MessageSummary) -> Option<()> {
