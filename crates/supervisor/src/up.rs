@@ -92,14 +92,14 @@ impl Up {
         // default directory, or through --data-dir.
         let _registration = Registration::publish(local).ok();
 
-        // Claim the ports, so that a demo or test that starts at the same moment avoids them. The
-        // claim may fail, because the code that wrote the cluster file may already hold it for this
-        // cluster.
+        // Claim the ports, so that a demo or test that starts at the same moment avoids them. A
+        // failure is ignored, because the code that wrote the cluster file may already have claimed
+        // the ports for this cluster.
         let mut ports = Ports::default();
         ports.try_claim_cluster(&local.cluster);
 
-        // This lock lets `synod` find the example cluster of a clone. If locking fails, the user
-        // has to name the cluster file.
+        // In a clone of the repository, this lock lets `synod` find the example cluster. If locking
+        // fails, the user has to name the cluster file.
         let _lock = match local.cluster_file.parent() {
             Some(directory) if local.cluster_file.ends_with(EXAMPLE) => local_cluster::claim(directory).ok(),
             _ => None,

@@ -1,8 +1,8 @@
 //! Executes control requests, such as `kill a1` or `cut p1`, inside the running supervisor.
 //! Processes are killed and paused with the same fault types that the torture test uses.
 //!
-//! Requests that inject or undo a fault run one at a time. All process names in a request are
-//! validated before it acts on any of them, and the user may repeat a request.
+//! Requests that inject or undo a fault run one at a time. A request acts on the processes that it
+//! names only after all names have been validated. The user may safely repeat a request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

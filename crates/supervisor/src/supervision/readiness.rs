@@ -27,9 +27,9 @@ pub(super) fn is_serving(state: &ClusterState) -> bool {
     has_follower && Tolerance::of(state).is_serving()
 }
 
-/// Prints the `ready` line, and then keeps reporting lost data forever. It is started once the
-/// cluster is formed. `synod` is the command to show in messages, including any flag that it needs
-/// to find this cluster.
+/// Prints the `ready` line when the cluster serves, and reports lost data at any time. Call this
+/// once the cluster is formed; it never returns. `synod` is the command to show in messages,
+/// including any flag that the command needs to find this cluster.
 pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String) {
     let ready = async {
         let serving = || supervisor.wait_for(|state| is_serving(state).then(|| state.down()));
@@ -105,8 +105,8 @@ impl Finding {
         Finding { without_data, was_formed }
     }
 
-    /// Whether this finding has news compared with the previous one: another process without data,
-    /// or the first proof that the cluster was formed.
+    /// Whether this finding adds anything to `reported`: another process without data, or the first
+    /// proof that the cluster was formed.
     fn adds_to(&self, reported: &Finding) -> bool {
         !self.without_data.is_subset(&reported.without_data) || (self.was_formed && !reported.was_formed)
     }
