@@ -1,9 +1,9 @@
 //! Metamorphic constants, as in CockroachDB: chunk sizes and limits that tests randomly shrink.
 //!
-//! Tests seldom reach the boundary of a chunk of 10,000 keys. So each such constant, a [`Cap`],
-//! names a range of small values beside its production value, and a seed picks one. All processes
-//! of a cluster must have the same seed (S7). This is deliberately not a setting: release builds of
-//! the daemons always use the production values.
+//! Tests rarely reach the boundary of a chunk of 10,000 keys. So each such constant, a [`Cap`], has
+//! a range of small values in addition to its production value, and a seed picks one of them. All
+//! processes of a cluster must use the same seed, or the learners' states could diverge (S7). This
+//! is deliberately not a setting: release builds of the daemons always use the production values.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -30,10 +30,10 @@ pub struct Cap<T> {
     is_limit: bool,
 }
 
-/// A choice of small caps.
+/// A test configuration that shrinks the caps.
 #[derive(Clone, Copy, Debug)]
 pub struct SmallCaps {
-    /// Picks the value of each cap.
+    /// The seed that determines the small value of each cap.
     pub seed: u64,
     /// Whether limits ([`Cap::limit`]) shrink too, and not only sizes.
     pub with_rules: bool,
@@ -76,7 +76,7 @@ impl<T: Copy + TryFrom<u64> + TryInto<u64>> Cap<T> {
 }
 
 impl SmallCaps {
-    /// The choice in effect on this thread, if any.
+    /// The configuration that is in effect on this thread, if any.
     pub fn current() -> Option<SmallCaps> {
         THREAD_CAPS.get().or(PROCESS_CAPS.get().copied())
     }
@@ -87,7 +87,7 @@ impl SmallCaps {
         SmallCapsGuard(THREAD_CAPS.replace(Some(self)))
     }
 
-    /// Makes the caps of all threads small, permanently. Call it before the first thread starts.
+    /// Makes the caps of all threads small, permanently. Call this before any other thread starts.
     pub fn in_process(self) {
         PROCESS_CAPS.get_or_init(|| self);
         IS_ENABLED.store(true, Ordering::Relaxed);

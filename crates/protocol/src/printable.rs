@@ -1,13 +1,14 @@
-//! Text for people that comes from elsewhere, such as the name of a site or a cluster.
+//! Escapes untrusted text, such as the name of a site or a cluster, before it is printed.
 //!
-//! A name may contain marks that reorder or hide the text around it ("Trojan Source", Boucher and
-//! Anderson, 2021). Released cluster files may have such names, so they are escaped where they are
-//! printed, and not refused.
+//! A name may contain Unicode characters that reorder or hide the text around it ("Trojan Source",
+//! Boucher and Anderson, 2021). Existing cluster files may contain such names, so the names are
+//! escaped when they are printed, instead of being refused.
 
 use std::borrow::Cow;
 
-/// Whether a terminal acts on this character or doesn't show it: controls, and the marks that hide,
-/// join or turn text. The two marks that choose an emoji's look aren't among them.
+/// Whether a terminal would interpret this character or leave it invisible. This is true for
+/// control characters, and for the characters that hide text, join it or change its direction. The
+/// two variation selectors for emoji count as printable.
 #[doc(hidden)]
 pub fn is_unprintable(character: char) -> bool {
     character.is_control()
@@ -17,13 +18,15 @@ pub fn is_unprintable(character: char) -> bool {
             | 0x1_bca0..=0x1_bca3 | 0x1_d173..=0x1_d17a | 0xe_0000..=0xe_0fff)
 }
 
-/// `text`, with each unprintable character but newline and tab written like `\u{202e}`.
+/// Returns `text` with its unprintable characters escaped like `\u{202e}`. Newlines and tabs are
+/// kept.
 #[doc(hidden)]
 pub fn printable(text: &str) -> Cow<'_, str> {
     let is_escaped = |character| is_unprintable(character) && !matches!(character, '\n' | '\t');
     if !text.contains(is_escaped) {
         return text.into();
     }
+
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
         if is_escaped(character) {

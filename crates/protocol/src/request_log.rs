@@ -1,5 +1,5 @@
-//! What the slow request log and the audit log share: their targets, and how they show writes
-//! and keys.
+//! Code that the slow request log and the audit log share: their `tracing` targets, and the
+//! formatting of writes and keys.
 
 use std::time::Duration;
 
@@ -17,20 +17,20 @@ pub const AUDIT_TARGET: &str = "audit";
 /// The `tracing` target of the slow request log.
 pub const SLOW_TARGET: &str = "slow_request";
 
-/// Keys and names are shortened to this length.
+/// Keys and names are truncated to this many bytes in the logs.
 const MAX_BYTES: usize = 256;
 
-/// Clients report the writes that take at least this long.
+/// A client reports a write to its learner if the write takes at least this long.
 pub const REPORTED_AFTER: Duration = Duration::from_millis(100);
 
-/// What the slow request log shows of a native write.
+/// A slow write that a client of Synod's own protocol reports for the slow request log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SlowWrite {
-    /// Its operation.
+    /// The kind of operation.
     pub kind: WriteKind,
-    /// Its key, or the keys of a transaction's first step. They aren't escaped.
+    /// The write's key, or the keys of a transaction's first step. They aren't escaped yet.
     pub keys: Option<KeyRange>,
-    /// How long its client has waited.
+    /// How long the client waited for the write.
     pub duration_ms: u64,
 }
 
@@ -48,7 +48,7 @@ pub enum WriteKind {
 }
 
 impl WriteKind {
-    /// Its name in the log.
+    /// The operation's name in the log.
     pub fn name(self) -> &'static str {
         match self {
             WriteKind::Put => "put",
@@ -64,7 +64,8 @@ impl WriteKind {
 }
 
 impl SlowWrite {
-    /// Describes a write, without its duration. `None` if it only maintains a session.
+    /// Describes a write, and leaves its duration at 0. Returns `None` for an operation that only
+    /// maintains a session.
     pub fn of(operation: Operation<&[u8]>) -> Option<SlowWrite> {
         let (kind, keys) = match operation {
             Operation::KeepAlive | Operation::Close => return None,
@@ -94,17 +95,18 @@ fn first_keys(body: &[u8]) -> Option<KeyRange> {
     })
 }
 
-/// Keeps one byte more than the log shows, so that [`loggable`] still marks the key as shortened.
+/// Truncates a key. It keeps one byte more than the log shows, so that [`loggable`] still marks the
+/// key as truncated.
 fn shortened(key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&key[..key.len().min(MAX_BYTES + 1)])
 }
 
-/// A key or a range, escaped and shortened.
+/// A key or a range, escaped and truncated for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedKeys {
     /// The only key, or the start of the range.
     pub key: String,
-    /// Absent for a single key, and empty for a range without an end.
+    /// The end of the range. It is `None` for a single key, and empty for an unbounded range.
     pub range_end: Option<String>,
 }
 
@@ -121,8 +123,9 @@ impl LoggedKeys {
     }
 }
 
-/// A key or name with `\xNN` for backslashes and unprintable bytes, as the `synod` command accepts
-/// it. If it is shortened, it ends with `\...`, which no complete text does.
+/// Formats a key or name for the log. Backslashes and unprintable bytes are written as `\xNN`,
+/// which is the syntax that the `synod` command accepts. Truncated text ends with `\...`, which
+/// can't occur in complete text.
 pub fn loggable(bytes: &[u8]) -> String {
     let escape = |byte: &u8| format!("\\x{byte:02x}");
     let kept = &bytes[..bytes.len().min(MAX_BYTES)];

@@ -1,21 +1,23 @@
 //! Scrubbing: a process rereads its files in the background, to find corruption while an intact
 //! copy still exists (Schwarz et al., "Disk Scrubbing in Large Archival Storage Systems", 2004).
 //!
-//! A role's storage lists and repairs its files. The daemon reads them and reports the results.
+//! This file has the types that the participants share. A role's storage lists its files and
+//! repairs them. The daemon reads the files and reports the results.
 
 use std::io::{self, Read};
 
 use serde::{Deserialize, Serialize};
 
-/// Checks a file, given a reader at its start and its length. The error kinds `InvalidData` and
-/// `UnexpectedEof` mean corruption. It runs on another thread, and again to confirm a failure.
+/// A function that checks a file. Its arguments are a reader at the start of the file, and the
+/// file's length. The error kinds `InvalidData` and `UnexpectedEof` mean corruption. The function
+/// runs on another thread, and is called a second time to confirm a failure.
 pub type Verifier = Box<dyn Fn(&mut dyn Read, u64) -> io::Result<()> + Send>;
 
-/// A file that a role relies on.
+/// A file that a scrub should check.
 pub struct ScrubTarget {
-    /// Its path within the data directory.
+    /// The file's path within the data directory.
     pub name: String,
-    /// Checks its contents.
+    /// Checks the file's contents.
     pub verify: Verifier,
 }
 
@@ -25,10 +27,10 @@ impl std::fmt::Debug for ScrubTarget {
     }
 }
 
-/// What a process knows about the integrity of its files.
+/// A process's report on the integrity of its files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ScrubReport {
-    /// The scrub that is running.
+    /// The progress of the current scrub, if one is running.
     pub running: Option<ScrubProgress>,
     /// The last scrub that this process has completed.
     pub last: Option<ScrubResult>,
@@ -38,23 +40,23 @@ pub struct ScrubReport {
     pub unrepaired: Vec<String>,
 }
 
-/// How far a scrub is.
+/// The progress of a running scrub.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ScrubProgress {
-    /// The bytes that it has covered.
+    /// The bytes that the scrub has covered so far.
     pub done_bytes: u64,
-    /// The size of all its files.
+    /// The total size of the files to check.
     pub total_bytes: u64,
 }
 
 /// The result of one scrub.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ScrubResult {
-    /// When it ended, in seconds since 1970.
+    /// When the scrub ended, in seconds since 1970.
     pub ended_s: u64,
     /// The number of files.
     pub files: u64,
-    /// The bytes that it has read.
+    /// The number of bytes that the scrub read.
     pub bytes: u64,
     /// The names of the corrupt files.
     pub corrupt: Vec<String>,

@@ -1,8 +1,9 @@
-//! Predicate pushdown: tells a learner which records of a range its reader will use.
+//! Predicate pushdown: hints with which a client tells a learner which records of a range it will
+//! use, so that the learner can omit the others.
 //!
 //! A [`Selection`] is only a hint. Releases up to 0.1.4 ignore it and send every record, so the
-//! reader always applies its own filters, order and limit too. No replicated state depends on it
-//! (S7).
+//! client always applies its own filters, order and limit too. No replicated state depends on a
+//! selection, so learners that ignore it don't diverge (S7).
 
 use std::cmp::Ordering;
 
@@ -17,24 +18,24 @@ use crate::txn::StepResult;
 /// Marks the empty range that carries a selection in a transaction.
 const STEP_PREFIX: &[u8] = b"\xffselect";
 
-/// Whether watch events carry the values that their changes have replaced.
+/// Whether watch events include the previous values of their keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum OldValues {
     /// Previous records are complete.
     #[default]
     Included,
-    /// Previous records have their metadata and lease, and an empty value.
+    /// Previous records have their metadata and lease, but an empty value.
     Omitted,
 }
 
-/// How much of each record the reader uses.
+/// The parts of each record that the client needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Detail {
-    /// Only its key.
+    /// Only the key.
     Key,
-    /// Everything but its value.
+    /// Everything except the value.
     Metadata,
-    /// All of it.
+    /// The whole record.
     Value,
 }
 
@@ -47,20 +48,21 @@ pub enum SortField {
     Version,
     /// The revision that created the key.
     Created,
-    /// The revision that set its value.
+    /// The revision that last modified the key.
     Modified,
     /// The value.
     Value,
 }
 
-/// The first `limit` records, in some order, among those whose revisions are within bounds.
+/// Selects the records whose revisions are within the bounds, sorts them, and keeps the first
+/// `limit` of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Selection {
-    /// The lowest and the highest revision of creation.
+    /// The inclusive bounds on the revision that created a key.
     pub created: [Revision; 2],
-    /// The lowest and the highest revision of the last change.
+    /// The inclusive bounds on the revision that last modified a key.
     pub modified: [Revision; 2],
-    /// The field that decides which records come first.
+    /// The field by which the records are sorted.
     pub sort_field: SortField,
     /// Whether the highest values of that field come first.
     pub is_descending: bool,
@@ -87,7 +89,7 @@ impl Selection {
         is_within(metadata.created, self.created) && is_within(metadata.modified, self.modified)
     }
 
-    /// Whether a scan in key order meets the selected records first.
+    /// Whether the sort order is ascending by key, so that a scan finds the selected records first.
     pub fn is_key_order(&self) -> bool {
         self.sort_field == SortField::Key && !self.is_descending
     }
@@ -116,11 +118,12 @@ impl Selection {
         ordering.then_with(|| one.key.cmp(&other.key))
     }
 
-    /// The range of the read step that applies this selection to the read step before it.
+    /// Encodes this selection as the range of an extra read step in a transaction. The selection
+    /// applies to the read step before the extra step.
     ///
-    /// The steps of a transaction are frozen, so a selection travels in the bounds of an empty
-    /// range, which needs no permission. An older learner finds no keys there. A newer one answers
-    /// with [`Selection::step_result`].
+    /// Transactions can't gain new kinds of steps, so the selection is stored in the bounds of an
+    /// empty range, which needs no permission. An older learner finds no keys in that range. A
+    /// newer learner answers with [`Selection::step_result`].
     pub fn to_step(&self) -> KeyRange {
         KeyRange::range([STEP_PREFIX, &codec::encode_opaque(self)].concat(), Bytes::new())
     }
@@ -134,7 +137,8 @@ impl Selection {
         decoded.ok().map(|(selection, _)| selection)
     }
 
-    /// The result of such a step, if the whole range has `count` keys.
+    /// The result of a step that carries a selection. It reports that the whole range has `count`
+    /// keys, encoded as a `Deleted` result, which an ordinary read step never has.
     pub fn step_result(count: u64) -> StepResult {
         StepResult::Deleted(count)
     }

@@ -1,5 +1,5 @@
-//! Tracing: what each process records of its recent work, and how that is shown to people. Traces
-//! contain no keys or values, and consensus never depends on them.
+//! Tracing: the events that each process records about its recent work, and their explanations for
+//! people. Traces contain no keys or values, and consensus never depends on them.
 
 pub mod events;
 pub mod explain;

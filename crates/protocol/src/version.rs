@@ -1,15 +1,16 @@
-//! The cluster version: which behaviour of commands, and which formats, a cluster uses.
+//! The cluster version, which determines how commands behave and which formats a cluster uses.
 //!
-//! It follows Kafka's `metadata.version` and CockroachDB's cluster version: it never falls, and a
-//! new release doesn't raise it before the operator asks. An upgrade has two steps (S7):
+//! It works like Kafka's `metadata.version` and CockroachDB's cluster version: it never decreases,
+//! and a new release doesn't raise it until the operator asks. An upgrade has two steps:
 //!
-//! 1. **Fence.** An acceptor is sent the new version, and every process passes it on before any
+//! 1. **Fence.** The new version is sent to an acceptor, and every process forwards it before any
 //!    other message. A process that knows a version refuses peers that are too old for it
-//!    ([`ClusterVersion::min_protocol`]), and writes the version to its directory.
+//!    ([`ClusterVersion::min_protocol`]), and writes the version to its data directory.
 //! 2. **Apply.** The leader writes the version into its batch headers. From the first such slot on,
-//!    it is replicated state.
+//!    the version is part of the replicated state.
 //!
-//! So no slot of a version reaches a process that would apply it differently.
+//! So a slot never reaches a process that doesn't support the slot's version, and would apply it
+//! differently (S7).
 
 use std::fmt;
 
@@ -26,7 +27,7 @@ impl ClusterVersion {
     pub const V1: ClusterVersion = ClusterVersion(1);
     /// The last version that a cluster reaches without `synod admin upgrade`.
     pub const V2: ClusterVersion = ClusterVersion(2);
-    /// The first version that is replicated state.
+    /// The first version at which the cluster version is part of the replicated state.
     pub const V3: ClusterVersion = ClusterVersion(3);
     /// The version of release 0.1.2.
     pub const V4: ClusterVersion = ClusterVersion(4);
@@ -42,13 +43,13 @@ impl ClusterVersion {
         (number > 0).then_some(ClusterVersion(number))
     }
 
-    /// Its number.
+    /// The version's number.
     pub fn number(self) -> u32 {
         self.0
     }
 
     /// The oldest version of the wire protocol that `peer` may speak in a cluster of this version.
-    /// Clients apply no commands, so any may connect.
+    /// Clients apply no commands, so clients of every release may connect.
     pub fn min_protocol(self, peer: NodeId) -> u32 {
         match (self.0, peer) {
             (_, NodeId::Client(_)) | (..=1, _) | (2, NodeId::Acceptor(_)) => 13,
@@ -60,7 +61,7 @@ impl ClusterVersion {
         }
     }
 
-    /// What this version adds to the one before it, for operators.
+    /// The features that this version adds to the previous version, as text for operators.
     pub fn adds(self) -> &'static [&'static str] {
         match self.0 {
             2 => &[
@@ -121,29 +122,30 @@ impl BatchVersion {
     pub const V2: BatchVersion = BatchVersion(1);
     /// Cluster version 3:
     ///
-    /// * The cluster version is replicated state.
+    /// * The cluster version is part of the replicated state.
     /// * There are [administrative commands](crate::command::AdminCommand).
-    /// * Switching logins on again, or restoring users, ends all tokens.
-    /// * The state has the time of its last slot, and records that a restore has ended.
+    /// * Enabling authentication again, or restoring users, invalidates all tokens.
+    /// * The state records the time of its last slot, and that a restore has finished.
     pub const V3: BatchVersion = BatchVersion(2);
     /// Cluster version 4:
     ///
     /// * Acceptors, proposers and learners of release 0.1.1 are refused.
-    /// * The state has the revision of the latest compaction.
-    /// * The state records its [`Lineage`](crate::Lineage). A cluster that is formed to be loaded
-    ///   takes no write from its first slot on, and no loading one changes leases or users.
+    /// * The state records the revision of the latest compaction.
+    /// * The state records its [`Lineage`](crate::Lineage). A cluster that is formed for a load
+    ///   refuses ordinary writes from its first slot on, and a loading cluster refuses changes to
+    ///   leases or users.
     pub const V4: BatchVersion = BatchVersion(3);
     /// Cluster version 5:
     ///
     /// * Acceptors, proposers and learners of release 0.1.2 are refused.
-    /// * A put that keeps its key's lease needs no right to the lease's other keys.
-    /// * The state has a bcrypt hash beside each password that a gateway has seen.
+    /// * A put that keeps its key's lease needs no permission for the lease's other keys.
+    /// * The state also has a bcrypt hash of each password that a gateway has seen.
     pub const V5: BatchVersion = BatchVersion(4);
     /// Cluster version 6:
     ///
     /// * Acceptors, proposers and learners of release 0.1.3 are refused.
     /// * A session's id depends on the time of the batch that opens it.
-    /// * The limit of a value can be raised.
+    /// * The limit on the size of a value can be raised.
     pub const V6: BatchVersion = BatchVersion(5);
     /// The newest cluster version that this release supports.
     pub const NEWEST: BatchVersion = BatchVersion::V6;

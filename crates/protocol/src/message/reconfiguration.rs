@@ -18,7 +18,7 @@ pub struct ReconfigRequest {
     /// The next roster, which directly follows the roster that is in effect.
     pub heir: Roster,
     /// Acceptors of the next roster that may lack slots or be unreachable. All other acceptors must
-    /// catch up first.
+    /// catch up first, and so must every new disk.
     pub without: BTreeSet<AcceptorId>,
 }
 

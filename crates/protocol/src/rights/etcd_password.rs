@@ -1,12 +1,16 @@
-//! A password's second hash, for snapshots that a real etcd restores: it reads only bcrypt.
+//! An additional bcrypt hash of a user's password. Snapshots in etcd's format need it, because etcd
+//! can verify only bcrypt hashes.
 
 use serde::{Deserialize, Serialize};
 
 use super::Secret;
 use crate::codec::hash_of;
 
-/// The bcrypt hash beside a stored one. It belongs to that salted hash and not to a user, so it
-/// ends with a change of password, and can't undo one. Logins and tokens never use it.
+/// The bcrypt hash that accompanies one of Synod's stored password hashes.
+///
+/// It is tied to that salted hash and not to a user. So it becomes obsolete when the password
+/// changes, and can never bring back an old password. Synod doesn't use it for authentication or
+/// tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EtcdPassword {
     /// The [id](EtcdPassword::id_of) of the stored hash.
@@ -18,10 +22,10 @@ pub struct EtcdPassword {
 impl EtcdPassword {
     /// The length of each bcrypt hash.
     pub const BYTES: usize = 60;
-    /// The cost that etcd gives its own hashes.
+    /// The bcrypt cost that etcd uses for its own hashes.
     pub const COST: u32 = 10;
 
-    /// What identifies a stored hash.
+    /// The id of a stored password hash.
     pub fn id_of(stored: &Secret) -> u64 {
         hash_of(stored) as u64
     }

@@ -1,8 +1,9 @@
 //! Trace events, and the request with which a monitor fetches them.
 //!
-//! Each daemon keeps bounded buffers of its latest messages about slots and of its rarer events,
-//! without keys and values. Any client may fetch them. The host replies, so the roles are not
-//! involved. Consensus doesn't depend on the trace: losing it is harmless.
+//! Each daemon keeps two bounded buffers, without keys or values. One has its latest messages about
+//! slots, and the other has rarer events, such as elections. Any client may fetch them. The
+//! daemon's event loop replies without involving the role. Consensus doesn't depend on the trace,
+//! so losing it is harmless.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,27 +17,28 @@ pub const MAX_EVENTS: usize = 800;
 /// One event in a process's trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TraceEvent {
-    /// Its sequence number, from 1 in each incarnation of the process.
+    /// The event's sequence number, counted from 1 in each incarnation of the process.
     pub seq: u64,
-    /// When, in microseconds of the process's own clock.
+    /// The time of the event, in microseconds on the process's own clock.
     pub at_us: u64,
     /// Microseconds that the disk sync before this message took; 0 if there was none.
     pub sync_us: u32,
     /// The other process.
     pub peer: NodeId,
-    /// What happened between the two.
+    /// What happened between this process and the peer.
     pub what: TraceEventKind,
 }
 
-/// What happened between a process and another one.
+/// What happened between a process and its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TraceEventKind {
-    /// The process sent this message. Of coalesced messages to clients, only the first peer is
-    /// named.
+    /// The process sent this message. If messages to several clients were coalesced into one event,
+    /// only the first client is named.
     Sent(MessageSummary),
-    /// The process received this message. Of coalesced messages, only the first peer is named.
+    /// The process received this message. If several messages were coalesced into one event, only
+    /// the first sender is named.
     Received(MessageSummary),
-    /// A connection came up.
+    /// A connection was established.
     Connected,
     /// The connection ended.
     Disconnected,
@@ -55,12 +57,12 @@ impl TraceEventKind {
 /// A request for trace events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TraceRequest {
-    /// Only events with higher sequence numbers.
+    /// Selects only events with higher sequence numbers.
     pub after: u64,
-    /// Sampling: of the work on slots, only that on slots divisible by this. The same value selects
-    /// the same slots in all processes. 0 and 1 select every slot.
+    /// Samples the events about slots: only slots whose number is divisible by this value are
+    /// selected. The same value selects the same slots in all processes. 0 and 1 select every slot.
     pub every: u64,
-    /// Only work on this slot, and no rarer events.
+    /// Selects only the events about this slot, and none of the rarer events.
     pub slot: Option<Slot>,
 }
 
@@ -86,11 +88,11 @@ pub struct TraceReply {
     pub life: u64,
     /// The process's own clock at this reply, in microseconds.
     pub now_us: u64,
-    /// The events asked for, oldest first.
+    /// The requested events, oldest first.
     pub events: Vec<TraceEvent>,
     /// The value of [`TraceRequest::after`] for the next request.
     pub upto: u64,
-    /// The number of requested events that newer ones had overwritten.
+    /// The number of requested events that were lost because newer events had overwritten them.
     pub overwritten: u64,
     /// The counters of this incarnation.
     pub counts: Counters,
@@ -101,15 +103,16 @@ pub struct TraceReply {
 /// The state of a process's binary, disk and certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Health {
-    /// The version of its program.
+    /// The version of the program.
     pub version: String,
-    /// Free space on its disk, if it has one.
+    /// The free space on the process's disk, if it has one.
     pub free_bytes: Option<u64>,
-    /// When its certificate expires, in seconds since 1970; `None` without TLS.
+    /// When the process's certificate expires, in seconds since 1970. `None` without TLS.
     pub certified_until: Option<u64>,
-    /// Whether its disk is read-only.
+    /// Whether the disk is read-only.
     pub is_read_only: bool,
-    /// Whether its data directory is in memory, and so is lost when the host stops.
+    /// Whether the data directory is on a file system in memory, and is therefore lost when the
+    /// machine stops.
     pub is_in_memory: bool,
 }
 
@@ -128,7 +131,7 @@ pub struct Counters {
     pub turns: DurationHistogram,
 }
 
-/// A message between a monitor and a daemon's host. The role never sees it.
+/// A message between a monitor and a daemon's event loop. The role never sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TraceMessage {
     /// The request.

@@ -1,7 +1,8 @@
-//! Explains messages in plain words: one sentence for what a message says, and one for why.
+//! Explains traced messages in plain words: one sentence for what a message says, and one for why
+//! it is sent.
 //!
-//! The simulator's story, `synod top` and the lessons all print these sentences. The match has no
-//! default arm, so a new message without a sentence doesn't compile.
+//! The simulator's narration of a run, `synod top` and the interactive lessons all print these
+//! sentences. The match has no default arm, so a new message without a sentence doesn't compile.
 //!
 //! The sentences use the words of Lamport's "Paxos Made Simple" (2001): a ballot is a proposal
 //! number, and a vote is an accepted proposal.
@@ -10,7 +11,7 @@ use crate::ids::{Ballot, NodeId, Slot, SlotRange};
 use crate::message::ProposeRefusal;
 use crate::trace::summary::MessageSummary;
 
-/// A sentence, and the reason.
+/// The explanation of a message, in two sentences.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
     /// What happens.
@@ -37,6 +38,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         "" => format!("proposal {ballot} for {}", slots_in_words(slots)),
         values => format!("proposal {ballot} ({values}) for {}", slots_in_words(slots)),
     };
+
     match summary {
         MessageSummary::Prepare { ballot } => Explanation::new(
             format!("{from} sends {to} a prepare request for proposal {ballot}."),

@@ -3,13 +3,15 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Buckets per power of two. A reported duration is thus off by at most a fifth.
+/// Buckets per power of two. The true duration is therefore at most a fifth below the reported one.
 const SUB_BUCKETS: u64 = 4;
-/// Number of buckets. The last one also counts everything longer, from about an hour.
+/// Number of buckets. The last bucket starts at about an hour, and also counts all longer
+/// durations.
 const BUCKETS: usize = 124;
 
-/// A cumulative histogram of durations. Subtracting two snapshots of one process gives the interval
-/// between them, so any number of monitors can compute their own percentiles.
+/// A cumulative histogram of durations. Subtracting two snapshots from one process gives the
+/// histogram of the interval between them, so any number of monitors can compute their own
+/// percentiles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DurationHistogram {
     buckets: Vec<u64>,
@@ -56,8 +58,8 @@ impl DurationHistogram {
         self.sum_us
     }
 
-    /// Prometheus-style buckets: each power of two from 64 us to half a minute, with the number of
-    /// shorter durations.
+    /// Prometheus-style buckets: each power of two from 64 microseconds to about half a minute,
+    /// with the number of durations that are shorter.
     pub fn cumulative_buckets(&self) -> impl Iterator<Item = (u64, u64)> {
         (6..=25).map(|exponent| {
             let us = 1 << exponent;
@@ -80,7 +82,7 @@ fn bucket(us: u64) -> usize {
     (bucket as usize).min(BUCKETS - 1)
 }
 
-/// The longest duration of a bucket.
+/// The longest duration that falls into a bucket, in microseconds.
 fn end_us(bucket: usize) -> u64 {
     let doublings = (bucket as u64 / SUB_BUCKETS).saturating_sub(1);
     let step = bucket as u64 - doublings * SUB_BUCKETS;

@@ -21,7 +21,7 @@ pub enum MessageSummary {
     Prepare { ballot: Ballot },
     /// Promises the ballot, and reports this many votes.
     Promise { ballot: Ballot, votes: u32 },
-    /// Refuses the ballot: a higher one is promised.
+    /// Refuses the ballot, because a higher ballot is promised.
     Nack { ballot: Ballot, promised: Ballot },
     /// Asks an acceptor to vote on these slots.
     Accept { ballot: Ballot, slots: SlotRange },
@@ -49,11 +49,11 @@ pub enum MessageSummary {
     Subscribe { next: Slot, synced: Slot },
     /// Asks the leader to get this slot chosen.
     Settle { slot: Slot },
-    /// An acceptor's disk is full: it votes on nothing new.
+    /// An acceptor's disk is full, so it casts no new votes.
     Full { ballot: Ballot },
-    /// Commands that are to be chosen.
+    /// A client proposes commands.
     Propose,
-    /// Commands that a learner is to forward to the leader.
+    /// Commands that a learner should forward to the leader.
     Forward,
     /// Proposed commands were refused.
     Refused { reason: ProposeRefusal },
@@ -63,7 +63,7 @@ pub enum MessageSummary {
     Attached,
     /// A session was opened.
     Opened,
-    /// Replies to this many calls, which took effect in these slots.
+    /// Replies to this many commands, which took effect in these slots.
     Replies { count: u32, slots: SlotRange },
     /// Reads of this many keys.
     Read { count: u32 },
@@ -83,7 +83,8 @@ pub enum MessageSummary {
     NoSnapshot,
     /// Learners compare their state hashes.
     Chains,
-    /// The roster in force. With a ballot: asks an acceptor to vote for this next roster.
+    /// Without a ballot, announces the roster that is in effect. With a ballot, asks an acceptor to
+    /// vote for this next roster.
     Rosters { number: u64, ballot: Option<Ballot> },
     /// The journal positions of the acceptors' disks.
     Reached { ballot: Ballot },
@@ -155,7 +156,7 @@ impl Summarize for ToProposer {
             ToProposer::Settle { slot } => MessageSummary::Settle { slot: *slot },
             ToProposer::Change { wish, .. } => MessageSummary::Change { number: wish.heir.number },
             ToProposer::Status { .. } => MessageSummary::AskStatus,
-            // The trace shows only the refusals that result from this report.
+            // Leaders ignore these usage reports of older learners, so they aren't traced.
             ToProposer::Took(_) => return,
         });
     }
@@ -178,6 +179,7 @@ fn summarize_accept(Accept { ballot, chosen, entries, .. }: &Accept, emit: &mut 
     let Some(first) = entries.next() else {
         return emit(MessageSummary::Heartbeat { ballot: *ballot, chosen: *chosen });
     };
+
     let mut slots = SlotRange { first, last: first };
     for slot in entries {
         if slot == slots.last.next() {
@@ -281,9 +283,9 @@ fn count(number: usize) -> u32 {
 /// How long a process keeps a message's summary in its trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// Not kept: the message is periodic, or too frequent.
+    /// Not kept, because the message is periodic or too frequent.
     Never,
-    /// Kept in the buffer for work on slots, which covers seconds under load.
+    /// Kept in the buffer for messages about slots, which covers only seconds under load.
     AsWork,
     /// Kept in the buffer for rare events, such as elections, which covers hours.
     AsRare,
@@ -352,7 +354,8 @@ impl MessageSummary {
     }
 
     /// Merges `next` into this summary if both are the same kind of client traffic, and returns
-    /// whether it did. Simultaneous messages of a thousand clients thus take one trace event.
+    /// whether it did. This way, simultaneous messages of a thousand clients take only one trace
+    /// event.
     pub fn coalesce(&mut self, next: &MessageSummary) -> bool {
         if let (
             MessageSummary::Replies { count, slots },
@@ -363,6 +366,7 @@ impl MessageSummary {
             *slots = SlotRange { first: slots.first.min(others.first), last: slots.last.max(others.last) };
             return true;
         }
+
         self == next
             && matches!(
                 next,

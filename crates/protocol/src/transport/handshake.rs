@@ -1,14 +1,16 @@
-//! The handshake. The first frame in each direction of a connection is a greeting, usually a hello:
-//! who connects to whom, in which cluster, with which limits.
+//! The handshake that opens a connection. The first frame in each direction is a greeting. Usually
+//! it is a hello, which names both nodes, the sender's cluster, and the hash of its limits. In this
+//! file, the *caller* is the process that dials.
 //!
-//! Upholds S12: a process of another cluster, or with other limits, is refused before any message
-//! is read. A refusal reveals no more than anybody can ask for.
+//! A process of another cluster, or with other limits, is refused before any of its messages is
+//! read (S12: each process knows which cluster it belongs to). A refusal reveals only information
+//! that any peer could request anyway.
 //!
-//! A hello carries the version of its sender's roster. A peer with an older version fetches the
-//! newer roster ([`Greeting::AskRosters`]). So a process that has missed any number of
-//! reconfigurations can recover from one live address.
+//! A hello also carries the version of its sender's roster. A peer with an older version fetches
+//! the newer roster ([`Greeting::AskRosters`]). So a process that has missed any number of
+//! reconfigurations can catch up if it knows one live address.
 //!
-//! Without TLS, anybody who can reach a port can claim any node id. So each dial attempt has a
+//! Without TLS, any process that can reach a port can claim any node id. So each dial attempt has a
 //! random number. If the caller claims to be a member, the listener calls that member back at its
 //! known address, and asks whether it made this attempt ([`CallbackRequest`]).
 
@@ -21,19 +23,21 @@ use crate::halt::{Halt, HaltCause};
 use crate::ids::{ClusterId, DiskId, NodeId};
 use crate::membership::roster::{RosterVersion, Rosters};
 
-/// Maximum dial attempts in one [`CallbackRequest`], so that it fits in a frame before the hello.
+/// Maximum dial attempts in one [`CallbackRequest`], so that the request fits into the small frames
+/// that are allowed during the handshake.
 pub const MAX_CALLBACK_DIALS: usize = 64;
 
-/// Stands for the hash of the limits in the hello of a client that connects to ask for them. It
-/// counts for clients only: they apply no commands, and the cluster enforces its limits on theirs.
+/// A placeholder for the hash of the limits, in the hello of a client that connects in order to
+/// learn the limits. Only clients may use it. That is safe because clients apply no commands, and
+/// the cluster enforces its own limits on their commands.
 pub const UNKNOWN_LIMITS: u64 = u64::from_le_bytes(*b"limits ?");
 
-/// How a process introduces itself.
+/// The greeting with which a process identifies itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hello {
     /// The sender.
     pub from: NodeId,
-    /// The process that the caller wants to reach. In the reply: the caller.
+    /// The node that the caller wants to reach. In the reply, this is the caller.
     pub to: NodeId,
     /// Hash of the limits ([`crate::Cluster::limits_hash`]).
     pub limits: u64,
@@ -44,16 +48,16 @@ pub struct Hello {
     /// The number of this dial attempt: random if the caller is a member, otherwise 0. Also 0 in
     /// the reply.
     pub call: u64,
-    /// Only in the reply: the address of a duplicate, a process that recently claimed the replier's
-    /// id.
+    /// Only in the reply: the address of another process that has recently claimed the replier's
+    /// node id, if there is such a duplicate.
     pub namesake: Option<SocketAddr>,
 }
 
 /// The identity that a process presents in its hello, apart from its node id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NodeIdentity {
-    /// The process's cluster. Absent for an acceptor that isn't open, and for a process that hasn't
-    /// reached a quorum yet.
+    /// The process's cluster. Absent for an acceptor whose disk doesn't belong to a cluster yet,
+    /// and for a process that hasn't reached a quorum yet.
     pub cluster: Option<ClusterId>,
     /// An acceptor's disk. Absent for other roles.
     pub disk: Option<DiskId>,
@@ -61,7 +65,7 @@ pub struct NodeIdentity {
     pub position: u64,
 }
 
-/// The first frame.
+/// The first frame in each direction of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Greeting {
     /// The hello, or the reply to it.
@@ -74,26 +78,27 @@ pub enum Greeting {
     AskBack(CallbackRequest),
     /// The reply to a callback: the numbers of the attempts that the node did make.
     Made(#[serde(deserialize_with = "crate::codec::growing_list")] Vec<u64>),
-    /// Asks for the roster in force.
+    /// Asks for the roster that is in effect.
     AskRosters {
         /// The sender.
         from: NodeId,
     },
-    /// The reply, with the roster.
+    /// The reply to `AskRosters`.
     Rosters(Members),
 }
 
-/// The members of a cluster.
+/// A cluster's ID and members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Members {
     /// The cluster; absent if the process doesn't know it yet.
     pub cluster: Option<ClusterId>,
-    /// Its rosters.
+    /// The cluster's rosters.
     pub rosters: Rosters,
 }
 
 impl Members {
-    /// If `synod admin recover` made this cluster from `old`: why a member of `old` must stop.
+    /// Checks whether `synod admin recover` created this cluster from `old`. If so, returns the
+    /// message that explains why a member of `old` must stop.
     pub fn supersedes(&self, old: ClusterId) -> Option<String> {
         let new = self.cluster.filter(|new| *new != old)?;
         let roster = &self.rosters.now;
@@ -135,7 +140,7 @@ pub struct CallbackRequest {
 /// An inbound connection whose caller claims to be a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DialAttempt {
-    /// The random number in its hello.
+    /// The random number in the caller's hello.
     pub number: u64,
     /// The caller's address.
     pub address: SocketAddr,
@@ -153,7 +158,7 @@ pub enum HandshakeRefusal {
         /// The process that refused.
         refused_by: NodeId,
     },
-    /// Another cluster.
+    /// The caller belongs to another cluster.
     #[error(
         "{refused_by} belongs to another cluster than the caller; nothing was lost; check addresses and data directories \
          ({refused_by}'s log tells both clusters)"
@@ -171,8 +176,8 @@ pub enum HandshakeRefusal {
         /// The node that the caller wanted to reach.
         expected: NodeId,
     },
-    /// This process doesn't serve the caller. If both fields are equal, that role doesn't run in
-    /// its server.
+    /// This process doesn't serve the caller, which isn't a member. If both fields are equal, it
+    /// means instead that the dialed role isn't running in its server.
     #[error("{}", not_served(*refused_by, *from))]
     NotServed {
         /// The process that refused.
@@ -202,7 +207,8 @@ pub enum HandshakeRefusal {
         /// The caller.
         from: NodeId,
     },
-    /// A duplicate id: the member that the caller claims to be denies this dial attempt.
+    /// Two processes use the same id: the member that the caller claims to be denies that it made
+    /// this dial attempt.
     #[error(
         "{refused_by} asked {from}, at its known address, and that process didn't make this connection: another one runs as \
          {from}. Each id runs once: stop one of the two, or give it an id of its own"
@@ -221,7 +227,7 @@ pub enum HandshakeRefusal {
         /// The caller.
         from: NodeId,
     },
-    /// The caller's certificate has another name, or the caller lacks a member's key.
+    /// The caller's certificate was issued for another name, or the caller lacks a member key.
     #[error("{}", unproved(*refused_by, *from))]
     Certificate {
         /// The process that refused.
@@ -274,7 +280,7 @@ fn not_served(refused_by: NodeId, from: NodeId) -> String {
 }
 
 impl HandshakeRefusal {
-    /// The refusal, and what mends it in this deployment.
+    /// The error message of the refusal, followed by any remedy for this deployment.
     #[doc(hidden)]
     pub fn worded(&self, deployment: Deployment) -> String {
         let remedy = match self {
@@ -285,7 +291,7 @@ impl HandshakeRefusal {
         advice::with_remedy(self, remedy, deployment)
     }
 
-    /// Whether sound processes give this refusal for a moment while they start, join or stop.
+    /// Whether healthy processes briefly give this refusal while they start, join or stop.
     #[doc(hidden)]
     pub fn is_routine(&self) -> bool {
         matches!(self, HandshakeRefusal::NotReady { .. } | HandshakeRefusal::NotServed { .. })
@@ -297,12 +303,12 @@ impl HandshakeRefusal {
     }
 }
 
-/// What to do with an acceptor whose disk can't be used any more. Its data is kept until the
-/// cluster is known to work without it.
+/// The advice for an acceptor whose disk can't be used any more. The operator should keep its data
+/// until the cluster is known to work without it.
 pub const NEW_DISK_ADVICE: &str = advice::NEW_DISK;
 
 /// Orders an acceptor to stop, because its disk was rolled back to an earlier journal position. The
-/// process that dials the acceptor detects this.
+/// process that dials the acceptor detects the rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[error("{}", self.halt().worded(Deployment::Daemons))]
 pub struct StopOrder {
@@ -312,12 +318,12 @@ pub struct StopOrder {
     pub disk: DiskId,
     /// The position that the disk is known to have reached.
     pub known: u64,
-    /// The position that the acceptor now reports.
+    /// The lower position that the acceptor has reported.
     pub told: u64,
 }
 
 impl StopOrder {
-    /// The end of the acceptor that gets this order.
+    /// The fatal error with which the acceptor stops when it gets this order.
     #[doc(hidden)]
     pub fn halt(&self) -> Halt {
         let StopOrder { disk, known, told, .. } = self;
@@ -340,10 +346,12 @@ pub fn check(own: &Hello, theirs: &Hello) -> Result<(), HandshakeRefusal> {
     if theirs.to != own.from {
         return Err(HandshakeRefusal::WrongAddress { expected: theirs.to });
     }
+
     let asks = |hello: &Hello| matches!(hello.from, NodeId::Client(_)) && hello.limits == UNKNOWN_LIMITS;
     if theirs.limits != own.limits && !asks(theirs) && !asks(own) {
         return Err(HandshakeRefusal::Limits { refused_by });
     }
+
     match (own.standing.cluster, theirs.standing.cluster) {
         (Some(ours), Some(theirs)) if ours != theirs => Err(HandshakeRefusal::OtherCluster { refused_by }),
         (Some(_) | None, Some(_) | None) => Ok(()),

@@ -1,11 +1,15 @@
 //! Keepalive pings: failure detection and round-trip measurement for one peer.
 //!
-//! A broken network may lose every message, and TCP reports no error for many seconds. So a process
-//! that depends on a peer pings it regularly ([`crate::wire::PING`]). The peer's host replies at
-//! once, without involving its role. The pongs measure the round trip, from which all timeouts
-//! derive ([`super::timeouts`]). A peer that doesn't reply in time is *silent*: its connection is
-//! closed and dialed again. A [transfer](crate::transport#transfers) delays pongs, so its progress
-//! counts as a sign of life too. The caller passes the time, counted from any fixed moment.
+//! A broken network may lose every message while TCP reports no error for many seconds. So a
+//! process that depends on a peer pings it regularly ([`crate::wire::PING`]). The peer's event loop
+//! replies immediately, without involving its role. The pongs measure the round trip, from which
+//! all timeouts are derived ([`super::timeouts`]).
+//!
+//! A peer that doesn't reply in time is *silent*, and its connection is closed and dialed again. A
+//! [transfer](crate::transport#transfers) delays pongs, so the progress of a transfer also counts
+//! as a sign of life.
+//!
+//! This module reads no clock. Its methods take the current time, measured from any fixed moment.
 
 use std::time::Duration;
 
@@ -15,8 +19,9 @@ use crate::ids::NodeId;
 
 /// Time between a pong and the next ping.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval between servers while their latest round trips differ by less than `STEADY_SPREAD`.
-/// Servers have many connections, and each ping wakes two processes.
+/// The longer time between pings that servers use while their latest round trips differ by less
+/// than `STEADY_SPREAD`. It saves CPU, because servers have many connections, and each ping wakes
+/// two processes.
 #[doc(hidden)]
 pub const STEADY_PING_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_SPREAD: Duration = Duration::from_millis(10);
@@ -26,17 +31,17 @@ const CLIENT_TIMEOUT: Duration = Duration::from_millis(400);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for an acceptor, which can't reply while its disk syncs.
 const ACCEPTOR_TIMEOUT: Duration = Duration::from_secs(10);
-/// The limit up to which any of these timeouts doubles.
+/// Doubling never raises any of these timeouts above this limit.
 const MAX_TIMEOUT: Duration = Duration::from_secs(20);
 /// The assumed round trip before the first pong.
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// After this many pongs in a row, a doubled timeout is reset. That takes one to four minutes.
 const PONGS_TO_RESET: u32 = 240;
 
-/// What to do about a peer.
+/// The action that the owner of a connection should take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeepaliveAction {
-    /// Nothing.
+    /// Do nothing yet.
     Wait,
     /// Send a ping. The keepalive counts it as sent.
     Ask,
@@ -49,7 +54,8 @@ pub enum KeepaliveAction {
 pub struct Keepalive {
     /// The initial value of `timeout`.
     base_timeout: Duration,
-    /// How long a pong may take beyond twice the usual round trip. It doubles after a false alarm.
+    /// How long a pong may take beyond twice the usual round trip. This doubles when a peer that
+    /// was declared silent turns out to have been only busy.
     timeout: Duration,
     /// When the peer was found silent. Cleared by the next ping.
     silent_at: Option<Duration>,
@@ -88,8 +94,8 @@ impl Keepalive {
         }
     }
 
-    /// With at least this timeout. A closed connection to the leader starts an election, which
-    /// must not come before the election timeout.
+    /// Raises the timeout to at least `timeout`. Closing the connection to the leader starts an
+    /// election, which must not happen before the election timeout.
     #[doc(hidden)]
     #[must_use]
     pub fn at_least(self, timeout: Duration) -> Keepalive {
@@ -97,13 +103,13 @@ impl Keepalive {
         Keepalive { base_timeout: timeout, timeout, ..self }
     }
 
-    /// A new connection is up. No ping was sent on it yet.
+    /// Resets the state for a new connection, on which no ping has been sent yet.
     pub fn on_connected(&mut self) {
         (self.ping_sent_at, self.next_ping_at) = (None, Duration::ZERO);
     }
 
-    /// Returns what to do at `now`. A silent peer that reconnects at once was only busy, so its
-    /// timeout doubles.
+    /// Returns the action that is due at `now`. If a silent peer reconnects immediately, it was
+    /// only busy, so its timeout doubles.
     pub fn poll(&mut self, now: Duration) -> KeepaliveAction {
         match self.ping_sent_at {
             Some(ping_sent_at) if now < ping_sent_at + self.pong_timeout() => KeepaliveAction::Wait,
@@ -129,36 +135,40 @@ impl Keepalive {
         self.ping_sent_at.map_or(self.next_ping_at, |ping_sent_at| ping_sent_at + self.pong_timeout())
     }
 
-    /// Moves the next ping. The timeout of an outstanding ping stays as it is.
+    /// Reschedules the next ping. The timeout of an outstanding ping doesn't change.
     #[doc(hidden)]
     pub fn set_next_ping(&mut self, at: Duration) {
         self.next_ping_at = at;
     }
 
-    /// A transfer to or from the peer has made progress.
+    /// Records that a transfer to or from the peer has made progress, which extends the timeout of
+    /// an outstanding ping.
     pub fn on_transfer(&mut self, now: Duration) {
         if self.ping_sent_at.is_some() {
             (self.ping_sent_at, self.is_ping_delayed) = (Some(now + LINGER), true);
         }
     }
 
-    /// A pong has arrived.
+    /// Handles a pong: updates the round-trip time, and schedules the next ping.
     pub fn on_pong(&mut self, now: Duration) {
         let Some(ping_sent_at) = self.ping_sent_at.take() else { return };
         self.consecutive_pongs += 1;
         if self.consecutive_pongs == PONGS_TO_RESET {
             self.timeout = self.base_timeout;
         }
+
         if self.is_ping_delayed {
             self.next_ping_at = now + PING_INTERVAL;
             return;
         }
+
         self.samples.rotate_right(1);
         self.samples[0] = Some(now.saturating_sub(ping_sent_at));
         let mut sorted = self.samples;
         // `None` sorts first.
         sorted.sort_unstable();
         self.round_trip = sorted[2].or(sorted[3]);
+
         let is_steady = sorted[0].zip(sorted[3]).is_some_and(|(min, max)| max - min < STEADY_SPREAD);
         self.next_ping_at = now
             + if is_steady && self.base_timeout > CLIENT_TIMEOUT {

@@ -1,16 +1,20 @@
-//! The timers of all roles, derived in one place.
+//! Derives the timeouts and intervals of all roles from the configured election timeout, the
+//! measured round trips, and the duration of disk syncs.
 //!
-//! Roles have no clock. The host measures round trips ([`super::keepalive`]), acceptors report
-//! slow syncs, and the host passes the resulting [`Timeouts`] to its role
-//! ([`crate::role::Role::on_times`]). Safety doesn't depend on any of them.
+//! Roles have no clock. A daemon measures round trips ([`super::keepalive`]), receives the
+//! acceptors' reports of slow syncs, and passes the resulting [`Timeouts`] to its role
+//! ([`crate::role::Role::on_times`]). Safety doesn't depend on any timeout.
 //!
-//! | timers | follow | because |
-//! |---|---|---|
-//! | election timeout, quorum check | the setting | they say when a silent leader is dead |
-//! | heartbeats, retries, ticks | its first second, the *pace* | they must fit into it |
-//! | waits for a reply | round trips too | one default must serve across continents |
-//! | waits for a vote or promise | slow syncs too | an acceptor is silent while it syncs |
-//! | the constants | nothing | other processes and people count on them |
+//! - The election timeout and the leader's quorum check follow the `election_timeout_ms` setting,
+//!   because they determine when a silent leader counts as dead.
+//! - Heartbeats, retries and ticks are fractions of the *pace*, so that they fit into an election
+//!   timeout. The pace is `election_timeout_ms`, capped at one second. For example, heartbeats are
+//!   41 ms apart at the default of 250 ms, and 166 ms apart at any setting from one second on.
+//! - Timeouts for a reply also grow with the round trips, so that one default works even across
+//!   continents.
+//! - Timeouts for a vote or a promise also grow with slow syncs, because an acceptor is silent
+//!   while it syncs.
+//! - The constants don't adapt, because other processes and operators rely on their values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,41 +25,48 @@ use crate::membership::roster::Roster;
 /// Round trips are capped at this, so that one hanging peer can't inflate all timeouts.
 const MAX_ROUND_TRIP_MS: u64 = 2_000;
 
-/// A longer election timeout than this is no reason to do anything else more slowly.
+/// The maximum pace. An election timeout above this value doesn't slow down heartbeats, retries or
+/// ticks any further.
 const MAX_PACE_MS: u64 = 1_000;
-/// The longest time between two checks of a leader, which are a reconfiguration's clock.
+/// The longest time between two of a leader's periodic checks. These checks also drive the timeouts
+/// of a reconfiguration.
 const MAX_CHECK_MS: u64 = 500;
-/// The shortest time for which a leader keeps a change: a requester has to connect again.
+/// The shortest time for which a leader keeps a membership change that is no longer being
+/// requested. The requester needs this time to reconnect.
 const MIN_UNREQUESTED_MS: u64 = 1_250;
 
-/// The most that slow disks add to a timeout.
+/// The maximum time that slow disks add to a timeout.
 #[doc(hidden)]
 pub const MAX_DISK_DELAY: Duration = Duration::from_millis(2 * MAX_ROUND_TRIP_MS);
-/// The longest time for which a leader keeps a revocable change that nobody requests.
+/// The longest time for which a leader keeps a membership change that is no longer being requested
+/// and can still be aborted.
 #[doc(hidden)]
 pub const UNREQUESTED_CHANGE: Duration = Duration::from_secs(3);
-/// The pause of a joiner that wasn't admitted. Other changes get their turn in it.
+/// How long a joining member waits after it has failed to be admitted. Other membership changes can
+/// proceed during this pause.
 #[doc(hidden)]
 pub const JOIN_RETRY: Duration = Duration::from_secs(6);
-/// How long a role may be stuck, or a vote not count, while its member is healthy. Neither an
-/// election nor a slow sync is a trouble.
+/// How long a role may be stuck, or an acceptor's vote may not count, before its member is reported
+/// as unhealthy. An election or a slow sync must not count as a health problem.
 #[doc(hidden)]
 pub const HEALTH_GRACE: Duration = Duration::from_secs(3);
 
-/// Round-trip times to a process's peers, in whole milliseconds. 0 on one host.
+/// Round-trip times to a process's peers, in whole milliseconds. They are 0 if all peers are on one
+/// host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundTrips {
-    /// Until a quorum of acceptors has answered.
+    /// The time until a quorum of acceptors has answered.
     pub quorum_ms: u64,
-    /// Until the slowest peer has answered. A quorum may take that long: some acceptors may answer
-    /// but not vote.
+    /// The time until the slowest peer has answered. Collecting a quorum of votes may take this
+    /// long, because some acceptors may answer without voting.
     pub farthest_ms: u64,
 }
 
 impl RoundTrips {
-    /// The round trips of `own`, from those to each peer: the maximum over these rosters, since a
-    /// quorum is needed in each. An acceptor waits for proposers, a proposer for acceptors, and a
-    /// learner for all members.
+    /// Calculates the round trips of the node `own` from its round-trip time to each peer. The
+    /// result is the maximum over `rosters`, because a quorum is needed in each roster. For
+    /// `farthest_ms`, an acceptor counts the proposers, a proposer counts the acceptors, and a
+    /// learner counts all members.
     pub fn of<'a>(
         own: NodeId,
         rosters: impl Iterator<Item = &'a Arc<Roster>>,
@@ -81,12 +92,14 @@ impl RoundTrips {
             known.sort_unstable();
             known
         };
+
         let acceptors = known(&mut members.quorums.acceptors().map(NodeId::from));
         let farthest_ms = match own {
             NodeId::Acceptor(_) => known(&mut members.proposers().map(NodeId::from)).pop(),
             NodeId::Proposer(_) => acceptors.last().copied(),
             NodeId::Learner(_) | NodeId::Client(_) => known(&mut members.addresses.keys().copied()).pop(),
         };
+
         let quorum = members.quorums.phase1().max(members.quorums.phase2());
         let quorum_ms = acceptors.get(quorum - 1).or(acceptors.last()).copied();
         RoundTrips { quorum_ms: quorum_ms.unwrap_or(0), farthest_ms: farthest_ms.unwrap_or(0) }
@@ -96,56 +109,65 @@ impl RoundTrips {
 /// Timeouts and intervals, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timeouts {
-    /// Between a leader's messages to the acceptors when it has nothing else to send.
+    /// The interval between a leader's heartbeats to the acceptors, when it has nothing else to
+    /// send.
     pub heartbeat_ms: u64,
-    /// Until an acceptor considers its leader silent. A new leader has as long to hear from a
-    /// quorum.
+    /// The time without a message after which an acceptor considers its leader silent. A new leader
+    /// has the same time to hear from a quorum.
     pub election_timeout_ms: u64,
-    /// The quorum check: until a leader that no longer hears from a quorum steps down. A single
-    /// slow acceptor doesn't lengthen it, since clients would then wait for a partitioned leader.
+    /// The quorum check: the time after which a leader that doesn't hear from a quorum steps down.
+    /// A single slow acceptor doesn't lengthen it, because clients would then wait longer for a
+    /// partitioned leader.
     pub step_down_ms: u64,
     /// The longest random delay between finding the leader silent and running Phase 1.
     pub election_jitter_ms: u64,
-    /// Between two pre-vote rounds of a proposer that doesn't lead.
+    /// The interval between two pre-vote rounds of a proposer that isn't the leader.
     pub probe_ms: u64,
-    /// Until an unanswered Prepare, Accept, QuorumRead or SnapshotFetch is sent again.
+    /// The time after which an unanswered `Prepare`, `Accept`, `QuorumRead` or `SnapshotFetch` is
+    /// sent again.
     pub resend_ms: u64,
-    /// Between two rounds of healing of acceptors that missed slots.
+    /// The interval between two rounds of healing, in which the leader sends acceptors the slots
+    /// that they missed.
     pub heal_ms: u64,
-    /// Between two subscriptions of a learner.
+    /// The interval at which a learner repeats its subscription.
     pub subscribe_ms: u64,
-    /// Until a learner asks for a missing slot, or asks another source if a Fetch isn't answered.
+    /// The time after which a learner asks for a missing slot, or asks another source if a `Fetch`
+    /// isn't answered.
     pub catch_up_ms: u64,
-    /// Until a learner whose reads wait for a slot sends Settle.
+    /// The time after which a learner whose reads are waiting for a slot sends `Settle`.
     pub settle_ms: u64,
-    /// Until a client that was refused as Busy may try again.
+    /// The time after which a client that was refused as `Busy` may try again.
     pub busy_retry_ms: u64,
-    /// Until a quorum has answered.
+    /// The round-trip time to a quorum of acceptors.
     pub round_trip_ms: u64,
 }
 
 impl Timeouts {
-    /// The timeouts for a base election timeout, which applies on one host, and these round trips.
+    /// Derives the timeouts from the measured round trips and the configured election timeout,
+    /// which applies unchanged when the round trips are 0.
     pub fn new(election_timeout_ms: u64, trips: RoundTrips) -> Timeouts {
         Timeouts::on_disks(election_timeout_ms, trips, RoundTrips::default())
     }
 
-    /// The same, where `syncs` has what a sync takes at a quorum and at the slowest acceptor.
+    /// Like `new`, but also allows for slow disks. `syncs` has the duration of a sync at a quorum
+    /// of acceptors, and at the slowest acceptor.
     #[doc(hidden)]
     pub fn on_disks(election_timeout_ms: u64, trips: RoundTrips, syncs: RoundTrips) -> Timeouts {
         let RoundTrips { quorum_ms, farthest_ms } = trips;
         let pace = |of: u64| (election_timeout_ms.min(MAX_PACE_MS) / of).max(1);
 
-        // A request waits for the sync that is under way, and then for its own. Acceptors hear a
-        // new leader only a second round trip after their promises.
+        // The time for which a healthy peer may seem silent. After its promise, an acceptor needs a
+        // second round trip to hear from the new leader. On a slow disk, a request waits for two
+        // syncs: the sync that is in progress, and then its own.
         let silence = |trip_ms: u64, sync_ms: u64| election_timeout_ms + trip_ms + trip_ms.max(2 * sync_ms);
 
         Timeouts {
             heartbeat_ms: pace(6),
             election_timeout_ms: silence(farthest_ms, syncs.farthest_ms),
             step_down_ms: silence(quorum_ms, syncs.quorum_ms),
-            // A proposer with a longer delay must notice in time that another has begun. Syncs
-            // lengthen pings, but end with the leader.
+            // A proposer that draws a longer delay must notice in time that another proposer has
+            // begun Phase 1. The sync time is subtracted because syncs inflate the measured round
+            // trips, but stop when the leader fails.
             election_jitter_ms: 2 * pace(5) + 2 * quorum_ms.saturating_sub(syncs.quorum_ms),
             probe_ms: pace(5),
             resend_ms: 2 * pace(5) + quorum_ms + 2 * syncs.quorum_ms,
@@ -165,54 +187,62 @@ impl Timeouts {
     }
 }
 
-/// Further timers. The fields are frozen, so these work the measurements out of them.
+/// Additional timeouts. `Timeouts` is a released struct that can't gain fields, so these methods
+/// recover the measurements from the existing fields.
 #[doc(hidden)]
 impl Timeouts {
-    /// Until an unanswered quorum read is repeated and relayed. The way around a cut waits for
-    /// slow disks too, so it begins before a whole sync has passed.
+    /// The time after which an unanswered quorum read is repeated, and relayed through another
+    /// learner. It leaves out the disk delay: a relayed read that bypasses a partition has to wait
+    /// for slow disks too, so it should begin before a whole sync has passed.
     #[inline]
     pub fn read_retry_ms(&self) -> u64 {
         let delay_ms = self.disk_delay_ms();
         if delay_ms == 0 { self.resend_ms } else { (self.resend_ms - delay_ms).min(MAX_PACE_MS / 2) }
     }
 
-    /// What slow disks add to a quorum's votes; 0 if a quorum has quick ones.
+    /// The time that slow disks add to a quorum's votes. It is 0 if a quorum of acceptors has fast
+    /// disks.
     #[inline]
     pub fn disk_delay_ms(&self) -> u64 {
         let quorum_ms = self.settle_ms.saturating_sub(self.heartbeat_ms);
         self.resend_ms.saturating_sub(self.subscribe_ms + quorum_ms)
     }
 
-    /// How long anybody but a leader may take for a step: a successor, a new member, a learner.
-    /// Giving up on them costs no election.
+    /// The timeout for one step of a process other than the leader, such as a successor in a
+    /// handover, a new member or a learner. It can be shorter than the election timeout, because
+    /// giving up on such a process causes no election.
     pub fn patience_ms(&self) -> u64 {
         let farthest_ms = self.catch_up_ms.saturating_sub(self.heartbeat_ms);
         self.election_timeout_ms.min(MAX_PACE_MS + 2 * farthest_ms + self.disk_delay_ms())
     }
 
-    /// Into how many checks a leader divides a period of its quorum check.
+    /// The number of periodic checks into which a leader divides one period of its quorum check.
     pub fn checks_in(period_ms: u64) -> u64 {
         period_ms.div_ceil(MAX_CHECK_MS).max(1)
     }
 
-    /// A leader drops a revocable change at the first check that comes later than this after its
-    /// last request. Where members are far, the requester may be too.
+    /// A leader aborts a membership change at its first check after this much time without a
+    /// request, unless the change is already irrevocable. The time grows with the round trip,
+    /// because if the members are far apart, the requester may be far away too.
     pub fn unrequested_ms(&self) -> u64 {
         let most_ms = UNREQUESTED_CHANGE.as_millis() as u64 - MAX_CHECK_MS;
         (MIN_UNREQUESTED_MS + 10 * self.round_trip_ms + self.disk_delay_ms()).min(most_ms)
     }
 
-    /// The mean time between two ticks of the succession, each of which needs a new probe.
+    /// The mean interval between the ticks at which proposers compare their fitness to lead. Each
+    /// tick needs a new probe.
     pub fn succession_tick_ms(&self) -> u64 {
         2 * self.probe_ms
     }
 
-    /// From here on a sync is slow: the shortest timeouts of leaders or clients would notice it.
+    /// The duration from which a sync counts as slow, because it would affect the shortest timeouts
+    /// of leaders or clients.
     pub fn slow_sync_ms(&self) -> u64 {
         self.subscribe_ms.min(100)
     }
 
-    /// Until changes get a checkpoint, however few they are. It bounds what a restart replays.
+    /// The time after which a learner writes a checkpoint of its changes, however few they are.
+    /// This limits how much a restart has to replay.
     pub fn checkpoint_ms(&self) -> u64 {
         (200 * self.probe_ms).min(10_000)
     }

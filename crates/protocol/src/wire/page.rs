@@ -1,8 +1,9 @@
-//! Encodes and decodes a large page of a range without copying it.
+//! Encodes and decodes a large page of a range query without copying its values.
 //!
-//! Its keys and values lie in the frame's head, where released peers expect them. So the head is
-//! read into borrowed types with the same encoding, and they become slices of the frame. The
-//! sender leaves gaps in the head, and fills them with the values in its vectored write.
+//! Released peers expect the page's keys and values inside the frame's head, which is the encoded
+//! message. So the receiver decodes the head into borrowed types that have the same encoding, and
+//! turns the keys and values into slices of the frame. The sender leaves gaps in the head, and
+//! fills them with the values in a vectored write.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -12,14 +13,17 @@ use crate::command::{KeyMetadata, Record};
 use crate::message::{KeyValue, QueryReply, QueryResult, RangePage, ToClient};
 use crate::{LeaseId, Revision, Slot};
 
-/// A smaller frame would keep a read buffer alive that is many times its size.
+/// The minimum size of a page that is decoded without copying. The slices of a smaller frame would
+/// keep alive a read buffer that is many times its size.
 pub(super) const MIN_SHARED_BYTES: usize = 32 << 10;
-/// A smaller value is copied more quickly than the kernel takes one more slice.
+/// The minimum size of a value that gets a gap. Copying a smaller value is faster than passing one
+/// more slice to the kernel.
 const MIN_GAP_BYTES: usize = 1 << 10;
 /// The indexes of the variants [`ToClient::Seen`] and [`QueryResult::Part`].
 const SEEN: u32 = 10;
 const PART: u32 = 0;
 
+/// The fields of an encoded `ToClient::Seen` that precede its page.
 #[derive(Deserialize)]
 struct Envelope {
     message: u32,
@@ -28,6 +32,7 @@ struct Envelope {
     result: u32,
 }
 
+/// A `RangePage` that borrows from the frame.
 #[derive(Deserialize)]
 struct Page<'a> {
     revision: Revision,
@@ -37,6 +42,7 @@ struct Page<'a> {
     next: Option<&'a [u8]>,
 }
 
+/// A `KeyValue` that borrows from the frame.
 #[derive(Deserialize)]
 struct Entry<'a> {
     key: &'a [u8],
@@ -46,7 +52,8 @@ struct Entry<'a> {
 }
 
 /// Like [`encode_frame`](super::encode_frame), for the reply to query `id` with this page. Leaves
-/// its large values out, and returns each with the offset in `out` at which it belongs.
+/// out the page's large values, and returns each of them with the offset in `out` at which it
+/// belongs.
 #[doc(hidden)]
 pub fn encode_page<'a>(
     id: u64,
@@ -58,6 +65,7 @@ pub fn encode_page<'a>(
     let start = out.len();
     out.extend_from_slice(&[0; 8]);
     codec::encode(&(SEEN, id, slot, PART, revision, count, found.len() as u64), out);
+
     let mut gaps = Vec::new();
     for KeyValue { key, record: Record { stamp, value, lease } } in found {
         codec::encode(&(key, stamp, value.len() as u64), out);
@@ -69,19 +77,22 @@ pub fn encode_page<'a>(
         codec::encode(lease, out);
     }
     codec::encode(next, out);
+
+    // Fill in the frame's length and the head's length, which both include the gaps.
     let length = out.len() - start - 4 + gaps.iter().map(|(_, value)| value.len()).sum::<usize>();
     let length = u32::try_from(length).expect("chunk limits keep frames far under 4 GiB");
     out[start..start + 8].copy_from_slice([length, length - 4].map(u32::to_le_bytes).as_flattened());
     gaps
 }
 
-/// The message with this head, if it is a well-formed page.
+/// Decodes the message in this frame head. Returns `None` unless it is a well-formed page.
 pub(super) fn decode_page(head: &Bytes) -> Option<ToClient> {
     let (Envelope { message: SEEN, id, slot, result: PART }, read) =
         codec::decode_borrowed_prefix(head).ok()?
     else {
         return None;
     };
+
     let Page { revision, count, found, next } = codec::decode_borrowed(&head[read..])?;
     let found = found.into_iter().map(|Entry { key, stamp, value, lease }| KeyValue {
         key: head.slice_ref(key),

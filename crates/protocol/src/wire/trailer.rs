@@ -1,12 +1,16 @@
-//! The [`Trailer`] of a greeting's frame: `[trailer][its length: u16][mark]`. It is read from the
-//! end, so it doesn't depend on what else follows the greeting.
+//! Encodes and decodes the optional [`Trailer`] at the end of a greeting's frame, which carries
+//! member keys and related requests.
+//!
+//! The layout is `[trailer][its length: u16][mark]`. It is read from the end of the frame, so it
+//! doesn't depend on what else follows the greeting.
 
 use crate::codec;
 use crate::member_key::Trailer;
 
 const MARK: [u8; 8] = *b"\0TRAILER";
 
-/// Ends the frame at `start`, which is the last one, with a trailer.
+/// Appends a trailer to the last frame in `out`, which begins at offset `start`, and updates that
+/// frame's length.
 pub fn append_trailer(trailer: &Trailer, out: &mut Vec<u8>, start: usize) {
     let before = out.len();
     codec::encode(trailer, out);
@@ -16,7 +20,8 @@ pub fn append_trailer(trailer: &Trailer, out: &mut Vec<u8>, start: usize) {
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// What precedes the trailer in the body of a greeting's frame, and the trailer's bytes.
+/// Splits the body of a greeting's frame into the bytes before the trailer, and the trailer's
+/// bytes. Returns `None` if there is no trailer.
 pub(super) fn split(body: &[u8]) -> Option<(&[u8], &[u8])> {
     let (rest, length) = body.strip_suffix(&MARK)?.split_last_chunk()?;
     Some(rest.split_at(rest.len().checked_sub(u16::from_le_bytes(*length).into())?))
