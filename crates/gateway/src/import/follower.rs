@@ -2,9 +2,10 @@
 //! the initial copy.
 //!
 //! The copy is *exact* as long as each etcd revision has the same number in Synod. Each revision
-//! becomes one *step*, and one `Follow` command carries many steps. Synod rejects the command
-//! unless it is at the revision just before the first step. A revision that deletes too many keys
-//! for one command is sent as range deletes, or as the end of the keys' lease.
+//! becomes one *step*, and one `Follow` command carries many steps. For an exact copy, the command
+//! names the revision before its first step, and Synod rejects the command if its own revision
+//! differs. A revision that deletes too many keys for one command is sent as range deletes, or as
+//! the end of the keys' lease.
 //!
 //! Once a client has written to Synod, the copy has *diverged*. etcd's changes are still copied,
 //! but the two stores number their revisions differently.
@@ -50,10 +51,10 @@ struct Planned {
     /// One key that the step changes, and its new value, or `None` for a delete. Reading this key
     /// shows whether the step has taken effect.
     witness: (Bytes, Option<Bytes>),
-    /// If the step uses range deletes: the original changes of single keys. They replace the step
+    /// The original changes of single keys, if the step uses range deletes. They replace the step
     /// if the copy diverges, because the ranges are only correct for an exact copy.
     singly: Option<Vec<Action<Bytes>>>,
-    /// If the step ends a lease: the deletes with which etcd removed the lease's keys.
+    /// The deletes with which etcd removed the lease's keys, if the step ends a lease.
     deletes: Vec<Action<Bytes>>,
 }
 
@@ -218,9 +219,9 @@ impl Follower {
         self.flush(source).await
     }
 
-    /// Returns the changes of one revision, without those that Synod would reject: repeated changes
-    /// of one key, and oversized puts. Dropping a change makes the copy diverge. Fails if etcd's
-    /// current value of such an oversized key is still too large.
+    /// Returns the changes of one revision, without the changes that Synod would reject. Those are
+    /// oversized puts, and all but the last change of a key that changes twice. Dropping a change
+    /// makes the copy diverge. Fails if a key with an oversized put is still too large in etcd.
     ///
     /// If etcd has granted a lease ID again with a different TTL, this function also recreates that
     /// lease in Synod.
@@ -438,8 +439,8 @@ impl Follower {
     }
 
     /// Checks the first `count` pending steps against the writes of Synod's clients. Fails if a
-    /// step would delete a key that a client has written. Prints a warning the first time that a
-    /// step overwrites a client's change.
+    /// step would delete a key that a client has written. Warns if a step overwrites a client's
+    /// change, unless a divergence has already been reported.
     async fn check_steps(&mut self, count: usize) -> Result<()> {
         let mut deleted = BTreeSet::new();
         // A record that equals one of these puts isn't a client's write, because an earlier attempt
@@ -596,8 +597,8 @@ impl Follower {
         }
     }
 
-    /// Reports that a lease has expired in etcd, but keeps its keys in Synod because a client
-    /// renews it there.
+    /// Warns that a lease has expired in etcd, and that its keys stay in Synod because a client
+    /// renews the lease there.
     fn keep_expired(&mut self, lease: LeaseId) {
         let reason = format!(
             "lease {lease} has expired at etcd, but its holder renews it at Synod, so its keys stay here"

@@ -55,9 +55,10 @@ impl Following<'_> {
     /// that etcd had at that moment.
     pub(super) async fn run(mut self, signals: &Signals) -> Result<()> {
         // Watch from the last copied revision rather than the next, because a compaction at the
-        // next revision would drop that revision's deletes. However, the source may be a restored
-        // Synod cluster, which has no history for the revision that it was restored at. If that
-        // revision is still readable, watch from the next revision instead.
+        // next revision would drop that revision's deletes. However, that watch fails as
+        // "compacted" if the source is a Synod cluster that was restored at the last copied
+        // revision. If the source can still read the last copied revision, watch from the next
+        // revision instead.
         let last = self.follower.revision();
         match self.watch_from(last, signals).await {
             Err(error) if source::is_compacted(&error) && self.follower.revision() == last => {
@@ -155,8 +156,8 @@ impl Following<'_> {
             return Ok(own >= target.revision);
         }
 
-        // No change is missing if etcd has no newer key, and its number of keys shows no further
-        // delete.
+        // No change is missing if etcd has no key with a newer revision, and has exactly as many
+        // keys as the follower expects.
         if !self.follower.is_exact() {
             let newer =
                 RangeRequest { min_mod_revision: own + 1, limit: 1, keys_only: true, ..Default::default() };

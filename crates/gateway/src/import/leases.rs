@@ -114,9 +114,9 @@ impl LeaseCopy {
         self.needs_forwarding = true;
     }
 
-    /// Whether the import should keep the copy alive. Once a client has renewed the copy, the
-    /// import stops doing so when etcd's last reported expiry time has passed. Otherwise a stopped
-    /// etcd would keep that client's locks alive forever.
+    /// Whether the import should keep renewing the copy. After a client has renewed the copy, the
+    /// import only does so until shortly after the expiry time that etcd last reported. Otherwise,
+    /// once etcd is stopped, the import would keep that client's locks alive forever.
     fn is_kept(&self) -> bool {
         !self.is_gone
             && (self.held_at.is_none()
@@ -340,8 +340,9 @@ impl LeaseCopies {
 
     /// Sends a `Follow` command, and returns the number of steps that took effect.
     ///
-    /// A step that ends a lease unless it was renewed first gets the copy's current `mark`. For a
-    /// held copy it gets slot 0 instead, so that Synod rejects the step.
+    /// Fills in `unless_renewed_since` for each step that ends a lease conditionally. The value is
+    /// the copy's current `mark`. If the copy is held, the value is slot 0, so that Synod rejects
+    /// the step.
     pub(super) async fn follow(&self, mut command: AdminCommand) -> Result<u64, CallError> {
         let mut copies = None;
         if let AdminCommand::Follow { steps, .. } = &mut command {
@@ -500,8 +501,8 @@ impl LeaseCopies {
     async fn forward(&self, source: &EtcdClient, lease: LeaseId) -> Result<()> {
         self.update(lease, |copy| copy.needs_forwarding = false).await;
 
-        // `Prolong` reports a copy that has ended in the same way as a renewed copy, so check which
-        // of the two happened.
+        // `Prolong` sets the same bit for a copy that has ended as for a renewed copy, so check
+        // whether the copy still exists.
         if self.client.granted(lease).await?.is_none() {
             self.on_gone(lease).await;
             return Ok(());

@@ -1,9 +1,9 @@
 //! Checks, before a resumed import changes anything, that copying etcd's keys again wouldn't undo a
 //! write that a client has made in Synod.
 //!
-//! A record doesn't show who wrote it, and an etcd cluster that was set up again may have its old
-//! ID. The survey therefore looks for evidence in etcd's history that each differing record came
-//! from etcd:
+//! A record doesn't show who wrote it. The cluster ID proves nothing either, because an etcd
+//! cluster that was set up again may have its old ID. The survey therefore looks for evidence in
+//! etcd's history that each differing record came from etcd:
 //!
 //! - A record in Synod may be deleted only if etcd had the same value at the same revision.
 //! - A record may be replaced under the same condition, or if it belongs to the initial copy. If
@@ -12,8 +12,8 @@
 //! - A key that was deleted in Synod may be recreated only if etcd deleted it too, and created it
 //!   again later.
 //!
-//! If the key's lease has ended in Synod, or Synod's history doesn't show whether it ever had the
-//! key, recreating the key only causes a warning.
+//! In two cases, recreating a key only causes a warning: the key's lease has ended in Synod, or
+//! Synod's history doesn't show whether the key ever existed there.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -180,8 +180,8 @@ async fn find_doubts(
             let had_until = shared(deleted.map_or(compacted, |it| it.revision));
             let lease = deleted.map_or(parse_lease_id(kv.lease), |it| it.lease);
 
-            // A key that etcd created after the initial copy, and after that revision, is simply
-            // new.
+            // A key that etcd created after the initial copy, and after `had_until`, is new to
+            // Synod and can be copied safely.
             let is_later = kv.create_revision > first_copy;
             if is_later && had_until.map_or(deleted.is_none() && compacted == 0, |it| it < kv.create_revision)
             {
@@ -237,8 +237,8 @@ async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u
     Ok((deleted, compacted))
 }
 
-/// Replays etcd's history up to the revision `last`. Removes each doubt whose record turns out to
-/// be an earlier value from etcd, and claims that record for the import.
+/// Replays etcd's history up to the revision `last`. If a conflicting record turns out to be an
+/// earlier value from etcd, removes the conflict and claims the record for the import.
 async fn consult_history(
     source: &EtcdClient,
     keys: &KeyRange,

@@ -1,8 +1,8 @@
 //! Limits on the size of requests. They are checked before a request is decoded, so that a small
 //! request can't make the gateway allocate a lot of memory (rule A8: no user can take all memory).
 //!
-//! Before it buffers a large request, the gateway only rejects clients that have no permission for
-//! any key. The cluster checks the permissions for the individual keys later.
+//! Before the gateway buffers a large request, it rejects clients that have no permission for any
+//! key. The cluster checks the permissions for the individual keys later.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use synod_client::txn::{MAX_TXN_DEPTH, MAX_TXN_OPS};

@@ -202,8 +202,9 @@ impl Connection {
             // A proxy that translates JSON to gRPC sets this header. The certificate is then the
             // proxy's, and doesn't identify the client.
             SubjectCounts::InGrpc if is_grpc => !request.headers().contains_key("grpcgateway-accept"),
-            // etcd's built-in JSON proxy derives that header from `Accept`. Go clients don't send
-            // `Accept`, so in etcd their certificate counts even in JSON.
+            // etcd's built-in JSON proxy derives `grpcgateway-accept` from `Accept`. Go clients
+            // don't send `Accept`, so a certificate without a common name identifies them even in
+            // JSON.
             SubjectCounts::InGrpc => name.is_none() && !request.headers().contains_key("accept"),
             SubjectCounts::Never => false,
         };
@@ -304,9 +305,9 @@ impl Connection {
         let mut timer =
             CallTimer::start(recorder.method(), recorder.began(), self.peer.address(), &mut request);
 
-        // If the gateway has no leader and rejects the cluster that answers, fail immediately with
-        // the reason. Few clients would wait for the gateway's own deadline, so most would never
-        // see the reason.
+        // The gateway may have no leader because it rejects the cluster that answers at its
+        // members' addresses. In that case, fail immediately with the reason. Most clients would
+        // time out before the gateway's own deadline, and would never see the reason.
         let is_hopeless = !self.anonymous.membership.poller().has_leader()
             && self.anonymous.client.firm_refusal().is_some();
         let found = if is_hopeless {
