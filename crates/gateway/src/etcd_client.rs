@@ -67,12 +67,12 @@ impl EtcdClient {
     pub async fn connect_with(endpoint: &str, options: &ConnectOptions) -> Result<EtcdClient> {
         let mut channels = Vec::new();
         let mut first = Err(anyhow::anyhow!("no endpoint of etcd was named"));
-        for one in endpoint.split(',').map(str::trim).filter(|one| !one.is_empty()) {
+        for address in endpoint.split(',').map(str::trim).filter(|address| !address.is_empty()) {
             // Every endpoint gets a lazy channel for failover. Endpoints are dialled right away
             // only until one has accepted the connection.
-            let mut channel = options.channel(one, true).await?;
+            let mut channel = options.channel(address, true).await?;
             if first.is_err() {
-                first = options.channel(one, false).await.map(|connected| {
+                first = options.channel(address, false).await.map(|connected| {
                     channel = connected;
                     channels.len()
                 });
@@ -206,9 +206,9 @@ impl EtcdClient {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        let has_ended = |status: &Status| status.code() == Code::Unauthenticated;
+        let is_token_invalid = |status: &Status| status.code() == Code::Unauthenticated;
         match self.at_any_endpoint(path, message.clone()).await {
-            Err(error) if self.login.is_some() && error.downcast_ref().is_some_and(has_ended) => {
+            Err(error) if self.login.is_some() && error.downcast_ref().is_some_and(is_token_invalid) => {
                 self.log_in().await?;
                 self.unary(path, message).await
             }

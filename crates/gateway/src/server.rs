@@ -264,7 +264,7 @@ impl Server {
     /// too few file descriptors for the gateway's own connections to the cluster.
     pub async fn serve(&self) -> Infallible {
         self.membership.poller().wait_for_term().await;
-        let mut quiet_until = Instant::now();
+        let mut next_log_at = Instant::now();
         for worker in self.workers.iter().cycle() {
             let (accepted, port) = self.accept().await;
             let reason = match accepted {
@@ -280,8 +280,8 @@ impl Server {
                 }
             };
 
-            if Instant::now() >= quiet_until {
-                quiet_until = Instant::now() + LOG_INTERVAL;
+            if Instant::now() >= next_log_at {
+                next_log_at = Instant::now() + LOG_INTERVAL;
                 warn!("can't accept a connection: {reason}");
             }
         }

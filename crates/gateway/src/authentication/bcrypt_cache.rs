@@ -46,10 +46,10 @@ impl BcryptCache {
         cluster_hash: Option<Secret>,
         password: String,
     ) {
-        if let Some(first) = cluster_hash.filter(|hash| !is_bcrypt(hash)) {
+        if let Some(argon2_hash) = cluster_hash.filter(|hash| !is_bcrypt(hash)) {
             // The error can be ignored: the next login tries again, and a snapshot logs the users
             // who have no bcrypt hash.
-            let _ = self.store(&admin.with_deadline(STORE_TIMEOUT), user, first, password).await;
+            let _ = self.store(&admin.with_deadline(STORE_TIMEOUT), user, argon2_hash, password).await;
         }
     }
 
@@ -57,7 +57,7 @@ impl BcryptCache {
         &self,
         admin: &Client,
         user: &str,
-        first: Secret,
+        argon2_hash: Secret,
         password: String,
     ) -> Result<(), CallError> {
         let mut known = admin.etcd_passwords(Some(user), Consistency::Linearizable).await?;
@@ -66,21 +66,21 @@ impl BcryptCache {
             return Ok(());
         }
 
-        if self.get(user, &first).is_none()
+        if self.get(user, &argon2_hash).is_none()
             && let Ok(Ok(hash)) = run_blocking(|| bcrypt::hash(password, EtcdPassword::COST)).await
         {
             self.0
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .insert(user.into(), (first.clone(), Secret(hash)));
+                .insert(user.into(), (argon2_hash.clone(), Secret(hash)));
         }
 
         // A cluster below version 5 replies with the Argon2 hash instead of `None`, and can't store
         // a bcrypt hash beside it.
-        let (None, Some(hash)) = (stored, self.get(user, &first)) else { return Ok(()) };
+        let (None, Some(hash)) = (stored, self.get(user, &argon2_hash)) else { return Ok(()) };
         admin
             .administer(&AdminCommand::KeepEtcdPasswords(vec![EtcdPassword {
-                id: EtcdPassword::id_of(&first),
+                id: EtcdPassword::id_of(&argon2_hash),
                 hash,
             }]))
             .await

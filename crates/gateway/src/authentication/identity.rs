@@ -86,7 +86,7 @@ pub(crate) struct Login {
     lifetime: Lifetime,
     /// Whether the connection has a user's certificate or a foreign certificate. Such a client
     /// stays restricted even while authentication is disabled.
-    is_certified: bool,
+    is_restricted_by_cert: bool,
     /// The epoch of the view in which the token was last valid.
     epoch: u64,
 }
@@ -154,17 +154,20 @@ impl Authenticator {
         let Some(header) = token_header(headers) else { return Ok((without_token(identity)?, None)) };
 
         let text = token(header);
-        let is_certified = matches!(identity, ClientIdentity::User(_) | ClientIdentity::Foreign);
+        let is_restricted_by_cert = matches!(identity, ClientIdentity::User(_) | ClientIdentity::Foreign);
         let (view, valid) = match self.verified(text) {
-            Some((view, valid)) if !is_certified => (view, Some(valid)),
-            Some(_) | None => Box::pin(self.verify(text, is_certified)).await?,
+            Some((view, valid)) if !is_restricted_by_cert => (view, Some(valid)),
+            Some(_) | None => Box::pin(self.verify(text, is_restricted_by_cert)).await?,
         };
 
         let ttl_s = self.membership.settings().auth_token_ttl;
         match valid {
             Some((actor, lifetime)) if self.logins.is_fresh(text, lifetime, ttl_s) => {
                 let (authenticator, header) = (Arc::clone(self), header.clone());
-                Ok((actor, Some(Login { authenticator, header, lifetime, is_certified, epoch: view.epoch })))
+                Ok((
+                    actor,
+                    Some(Login { authenticator, header, lifetime, is_restricted_by_cert, epoch: view.epoch }),
+                ))
             }
             // The token has expired, which is an error only while authentication is enabled. `view`
             // may come from the cache, so read that setting from the cluster.
@@ -189,19 +192,23 @@ impl Authenticator {
     async fn verify(
         &self,
         text: &str,
-        is_certified: bool,
+        is_restricted_by_cert: bool,
     ) -> Result<(Arc<AuthView>, Option<(Actor, Lifetime)>), EtcdError> {
         let poller = self.membership.poller();
         let check = |view: &AuthView, keys: &[SigningKey]| {
-            let token = Token::parse(text, &view.rights).filter(|_| view.rights.login || !is_certified)?;
+            let token =
+                Token::parse(text, &view.rights).filter(|_| view.rights.login || !is_restricted_by_cert)?;
             // Unsigned tokens are accepted while a gateway of a release without signing keys is
             // running. That gateway accepts them anyway, and its clients may connect to any
             // gateway.
             let is_signed = token.is_signed(view.cluster, keys);
             let is_valid = is_signed.unwrap_or_else(|| poller.accepts_unsigned(token.lifetime.issued));
             let Token { user, since, lifetime, .. } = token;
-            let actor =
-                if is_certified { Actor::User(user) } else { Actor::Login { user, since: Some(since) } };
+            let actor = if is_restricted_by_cert {
+                Actor::User(user)
+            } else {
+                Actor::Login { user, since: Some(since) }
+            };
 
             if is_signed == Some(true) {
                 let mut verified = lock(&view.verified);
@@ -213,7 +220,7 @@ impl Authenticator {
             is_valid.then_some((actor, lifetime))
         };
 
-        let cached = if is_certified { None } else { lock(&self.view).clone() };
+        let cached = if is_restricted_by_cert { None } else { lock(&self.view).clone() };
         let view = match cached.and_then(|view| Some((check(&view, &view.keys)?, view))) {
             Some((valid, view)) if view.epoch == poller.epoch() => return Ok((view, Some(valid))),
 
@@ -225,7 +232,7 @@ impl Authenticator {
                 Err(_) if poller.cluster().await? == view.cluster => return Ok((view, Some(valid))),
                 Err(_) => self.read_view(REQUEST_TIMEOUT).await?,
             },
-            None if is_certified => {
+            None if is_restricted_by_cert => {
                 let user = Token::claimed_user(text).unwrap_or_default();
                 Arc::new(self.read(self.admin_client.rights_of(&user, Consistency::Linearizable)).await?)
             }
@@ -309,9 +316,9 @@ impl Login {
     /// client is restricted by its certificate, or the poller's epoch has changed. Fails if the
     /// token has become invalid.
     pub(crate) async fn confirm(&mut self) -> Result<(), EtcdError> {
-        if self.is_certified || self.epoch != self.authenticator.membership.poller().epoch() {
+        if self.is_restricted_by_cert || self.epoch != self.authenticator.membership.poller().epoch() {
             let (view, valid) =
-                Box::pin(self.authenticator.verify(token(&self.header), self.is_certified)).await?;
+                Box::pin(self.authenticator.verify(token(&self.header), self.is_restricted_by_cert)).await?;
             valid.ok_or(EtcdError::BadToken)?;
             self.epoch = view.epoch;
         }

@@ -173,7 +173,7 @@ impl Baseline {
     /// Fails unless Synod is in the expected `Start` state, because clients may then have changed
     /// it. `reason` explains in the error why the keys need to be copied again.
     pub(super) async fn check(&self, client: &Client, keys: &KeyRange, reason: &str) -> Result<()> {
-        let holds = match self.start {
+        let is_as_expected = match self.start {
             Start::Unknown => false,
             Start::Surveyed => true,
             Start::NoKeys => client.list(keys.clone()).count().await? == 0,
@@ -183,7 +183,7 @@ impl Baseline {
             }
         };
         ensure!(
-            holds || self.is_waived,
+            is_as_expected || self.is_waived,
             "the keys have to be copied anew, because {reason}. {STOPPED}. {ADVICE}"
         );
         Ok(())

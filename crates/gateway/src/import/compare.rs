@@ -22,7 +22,7 @@ use crate::etcd_client::EtcdClient;
 
 /// How long the comparison waits for a running import that lags behind, both for keys and for
 /// leases.
-const LAG: Duration = Duration::from_secs(2);
+const MAX_IMPORT_LAG: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of a comparison of keys.
@@ -58,11 +58,11 @@ pub async fn compare(
     // Give a running import time to reach etcd's current revision. Keep waiting for as long as
     // Synod's revision advances.
     let wanted = at_etcd().await?;
-    let (mut own, mut progress_at) = (at_synod().await?, Instant::now());
-    while with_revisions && etcd_revision(own) < wanted && progress_at.elapsed() < LAG {
+    let (mut in_synod, mut progress_at) = (at_synod().await?, Instant::now());
+    while with_revisions && etcd_revision(in_synod) < wanted && progress_at.elapsed() < MAX_IMPORT_LAG {
         sleep(POLL_INTERVAL).await;
-        let before = std::mem::replace(&mut own, at_synod().await?);
-        if own > before {
+        let before = std::mem::replace(&mut in_synod, at_synod().await?);
+        if in_synod > before {
             progress_at = Instant::now();
         }
     }
@@ -70,9 +70,9 @@ pub async fn compare(
     // Read both stores at Synod's revision, if etcd had that revision during the wait. Otherwise
     // read etcd at its newest revision.
     let newest = at_etcd().await?;
-    let is_common = with_revisions && (wanted..=newest).contains(&etcd_revision(own));
-    let revision = if is_common { etcd_revision(own) } else { newest };
-    let list = client.list(keys.clone()).at(own);
+    let is_common = with_revisions && (wanted..=newest).contains(&etcd_revision(in_synod));
+    let revision = if is_common { etcd_revision(in_synod) } else { newest };
+    let list = client.list(keys.clone()).at(in_synod);
     let Compared { mut differences, attachments } =
         compare_keys(source, Pages::new(&keys, revision), list, with_revisions, |line| println!("{line}"))
             .await
@@ -80,7 +80,7 @@ pub async fn compare(
     let count = attachments.key_count();
     if with_revisions && !is_common {
         differences += 1;
-        println!("revision: etcd is at {newest}, and Synod at {}", etcd_revision(own));
+        println!("revision: etcd is at {newest}, and Synod at {}", etcd_revision(in_synod));
     }
 
     let is_wanted = |lease: &LeaseId| keys == KeyRange::all() || attachments.has_keys(*lease);
@@ -89,7 +89,7 @@ pub async fn compare(
     // Leases can't be read at a revision. Check differing leases a second time, so that a lease
     // that was just granted or has just ended doesn't count as a difference.
     if !differing.is_empty() {
-        sleep(LAG).await;
+        sleep(MAX_IMPORT_LAG).await;
         differing = compare_leases(&client, source, |lease| differing.contains_key(lease)).await?.1;
     }
     differing.iter().for_each(|(lease, what)| println!("lease {lease}: {what}"));
@@ -122,47 +122,47 @@ pub(super) async fn compare_keys(
         report(&format!("{}: {what}", excerpt(&escape(key))));
     };
 
-    let mut own = list.next().await?.map(key_value);
+    let mut in_synod = list.next().await?.map(key_value);
     while let Some(page) = pages.next(source).await? {
-        for theirs in page.kvs {
-            compared.attachments.add(&theirs);
-            while let Some(extra) = own.take_if(|own| own.key < theirs.key) {
+        for in_etcd in page.kvs {
+            compared.attachments.add(&in_etcd);
+            while let Some(extra) = in_synod.take_if(|in_synod| in_synod.key < in_etcd.key) {
                 differs(&extra.key, "only in Synod");
-                own = list.next().await?.map(key_value);
+                in_synod = list.next().await?.map(key_value);
             }
-            let Some(same) = own.take_if(|own| own.key == theirs.key) else {
-                differs(&theirs.key, "only in etcd");
+            let Some(same) = in_synod.take_if(|in_synod| in_synod.key == in_etcd.key) else {
+                differs(&in_etcd.key, "only in etcd");
                 continue;
             };
-            difference(&theirs, &same, with_revisions).inspect(|what| differs(&theirs.key, what));
-            own = list.next().await?.map(key_value);
+            difference(&in_etcd, &same, with_revisions).inspect(|what| differs(&in_etcd.key, what));
+            in_synod = list.next().await?.map(key_value);
         }
     }
 
-    while let Some(extra) = own {
+    while let Some(extra) = in_synod {
         differs(&extra.key, "only in Synod");
-        own = list.next().await?.map(key_value);
+        in_synod = list.next().await?.map(key_value);
     }
     Ok(compared)
 }
 
 /// Describes the differences between etcd's record of a key and Synod's, if there are any. Values
 /// aren't shown, because they may be secret.
-fn difference(theirs: &KeyValue, own: &KeyValue, with_revisions: bool) -> Option<String> {
-    let mut all = Vec::from_iter((theirs.value != own.value).then(|| "the values differ".to_string()));
-    if theirs.lease != own.lease {
-        let [theirs, own] =
-            [theirs, own].map(|kv| parse_lease_id(kv.lease).map_or("none".into(), |id| id.to_string()));
-        all.push(format!("lease {theirs} in etcd, {own} in Synod"));
+fn difference(in_etcd: &KeyValue, in_synod: &KeyValue, with_revisions: bool) -> Option<String> {
+    let mut all = Vec::from_iter((in_etcd.value != in_synod.value).then(|| "the values differ".to_string()));
+    if in_etcd.lease != in_synod.lease {
+        let [in_etcd, in_synod] =
+            [in_etcd, in_synod].map(|kv| parse_lease_id(kv.lease).map_or("none".into(), |id| id.to_string()));
+        all.push(format!("lease {in_etcd} in etcd, {in_synod} in Synod"));
     }
 
-    for (name, theirs, own) in [
-        ("create revision", theirs.create_revision, own.create_revision),
-        ("mod revision", theirs.mod_revision, own.mod_revision),
-        ("version", theirs.version, own.version),
+    for (name, in_etcd, in_synod) in [
+        ("create revision", in_etcd.create_revision, in_synod.create_revision),
+        ("mod revision", in_etcd.mod_revision, in_synod.mod_revision),
+        ("version", in_etcd.version, in_synod.version),
     ] {
-        if with_revisions && theirs != own {
-            all.push(format!("{name} {theirs} in etcd, {own} in Synod"));
+        if with_revisions && in_etcd != in_synod {
+            all.push(format!("{name} {in_etcd} in etcd, {in_synod} in Synod"));
         }
     }
     (!all.is_empty()).then(|| all.join("; "))
@@ -175,20 +175,20 @@ async fn compare_leases(
     source: &EtcdClient,
     is_wanted: impl Fn(&LeaseId) -> bool,
 ) -> Result<(usize, BTreeMap<LeaseId, String>)> {
-    let own = BTreeMap::from_iter(
+    let in_synod = BTreeMap::from_iter(
         client.leases().await?.iter().map(|info| (info.lease, Duration::from_millis(info.ttl_ms))),
     );
     let mut all: BTreeSet<LeaseId> = source::leases(source).await.context("cannot list etcd's leases")?;
-    all.extend(own.keys());
+    all.extend(in_synod.keys());
     all.retain(is_wanted);
 
     let ask = |lease| async move { Ok((lease, source::life(source, lease).await?)) };
     let lives = for_each(Vec::from_iter(all), ask).await?;
 
     let differing = lives.iter().filter_map(|(lease, life)| {
-        let what = match (life.map(|life| life.ttl), own.get(lease)) {
-            (Some(theirs), Some(own)) if theirs != *own => {
-                format!("time to live {theirs:?} in etcd, {own:?} in Synod")
+        let what = match (life.map(|life| life.ttl), in_synod.get(lease)) {
+            (Some(in_etcd), Some(in_synod)) if in_etcd != *in_synod => {
+                format!("time to live {in_etcd:?} in etcd, {in_synod:?} in Synod")
             }
             (Some(_), None) => "only in etcd".into(),
             (None, Some(_)) => "only in Synod".into(),

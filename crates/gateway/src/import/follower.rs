@@ -45,7 +45,7 @@ const MAX_CHANGES: usize = 256;
 
 /// A step that is waiting to be sent to Synod. It is one etcd revision, or a part of one.
 #[derive(Debug)]
-struct Planned {
+struct PlannedStep {
     step: FollowStep,
     bytes: usize,
     /// One key that the step changes, and its new value, or `None` for a delete. Reading this key
@@ -53,7 +53,7 @@ struct Planned {
     witness: (Bytes, Option<Bytes>),
     /// The original changes of single keys, if the step uses range deletes. They replace the step
     /// if the copy diverges, because the ranges are only correct for an exact copy.
-    singly: Option<Vec<Action<Bytes>>>,
+    single_key_actions: Option<Vec<Action<Bytes>>>,
     /// The deletes with which etcd removed the lease's keys, if the step ends a lease.
     deletes: Vec<Action<Bytes>>,
 }
@@ -72,7 +72,7 @@ pub(super) struct Follower {
     attachments: Attachments,
     /// Every change up to this etcd revision is either applied or in `pending`.
     revision: i64,
-    pending: VecDeque<Planned>,
+    pending: VecDeque<PlannedStep>,
     /// Synod's revision before the pending steps, or `None` if the copy isn't exact.
     exact: Option<Revision>,
     baseline: Baseline,
@@ -115,11 +115,17 @@ pub(super) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-impl Planned {
-    fn change(actions: Vec<Action<Bytes>>) -> Planned {
+impl PlannedStep {
+    fn change(actions: Vec<Action<Bytes>>) -> PlannedStep {
         let bytes = actions.iter().map(size).sum();
         let witness = witness(&actions);
-        Planned { step: FollowStep::Change(actions), bytes, witness, singly: None, deletes: Vec::new() }
+        PlannedStep {
+            step: FollowStep::Change(actions),
+            bytes,
+            witness,
+            single_key_actions: None,
+            deletes: Vec::new(),
+        }
     }
 }
 
@@ -189,10 +195,10 @@ impl Follower {
     /// Applies `events`, which must consist of complete revisions. After an error, the caller must
     /// resume with the events after [`Follower::revision`].
     pub(super) async fn apply(&mut self, source: &EtcdClient, events: Vec<Event>) -> Result<()> {
-        let named = events.iter().filter_map(|event| parse_lease_id(event.kv.as_ref()?.lease));
-        let named = BTreeSet::from_iter(named);
-        self.leases.refresh_known(source, &named).await?;
-        self.leases.ensure(source, named).await?;
+        let lease_ids = events.iter().filter_map(|event| parse_lease_id(event.kv.as_ref()?.lease));
+        let lease_ids = BTreeSet::from_iter(lease_ids);
+        self.leases.refresh_known(source, &lease_ids).await?;
+        self.leases.ensure(source, lease_ids).await?;
 
         for same in events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
             let revision = revision_of(&same[0]);
@@ -209,8 +215,9 @@ impl Follower {
                     Action::Delete(KeyRange::one(kv.key))
                 })
             };
-            let actions =
-                self.make_acceptable(source, revision, same.iter().filter_map(action).collect()).await?;
+            let actions = self
+                .drop_rejected_changes(source, revision, same.iter().filter_map(action).collect())
+                .await?;
             self.plan(source, revision, actions).await?;
             self.attachments.count(same);
             self.revision = revision;
@@ -225,7 +232,7 @@ impl Follower {
     ///
     /// If etcd has granted a lease ID again with a different TTL, this function also recreates that
     /// lease in Synod.
-    async fn make_acceptable(
+    async fn drop_rejected_changes(
         &mut self,
         source: &EtcdClient,
         revision: i64,
@@ -303,11 +310,11 @@ impl Follower {
         // After an expiry, the keys must stay in Synod if a client renews the lease there. After a
         // revocation, ending the lease is only a shorter way to delete many keys.
         if let Some(lease) = self.attachments.emptied_by(&actions) {
-            let end = |unless_renewed_since| Planned {
+            let end = |unless_renewed_since| PlannedStep {
                 step: FollowStep::End { lease, unless_renewed_since },
                 bytes: ACTION_BYTES,
                 witness: witness(&actions),
-                singly: None,
+                single_key_actions: None,
                 deletes: actions.clone(),
             };
             let planned = match self.leases.fate(source, lease, !fits).await? {
@@ -317,7 +324,7 @@ impl Follower {
                 Fate::Expired if self.can_batch => Some(end(Some(Slot::ZERO))),
                 Fate::Expired => {
                     if self.leases.is_held(lease).await {
-                        self.keep_expired(lease);
+                        self.warn_expired_but_held(lease);
                     }
                     self.leases.release(lease).await;
                     self.attachments.apply(&actions);
@@ -337,26 +344,28 @@ impl Follower {
         if !fits {
             self.flush(source).await?;
             if self.is_exact() {
-                ranges = Some(self.with_ranges(&actions).await?).filter(|ranges| self.fits(ranges));
+                ranges =
+                    Some(self.merge_deletes_into_ranges(&actions).await?).filter(|ranges| self.fits(ranges));
             }
         }
 
         self.attachments.apply(&actions);
         if let Some(ranges) = ranges {
-            self.pending.push_back(Planned { singly: Some(actions), ..Planned::change(ranges) });
+            self.pending
+                .push_back(PlannedStep { single_key_actions: Some(actions), ..PlannedStep::change(ranges) });
         } else if fits {
-            self.pending.push_back(Planned::change(actions));
+            self.pending.push_back(PlannedStep::change(actions));
         } else {
             self.diverge(&format!(
                 "revision {revision} is larger than a transaction here may be, and is copied in parts"
             ));
-            self.pending.extend(self.in_parts(actions));
+            self.pending.extend(self.split_into_steps(actions));
         }
         Ok(())
     }
 
     /// Splits the changes of one revision into several steps, each of which fits into a command.
-    fn in_parts(&self, actions: Vec<Action<Bytes>>) -> Vec<Planned> {
+    fn split_into_steps(&self, actions: Vec<Action<Bytes>>) -> Vec<PlannedStep> {
         let (mut parts, mut bytes): (Vec<Vec<Action<Bytes>>>, _) = (Vec::new(), 0);
         for action in actions {
             bytes += size(&action);
@@ -368,7 +377,7 @@ impl Follower {
                 }
             }
         }
-        parts.into_iter().map(Planned::change).collect()
+        parts.into_iter().map(PlannedStep::change).collect()
     }
 
     /// Returns the same changes, with each run of deleted keys replaced by one range delete.
@@ -377,7 +386,7 @@ impl Follower {
     /// therefore become a range if Synod has no other key in that range, and none of the puts falls
     /// into it. The runs are found by bisection. For example, if Synod has the keys `a` to `e`, and
     /// all but `c` are deleted, the result is one range from `a` to `b` and one from `d` to `e`.
-    async fn with_ranges(&self, actions: &[Action<Bytes>]) -> Result<Vec<Action<Bytes>>> {
+    async fn merge_deletes_into_ranges(&self, actions: &[Action<Bytes>]) -> Result<Vec<Action<Bytes>>> {
         let mut result = Vec::new();
         for same_kind in actions.chunk_by(|one, other| match (one, other) {
             (Action::Delete(one), Action::Delete(other)) => one.first < other.first,
@@ -414,10 +423,13 @@ impl Follower {
         while !self.pending.is_empty() {
             // The range deletes are wrong if the copy has diverged since they were planned.
             if !self.is_exact()
-                && let Some(actions) = self.pending[0].singly.take()
+                && let Some(actions) = self.pending[0].single_key_actions.take()
             {
                 self.pending.pop_front();
-                self.in_parts(actions).into_iter().rev().for_each(|part| self.pending.push_front(part));
+                self.split_into_steps(actions)
+                    .into_iter()
+                    .rev()
+                    .for_each(|part| self.pending.push_front(part));
             }
 
             let count = self.batch_length();
@@ -430,7 +442,7 @@ impl Follower {
                 Err(CallError::Failed(Failure::Refused(refusal))) => self.on_refused(source, refusal).await?,
                 Err(error) if error.is_unknown() || error.is_retryable() => {
                     wait_for_synod(&self.client).await;
-                    self.find_out(count).await;
+                    self.resolve_unknown_outcome(count).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -503,9 +515,11 @@ impl Follower {
     /// The number of pending steps that the next command carries.
     fn batch_length(&self) -> usize {
         let mut bytes = 0;
-        let has_space = |planned: &&Planned| {
+        let has_space = |planned: &&PlannedStep| {
             bytes += planned.bytes;
-            self.can_batch && planned.singly.is_none() && bytes <= BATCH_BYTES.get().min(self.max_bytes())
+            self.can_batch
+                && planned.single_key_actions.is_none()
+                && bytes <= BATCH_BYTES.get().min(self.max_bytes())
         };
         self.pending.iter().take_while(has_space).count().max(1)
     }
@@ -559,7 +573,7 @@ impl Follower {
             }
             (Refusal::NoLease | Refusal::LeaseExists, &FollowStep::End { lease, .. }) => {
                 if refusal == Refusal::LeaseExists {
-                    self.keep_expired(lease);
+                    self.warn_expired_but_held(lease);
                 } else {
                     self.diverge(&format!("lease {lease} has ended at Synod before it did at etcd"));
                 }
@@ -579,7 +593,7 @@ impl Follower {
     /// Determines whether a command with `count` steps took effect, after its outcome was unknown.
     /// If so, removes those steps from `pending`. This only matters for an exact copy, because the
     /// steps can otherwise be repeated safely.
-    async fn find_out(&mut self, count: usize) {
+    async fn resolve_unknown_outcome(&mut self, count: usize) {
         let Some(before) = self.exact else { return };
         let (key, value) = self.pending[count - 1].witness.clone();
         let found = loop {
@@ -599,7 +613,7 @@ impl Follower {
 
     /// Warns that a lease has expired in etcd, and that its keys stay in Synod because a client
     /// renews the lease there.
-    fn keep_expired(&mut self, lease: LeaseId) {
+    fn warn_expired_but_held(&mut self, lease: LeaseId) {
         let reason = format!(
             "lease {lease} has expired at etcd, but its holder renews it at Synod, so its keys stay here"
         );

@@ -23,7 +23,7 @@ use crate::etcd_client::{EtcdClient, etcd_key_range};
 const TICK: Duration = Duration::from_millis(50);
 /// How long the loop waits for the events up to its target revision, before it checks whether any
 /// changes are still missing.
-const PATIENCE: Duration = Duration::from_millis(500);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Events that have already arrived are applied as one batch, up to about this number.
 const MAX_EVENTS: usize = 4_096;
 
@@ -47,7 +47,7 @@ pub(super) struct Following<'a> {
 struct Target {
     revision: i64,
     /// When to check next whether etcd has changes that Synod lacks.
-    ask_at: Instant,
+    check_at: Instant,
 }
 
 impl Following<'_> {
@@ -78,9 +78,9 @@ impl Following<'_> {
 
         let mut target = Some(self.target().await?);
         let mut is_draining = false;
-        // The first `whole` entries of `events` form complete revisions.
+        // The first `complete_len` entries of `events` form complete revisions.
         let mut events = Vec::new();
-        let mut whole = 0;
+        let mut complete_len = 0;
         let mut tick_at = Instant::now();
         loop {
             tokio::select! {
@@ -116,11 +116,11 @@ impl Following<'_> {
                         // A Synod gateway may split a large revision into fragments. A revision
                         // must be applied only when all its fragments have arrived.
                         if !fragment {
-                            whole = events.len();
+                            complete_len = events.len();
                         }
-                        response = if whole < MAX_EVENTS { changes.next().now_or_never() } else { None };
+                        response = if complete_len < MAX_EVENTS { changes.next().now_or_never() } else { None };
                     }
-                    self.apply(events.drain(..std::mem::take(&mut whole)).collect()).await?;
+                    self.apply(events.drain(..std::mem::take(&mut complete_len)).collect()).await?;
                 }
             }
         }
@@ -143,8 +143,8 @@ impl Following<'_> {
 
         // A watch on the whole store receives every revision, so waiting for the target is enough.
         // A watch on a prefix may never see the target revision.
-        let patience = if *self.keys == KeyRange::all() { PATIENCE } else { Duration::ZERO };
-        Ok(Target { revision, ask_at: Instant::now() + patience })
+        let delay = if *self.keys == KeyRange::all() { RECHECK_INTERVAL } else { Duration::ZERO };
+        Ok(Target { revision, check_at: Instant::now() + delay })
     }
 
     /// Whether the follower has reached the target, or etcd has no change that Synod lacks. This
@@ -152,7 +152,7 @@ impl Following<'_> {
     /// events.
     async fn has_reached(&self, target: &mut Target) -> Result<bool> {
         let own = self.follower.revision();
-        if own >= target.revision || Instant::now() < target.ask_at {
+        if own >= target.revision || Instant::now() < target.check_at {
             return Ok(own >= target.revision);
         }
 
@@ -161,14 +161,14 @@ impl Following<'_> {
         if !self.follower.is_exact() {
             let newer =
                 RangeRequest { min_mod_revision: own + 1, limit: 1, keys_only: true, ..Default::default() };
-            let theirs = self.source.range(self.keys, newer).await?;
-            if theirs.kvs.is_empty() && theirs.count == to_i64(self.follower.key_count()) {
+            let in_etcd = self.source.range(self.keys, newer).await?;
+            if in_etcd.kvs.is_empty() && in_etcd.count == to_i64(self.follower.key_count()) {
                 return Ok(true);
             }
         }
 
         println!("following: at revision {own} of {}", target.revision);
-        target.ask_at = Instant::now() + PATIENCE;
+        target.check_at = Instant::now() + RECHECK_INTERVAL;
         Ok(false)
     }
 }

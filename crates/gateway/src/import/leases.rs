@@ -31,7 +31,7 @@ use super::source::{self, Life};
 use crate::etcd_client::EtcdClient;
 
 /// The pause between two rounds of lease maintenance. etcd's shortest lease lasts 2 seconds.
-const ROUND: Duration = Duration::from_millis(250);
+const ROUND_PAUSE: Duration = Duration::from_millis(250);
 /// How long one round of requests to etcd may take before it is restarted.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent requests to either store.
@@ -57,7 +57,7 @@ struct LeaseCopy {
     ttl: Duration,
     fate: Fate,
     /// When etcd last reported the lease's state.
-    asked_at: Instant,
+    queried_at: Instant,
     /// When the import last renewed or prolonged the copy.
     renewed_at: Instant,
     /// The renewal slot that the last `Prolong` recorded for the copy. If Synod has a different
@@ -67,7 +67,7 @@ struct LeaseCopy {
     /// `None` if the import renewed the copy in that round.
     idle_ms: Option<u64>,
     /// When the import last noticed that a client had renewed the copy.
-    held_at: Option<Instant>,
+    client_renewed_at: Option<Instant>,
     /// Whether a client's renewal has yet to be forwarded to etcd.
     needs_forwarding: bool,
     /// When the import last prolonged the copy, or checked whether it needs a renewal.
@@ -85,11 +85,11 @@ impl LeaseCopy {
         LeaseCopy {
             ttl: life.map_or(ENDED_TTL, |life| life.ttl),
             fate: life.map_or(Fate::Revoked, |life| Fate::Lives(life.until)),
-            asked_at: Instant::now(),
+            queried_at: Instant::now(),
             renewed_at: Instant::now(),
             mark: None,
             idle_ms: None,
-            held_at: None,
+            client_renewed_at: None,
             needs_forwarding: false,
             tended_at: Instant::now(),
             may_have_lapsed: false,
@@ -101,41 +101,41 @@ impl LeaseCopy {
     /// The interval at which the copy is prolonged. It is also the minimum interval for polling
     /// etcd about a lease that will expire soon.
     fn period(&self) -> Duration {
-        ROUND.max(self.ttl / 10)
+        ROUND_PAUSE.max(self.ttl / 10)
     }
 
     /// Whether a client has renewed the copy within the last TTL, as far as the import knows.
     fn is_held(&self) -> bool {
-        self.held_at.is_some_and(|at| at.elapsed() < self.ttl)
+        self.client_renewed_at.is_some_and(|at| at.elapsed() < self.ttl)
     }
 
-    fn on_held(&mut self) {
-        self.held_at = Some(Instant::now());
+    fn on_client_renewal(&mut self) {
+        self.client_renewed_at = Some(Instant::now());
         self.needs_forwarding = true;
     }
 
     /// Whether the import should keep renewing the copy. After a client has renewed the copy, the
     /// import only does so until shortly after the expiry time that etcd last reported. Otherwise,
     /// once etcd is stopped, the import would keep that client's locks alive forever.
-    fn is_kept(&self) -> bool {
+    fn should_keep_alive(&self) -> bool {
         !self.is_gone
-            && (self.held_at.is_none()
+            && (self.client_renewed_at.is_none()
                 || !matches!(self.fate, Fate::Lives(until) if until.elapsed() > self.period()))
     }
 
     fn on_tended(&mut self) {
-        self.may_have_lapsed |= self.held_at.is_none() && self.tended_at.elapsed() > self.ttl / 2;
+        self.may_have_lapsed |= self.client_renewed_at.is_none() && self.tended_at.elapsed() > self.ttl / 2;
         self.tended_at = Instant::now();
     }
 
     /// Updates the lease's state from etcd's reply. `life` is `None` if the lease has ended.
     fn on_life(&mut self, life: Option<Life>) {
-        self.asked_at = Instant::now();
+        self.queried_at = Instant::now();
         self.is_outdated = life.is_some_and(|life| life.ttl != self.ttl);
         self.fate = match (life, self.fate) {
             (Some(life), Fate::Lives(until)) => Fate::Lives(until.max(life.until)),
             (Some(life), _) => Fate::Lives(life.until),
-            (None, Fate::Lives(until)) if self.asked_at < until => Fate::Revoked,
+            (None, Fate::Lives(until)) if self.queried_at < until => Fate::Revoked,
             (None, Fate::Lives(_)) => Fate::Expired,
             (None, ended) => ended,
         };
@@ -150,7 +150,7 @@ pub(super) struct LeaseCopies {
     can_prolong: bool,
     /// Whether the whole store is imported. If so, all leases are copied, and not only the leases
     /// of the copied keys.
-    is_whole: bool,
+    is_whole_store: bool,
     /// The leases that Synod had before the import. The import never ends them, even if etcd has a
     /// lease with the same ID.
     foreign: BTreeSet<LeaseId>,
@@ -173,14 +173,14 @@ impl LeaseCopies {
     pub(super) fn new(
         client: Client,
         can_prolong: bool,
-        is_whole: bool,
+        is_whole_store: bool,
         foreign: BTreeSet<LeaseId>,
     ) -> LeaseCopies {
         let has_failed_to_forward = AtomicBool::new(false);
         LeaseCopies {
             client,
             can_prolong,
-            is_whole,
+            is_whole_store,
             foreign,
             copies: Mutex::default(),
             has_failed_to_forward,
@@ -321,7 +321,7 @@ impl LeaseCopies {
         if may_have_expired(known().await) {
             // The reply comes from etcd's leader, which may apply the expiry later than the member
             // that the import watches. Query again after a pause.
-            sleep(ROUND).await;
+            sleep(ROUND_PAUSE).await;
             self.refresh(source, lease).await?;
         }
         Ok(known().await)
@@ -384,7 +384,7 @@ impl LeaseCopies {
         let at_synod = async {
             loop {
                 self.tend().await;
-                sleep(ROUND).await;
+                sleep(ROUND_PAUSE).await;
             }
         };
         let at_etcd = async {
@@ -392,7 +392,7 @@ impl LeaseCopies {
                 if !matches!(timeout(SURVEY_TIMEOUT, self.survey(&source)).await, Ok(Ok(()))) {
                     let _tried = timeout(SURVEY_TIMEOUT, source.log_in()).await;
                 }
-                sleep(ROUND).await;
+                sleep(ROUND_PAUSE).await;
             }
         };
         let (never, _): (Infallible, Infallible) = tokio::join!(at_synod, at_etcd);
@@ -408,7 +408,7 @@ impl LeaseCopies {
     async fn prolong(&self) {
         let mut copies = self.copies.lock().await;
         let is_due = |copy: &LeaseCopy| {
-            copy.is_kept() && (copy.mark.is_none() || copy.renewed_at.elapsed() >= copy.period())
+            copy.should_keep_alive() && (copy.mark.is_none() || copy.renewed_at.elapsed() >= copy.period())
         };
         let due = copies.iter().filter(|(_, copy)| is_due(copy));
         let due = Vec::from_iter(due.map(|(id, copy)| (*id, copy.mark.unwrap_or(Slot::ZERO))));
@@ -430,7 +430,7 @@ impl LeaseCopies {
                 let Some(copy) = copies.get_mut(lease) else { continue };
                 copy.on_tended();
                 if copy.mark.replace(prolonged_at(reply.slot)).is_some() && reply.value >> bit & 1 == 1 {
-                    copy.on_held();
+                    copy.on_client_renewal();
                 }
                 copy.renewed_at = sent_at;
             }
@@ -452,11 +452,11 @@ impl LeaseCopies {
             copy.on_tended();
             let before = std::mem::replace(&mut copy.idle_ms, idle_ms.get(lease).copied());
             if before.zip(copy.idle_ms).is_some_and(|(before, now)| now < before) {
-                copy.on_held();
+                copy.on_client_renewal();
             }
 
             let idle = copy.idle_ms.map_or(copy.renewed_at.elapsed(), Duration::from_millis);
-            if copy.is_kept() && idle >= copy.ttl * 2 / 5 {
+            if copy.should_keep_alive() && idle >= copy.ttl * 2 / 5 {
                 copy.idle_ms = None;
                 copy.renewed_at = Instant::now();
                 due.push(*lease);
@@ -484,15 +484,16 @@ impl LeaseCopies {
             Err(error) if is_denied(&error) => None,
             listed => Some(listed?),
         };
-        let is_in_doubt = |id, copy: &LeaseCopy| {
+        let needs_refresh = |id, copy: &LeaseCopy| {
             let is_listed = listed.as_ref().map(|all| all.contains(&id));
             let Fate::Lives(until) = copy.fate else { return is_listed == Some(true) };
-            let ends_soon = until < Instant::now() + copy.ttl / 2 && copy.asked_at.elapsed() >= copy.period();
+            let ends_soon =
+                until < Instant::now() + copy.ttl / 2 && copy.queried_at.elapsed() >= copy.period();
             ends_soon || is_listed == Some(false)
         };
-        for_each(self.select(is_in_doubt).await, |lease| self.refresh(source, lease)).await?;
+        for_each(self.select(needs_refresh).await, |lease| self.refresh(source, lease)).await?;
 
-        let mut new = listed.filter(|_| self.is_whole).unwrap_or_default();
+        let mut new = listed.filter(|_| self.is_whole_store).unwrap_or_default();
         self.copies.lock().await.keys().for_each(|known| _ = new.remove(known));
         for_each(Vec::from_iter(new), |lease| self.grant(source, lease, false)).await.map(drop)
     }

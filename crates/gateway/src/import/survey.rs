@@ -34,30 +34,22 @@ use crate::convert::{etcd_revision, parse_lease_id};
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
 /// If a watch is silent for this long, it is assumed to have delivered all of etcd's history.
-const SILENCE: Duration = Duration::from_secs(2);
+const HISTORY_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// If one of Synod's revisions is this far above etcd's, an earlier import has raised it, because
 /// that import couldn't preserve revisions.
-const RAISED_BY: i64 = 500_000_000;
+const RAISED_REVISION_GAP: i64 = 500_000_000;
 
 /// A change that the copy would make, and that might undo a client's write. Each `value` is the
 /// [`content`] hash of Synod's record.
-enum Doubt {
+enum Conflict {
     /// The key has a different value in etcd. `revision` is the record's revision, if Synod and
     /// etcd number their revisions alike.
-    Replace {
-        value: u64,
-        revision: Option<i64>,
-    },
+    Replace { value: u64, revision: Option<i64> },
     /// The key exists only in Synod.
-    Delete {
-        value: u64,
-        revision: i64,
-    },
+    Delete { value: u64, revision: i64 },
     /// The key exists only in etcd, but Synod may have had it. A client is assumed to have deleted
     /// the key, unless etcd's history shows a delete of the same `value`.
-    Revive {
-        value: Option<u64>,
-    },
+    Recreate { value: Option<u64> },
 }
 
 /// The last value, lease and revision of a key that was deleted in Synod.
@@ -80,12 +72,12 @@ pub(super) async fn check(
     baseline: &mut Baseline,
 ) -> Result<()> {
     let revision = source::header(source, keys, 0).await?.revision;
-    let (mut doubts, unproven) = find_doubts(client, source, keys, revision, baseline).await?;
-    if !doubts.is_empty() {
-        consult_history(source, keys, revision, &mut doubts, baseline).await?;
+    let (mut conflicts, unproven) = find_conflicts(client, source, keys, revision, baseline).await?;
+    if !conflicts.is_empty() {
+        resolve_from_etcd_history(source, keys, revision, &mut conflicts, baseline).await?;
     }
 
-    let Some(example) = doubts.keys().next() else {
+    let Some(example) = conflicts.keys().next() else {
         if let Some(example) = unproven.first() {
             println!(
                 "WARNING: the copy creates {} keys, such as {}, whose lease has ended at Synod, or of which its history says nothing. If \
@@ -97,11 +89,11 @@ pub(super) async fn check(
         return Ok(());
     };
 
-    let deleted = doubts.values().filter(|doubt| matches!(doubt, Doubt::Delete { .. })).count();
+    let deleted = conflicts.values().filter(|conflict| matches!(conflict, Conflict::Delete { .. })).count();
     bail!(
         "the copy would delete {deleted} keys and overwrite {} that clients may have changed or deleted at Synod, such as {}; nothing was \
          changed, and `synod-gateway compare --without-revisions` lists what differs. {ADVICE}",
-        doubts.len() - deleted,
+        conflicts.len() - deleted,
         excerpt(&escape(example))
     )
 }
@@ -109,9 +101,9 @@ pub(super) async fn check(
 /// Fails if keys in Synod are attached to a lease that doesn't exist in etcd. The lease's holder
 /// may have switched to Synod, and may still be using it.
 pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &KeyRange) -> Result<()> {
-    let theirs = source::leases(source).await?;
+    let in_etcd = source::leases(source).await?;
     let ended = Vec::from_iter(
-        client.leases().await?.iter().map(|info| info.lease).filter(|lease| !theirs.contains(lease)),
+        client.leases().await?.iter().map(|info| info.lease).filter(|lease| !in_etcd.contains(lease)),
     );
     let first_key = |lease| async move {
         let first = client.list(keys.clone()).attached_to(lease).limit(1).next().await?;
@@ -130,23 +122,24 @@ pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &Ke
 /// Compares Synod with etcd at etcd's revision `last`, and returns the changes that might undo a
 /// client's write. Also returns the keys that Synod lacks, and for which there is no evidence
 /// whether a client deleted them.
-async fn find_doubts(
+async fn find_conflicts(
     client: &Client,
     source: &EtcdClient,
     keys: &KeyRange,
     last: i64,
     baseline: &mut Baseline,
-) -> Result<(BTreeMap<Bytes, Doubt>, Vec<Bytes>)> {
+) -> Result<(BTreeMap<Bytes, Conflict>, Vec<Bytes>)> {
     let first_copy = baseline.first_copy();
     let (deleted, compacted) = deleted_at_synod(client, keys).await?;
     // Converts one of Synod's revisions into etcd's, if the two stores number their revisions
     // alike.
-    let shared = |revision: i64| (first_copy > 0 && revision < last + RAISED_BY).then_some(revision);
+    let as_etcd_revision =
+        |revision: i64| (first_copy > 0 && revision < last + RAISED_REVISION_GAP).then_some(revision);
 
     let mut pages = Pages::new(keys, last);
-    let (mut doubts, mut unproven) = (BTreeMap::new(), Vec::new());
+    let (mut conflicts, mut unproven) = (BTreeMap::new(), Vec::new());
     while let Some(Page { keys, kvs, .. }) = pages.next(source).await? {
-        let mut theirs = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
+        let mut in_etcd = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
         let mut local = client.list(keys);
         while let Some(found) = local.next().await? {
             let value = content(&found.record.value, found.record.lease);
@@ -159,25 +152,26 @@ async fn find_doubts(
                 kv.create_revision == created && (revision..kv.mod_revision).contains(&first_copy)
             };
 
-            match theirs.remove(&found.key) {
+            match in_etcd.remove(&found.key) {
                 _ if baseline.is_own(&found) => {}
                 Some(kv) if content_of(&kv) == value || is_of_first_copy(&kv) => {
                     baseline.claim(&found.key, &found.record.value, found.record.lease)
                 }
                 Some(_) => {
-                    doubts.insert(found.key, Doubt::Replace { value, revision: shared(revision) });
+                    conflicts
+                        .insert(found.key, Conflict::Replace { value, revision: as_etcd_revision(revision) });
                 }
-                None => drop(doubts.insert(found.key, Doubt::Delete { value, revision })),
+                None => drop(conflicts.insert(found.key, Conflict::Delete { value, revision })),
             }
         }
 
         // The remaining keys of the page exist only in etcd. Check whether a client may have
         // deleted them in Synod.
-        for kv in theirs.values().filter(|kv| baseline.may_have_copied(&kv.key)) {
+        for kv in in_etcd.values().filter(|kv| baseline.may_have_copied(&kv.key)) {
             let key = Bytes::copy_from_slice(&kv.key);
             let deleted = deleted.get(&fingerprint(&kv.key));
             // If Synod ever had the key, it last modified the key at or before this revision.
-            let had_until = shared(deleted.map_or(compacted, |it| it.revision));
+            let had_until = as_etcd_revision(deleted.map_or(compacted, |it| it.revision));
             let lease = deleted.map_or(parse_lease_id(kv.lease), |it| it.lease);
 
             // A key that etcd created after the initial copy, and after `had_until`, is new to
@@ -199,12 +193,12 @@ async fn find_doubts(
                 let is_earlier =
                     |value: &u64| had_until.is_none() && kv.version == 1 && *value != content_of(kv);
                 let value = deleted.map(|it| it.value).filter(is_earlier);
-                doubts.insert(key, Doubt::Revive { value });
+                conflicts.insert(key, Conflict::Recreate { value });
             }
         }
     }
 
-    Ok((doubts, unproven))
+    Ok((conflicts, unproven))
 }
 
 /// Reads Synod's history. Returns the last record of each deleted key, by the hash of the key. Also
@@ -239,11 +233,11 @@ async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u
 
 /// Replays etcd's history up to the revision `last`. If a conflicting record turns out to be an
 /// earlier value from etcd, removes the conflict and claims the record for the import.
-async fn consult_history(
+async fn resolve_from_etcd_history(
     source: &EtcdClient,
     keys: &KeyRange,
     last: i64,
-    doubts: &mut BTreeMap<Bytes, Doubt>,
+    conflicts: &mut BTreeMap<Bytes, Conflict>,
     baseline: &mut Baseline,
 ) -> Result<()> {
     let mut reached = oldest_revision(source, keys, baseline.first_copy().min(last).max(1), last).await?;
@@ -258,8 +252,8 @@ async fn consult_history(
     let mut changes = source.watch(request).await?;
 
     while reached < last
-        && !doubts.is_empty()
-        && let Ok(response) = timeout(SILENCE, changes.next()).await
+        && !conflicts.is_empty()
+        && let Ok(response) = timeout(HISTORY_IDLE_TIMEOUT, changes.next()).await
         && let Some(response) = response?
     {
         for (kind, after, before) in
@@ -268,20 +262,20 @@ async fn consult_history(
             // After a fragment, more events of the same revision may follow.
             reached = after.mod_revision - i64::from(response.fragment);
             let Some(before) = before else { continue };
-            let was_copied = match doubts.get(&before.key) {
-                Some(Doubt::Replace { value, revision }) => {
+            let was_copied = match conflicts.get(&before.key) {
+                Some(Conflict::Replace { value, revision }) => {
                     *value == content_of(&before) && revision.is_none_or(|it| it == before.mod_revision)
                 }
-                Some(Doubt::Delete { value, revision }) => {
+                Some(Conflict::Delete { value, revision }) => {
                     *value == content_of(&before) && *revision == before.mod_revision
                 }
-                Some(Doubt::Revive { value }) => {
+                Some(Conflict::Recreate { value }) => {
                     kind == EventType::Delete && *value == Some(content_of(&before))
                 }
                 None => false,
             };
             if was_copied {
-                doubts.remove(&before.key);
+                conflicts.remove(&before.key);
                 baseline.claim(&before.key, &before.value, parse_lease_id(before.lease));
             }
         }

@@ -28,7 +28,7 @@ use crate::limits::request_size::LARGE_MESSAGE_BYTES;
 /// a learner.
 const CALL_BYTES: u64 = 8 * fair_scheduling::CALL_BYTES;
 /// A tenant counts as having the thread to itself after this many consecutive requests.
-const ALONE_CALLS: u64 = 1 << 14;
+const UNCONTENDED_AFTER_CALLS: u64 = 1 << 14;
 /// Maximum estimated bytes of the lists that one tenant is fetching at once. An estimate is capped
 /// at half of this window, so two lists always fit.
 pub(super) const LIST_WINDOW_BYTES: usize = 4 << 20;
@@ -45,14 +45,14 @@ struct Worker {
     calls: u64,
     last_caller: u64,
     /// The value of `calls` from which `last_caller` counts as having the thread to itself.
-    alone_from: u64,
+    uncontended_from: u64,
     /// Whether a task is running [`run_rounds`].
-    has_rounds: bool,
+    is_running_rounds: bool,
 }
 
 impl Worker {
     fn is_contended(&self) -> bool {
-        self.calls < self.alone_from
+        self.calls < self.uncontended_from
     }
 
     /// Counts a request of the tenant `caller`. Returns whether another tenant has used the thread
@@ -60,7 +60,7 @@ impl Worker {
     fn on_call(&mut self, caller: u64) -> bool {
         self.calls += 1;
         if std::mem::replace(&mut self.last_caller, caller) != caller {
-            self.alone_from = self.calls + ALONE_CALLS;
+            self.uncontended_from = self.calls + UNCONTENDED_AFTER_CALLS;
         }
         self.is_contended()
     }
@@ -79,8 +79,8 @@ impl Worker {
 
         // Run a round now and then even if no request waits, because a round also drops the
         // accounts of idle tenants (rule I14: memory stays bounded).
-        let needs_round = turn.is_some() || self.calls.is_multiple_of(ALONE_CALLS);
-        if needs_round && !std::mem::replace(&mut self.has_rounds, true) {
+        let needs_round = turn.is_some() || self.calls.is_multiple_of(UNCONTENDED_AFTER_CALLS);
+        if needs_round && !std::mem::replace(&mut self.is_running_rounds, true) {
             tokio::spawn(run_rounds());
         }
         turn
@@ -89,14 +89,14 @@ impl Worker {
     /// Starts the next round, and wakes the requests whose turn it is. Returns false if no request
     /// was waiting.
     fn next_round(&mut self) -> bool {
-        self.has_rounds = self.queue.next_round() > 0;
+        self.is_running_rounds = self.queue.next_round() > 0;
         while let Some((caller, (cost, wake))) = self.queue.pop() {
             // A cancelled request costs nothing.
             if wake.send(()).is_ok() {
                 self.queue.charge(caller, cost);
             }
         }
-        self.has_rounds
+        self.is_running_rounds
     }
 }
 
@@ -139,8 +139,8 @@ impl CallerLimiter {
                 queue: RoundRobin::new(self.shared.quantum_bytes),
                 calls: 0,
                 last_caller: self.account,
-                alone_from: 0,
-                has_rounds: false,
+                uncontended_from: 0,
+                is_running_rounds: false,
             }))
         })
     }

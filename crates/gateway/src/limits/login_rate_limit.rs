@@ -176,15 +176,15 @@ impl Drop for Attempt<'_> {
 
 impl LoginRateLimiter {
     /// Waits for the attempt's turn, runs the password check `verify`, and records the result.
-    /// `compared` identifies the attempt, and consists of the password and the stored hash.
+    /// `password_and_hash` identifies the attempt by its password and the stored hash.
     pub(crate) async fn check_password(
         &self,
         limiter: &CallerLimiter,
         user: &str,
-        compared: impl Hash,
+        password_and_hash: impl Hash,
         verify: impl Future<Output = Result<bool, EtcdError>>,
     ) -> Result<bool, EtcdError> {
-        let digest = self.hasher.hash_one(compared);
+        let digest = self.hasher.hash_one(password_and_hash);
         let user: String = user.chars().take(MAX_NAME_CHARS).collect();
         let queue = self.queue((limiter.caller.clone(), user.clone()));
         let Some(_attempt) = Attempt::begin(&queue, digest).await else {

@@ -121,9 +121,11 @@ impl Processes {
         if let Some(members) = cluster.discover_members(TIMEOUT).await {
             *cluster = file.locate_members(&members.rosters, TIMEOUT).await;
         }
-        let (replies, oldest) =
-            join(cluster.poller_of_members(TIMEOUT).once(ask), Box::pin(poller.oldest_revision(TIMEOUT)))
-                .await;
+        let (replies, oldest) = join(
+            cluster.poller_of_members(TIMEOUT).once(poll_process),
+            Box::pin(poller.oldest_revision(TIMEOUT)),
+        )
+        .await;
         if let Some(oldest) = oldest {
             let before = self.oldest.replace(oldest).unwrap_or(oldest);
             self.dropped_revisions += oldest.0.saturating_sub(before.0);
@@ -241,7 +243,7 @@ impl Processes {
 }
 
 /// Requests one process's status and counters.
-async fn ask(mut connection: Connection) -> Result<Reply, RpcError> {
+async fn poll_process(mut connection: Connection) -> Result<Reply, RpcError> {
     let began = Instant::now();
     let status = connection.status().await?;
     let round_trip = began.elapsed();

@@ -197,7 +197,7 @@ impl Connection {
     /// rules and the protocol, the certificate's common name may be ignored.
     fn identity_in(&self, request: &Request<Body>, is_grpc: bool) -> &ClientIdentity {
         let ClientIdentity::Subject(name) = &self.identity else { return &self.identity };
-        let counts = match self.port.rules.subject_counts {
+        let subject_applies = match self.port.rules.subject_counts {
             SubjectCounts::Always => name.is_some(),
             // A proxy that translates JSON to gRPC sets this header. The certificate is then the
             // proxy's, and doesn't identify the client.
@@ -208,7 +208,7 @@ impl Connection {
             SubjectCounts::InGrpc => name.is_none() && !request.headers().contains_key("accept"),
             SubjectCounts::Never => false,
         };
-        if !counts {
+        if !subject_applies {
             return &ClientIdentity::Subject(None);
         }
         if name.is_some() { &self.identity } else { &NAMELESS }
@@ -308,9 +308,9 @@ impl Connection {
         // The gateway may have no leader because it rejects the cluster that answers at its
         // members' addresses. In that case, fail immediately with the reason. Most clients would
         // time out before the gateway's own deadline, and would never see the reason.
-        let is_hopeless = !self.anonymous.membership.poller().has_leader()
+        let fails_fast = !self.anonymous.membership.poller().has_leader()
             && self.anonymous.client.firm_refusal().is_some();
-        let found = if is_hopeless {
+        let found = if fails_fast {
             Err(EtcdError::NoLeader)
         } else {
             self.pool.context_for(&mut request, identity, &self.anonymous).await

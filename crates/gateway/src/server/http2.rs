@@ -108,7 +108,7 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
                 let Some((request, respond)) = accepted.transpose()? else { return Ok(()) };
                 let head_bytes = head_bytes(&request);
                 let (head, stream) = request.into_parts();
-                let kind = Kind::of(&head);
+                let kind = RequestKind::of(&head);
                 let (inbox, body) = Inbox::new(stream, head_bytes, limiter);
                 let response = handle(Box::new(Request::from_parts(head, body)), inbox.clone());
                 host::spawn(serve_call(Box::pin(response), inbox, respond, kind, Arc::clone(limiter)));
@@ -120,7 +120,7 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
 
 /// The kinds of request whose responses are sent differently.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     /// A `HEAD` request, whose response has no body.
     Head,
     /// An RPC in which the client may keep its request stream open while it waits for a response.
@@ -129,13 +129,13 @@ enum Kind {
     Other,
 }
 
-impl Kind {
-    fn of(head: &Parts) -> Kind {
+impl RequestKind {
+    fn of(head: &Parts) -> RequestKind {
         match head.uri.path() {
-            _ if head.method == Method::HEAD => Kind::Head,
-            "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive" => Kind::ClientStream,
-            path if path.starts_with("/grpc.") => Kind::ClientStream,
-            _ => Kind::Other,
+            _ if head.method == Method::HEAD => RequestKind::Head,
+            "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive" => RequestKind::ClientStream,
+            path if path.starts_with("/grpc.") => RequestKind::ClientStream,
+            _ => RequestKind::Other,
         }
     }
 }
@@ -166,7 +166,7 @@ async fn serve_call(
     mut handler: Pin<Box<impl Future<Output = Response<Body>>>>,
     inbox: Inbox,
     mut respond: SendResponse<Bytes>,
-    kind: Kind,
+    kind: RequestKind,
     limiter: Arc<CallerLimiter>,
 ) -> Result<(), h2::Error> {
     let response = poll_fn(|context| {
@@ -185,7 +185,7 @@ async fn serve_call(
     if let Some(drain) = inbox.drain()
         && let Ok(reservation) = limiter.reserve(SMALL_MESSAGE_BYTES)
     {
-        let patience = if kind == Kind::ClientStream { Duration::ZERO } else { unread::PATIENCE };
+        let patience = if kind == RequestKind::ClientStream { Duration::ZERO } else { unread::PATIENCE };
         Box::pin(unread::discard(drain.map(|()| drop(reservation)), patience)).await;
     }
 
@@ -194,7 +194,7 @@ async fn serve_call(
     }
     let (head, body) = response.into_parts();
     let is_paced = head.extensions.get::<Paced>().is_some();
-    let is_complete = kind == Kind::Head || body.is_end_stream();
+    let is_complete = kind == RequestKind::Head || body.is_end_stream();
     let stream = respond.send_response(Response::from_parts(head, ()), is_complete)?;
     if is_complete {
         return Ok(());

@@ -41,10 +41,10 @@ pub(crate) async fn dispatch(
     request: Box<Request<Body>>,
     origin: &Origin,
 ) -> Response<Body> {
-    let is_compared = compares_errors(&request);
+    let needs_exact_message = compares_errors(&request);
     respond(&ctx, request, origin).await.unwrap_or_else(|status| {
         origin.log_denial(ctx.user(), &status);
-        if is_compared { status } else { ctx.with_refusal(status) }.into_http()
+        if needs_exact_message { status } else { ctx.with_refusal(status) }.into_http()
     })
 }
 
@@ -117,7 +117,7 @@ fn streaming_response<A: Framed>(
     guards: Guards,
     batches: impl Stream<Item = Result<Vec<A>, Status>> + Send + 'static,
 ) -> Response<Body> {
-    let is_compared = guards.needs_leader;
+    let needs_exact_message = guards.needs_leader;
     let guarded = stream::try_unfold((Arc::clone(&ctx), guards, batches.boxed()), |mut state| async {
         let (ctx, Guards { needs_leader, login }, batches) = &mut state;
         let next = if *needs_leader {
@@ -138,7 +138,7 @@ fn streaming_response<A: Framed>(
     });
     grpc::streaming(guarded.map_err(move |status| {
         origin.log_denial(ctx.user(), &status);
-        if is_compared { status } else { ctx.with_refusal(status) }
+        if needs_exact_message { status } else { ctx.with_refusal(status) }
     }))
 }
 

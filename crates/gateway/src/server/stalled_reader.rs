@@ -59,9 +59,9 @@ struct Supervised {
 
 /// A guard that is attached to one slice. It is dropped when the slice has been written, and then
 /// records progress.
-struct Receipt(Arc<ReadProgress>);
+struct SliceGuard(Arc<ReadProgress>);
 
-impl Drop for Receipt {
+impl Drop for SliceGuard {
     fn drop(&mut self) {
         self.0.note();
     }
@@ -70,15 +70,15 @@ impl Drop for Receipt {
 impl Supervised {
     /// Returns the guard for the next slice. Starts a monitoring task if no other slice is
     /// unwritten.
-    fn receipt(&mut self) -> Receipt {
+    fn slice_guard(&mut self) -> SliceGuard {
         if let Some(progress) = self.unwritten.upgrade() {
-            return Receipt(progress);
+            return SliceGuard(progress);
         }
 
         let progress = Arc::new(ReadProgress::new());
         self.unwritten = Arc::downgrade(&progress);
         host::spawn(evict_if_stalled(self.unwritten.clone(), Arc::clone(&self.limiter), self.origin.clone()));
-        Receipt(progress)
+        SliceGuard(progress)
     }
 }
 
@@ -110,7 +110,7 @@ impl hyper::body::Body for Supervised {
         }
 
         let slice = if self.may_slice { take_slice(&mut self.rest) } else { std::mem::take(&mut self.rest) };
-        Poll::Ready(Some(Ok(Frame::data(keep_with(slice, self.receipt())))))
+        Poll::Ready(Some(Ok(Frame::data(keep_with(slice, self.slice_guard())))))
     }
 
     fn is_end_stream(&self) -> bool {
