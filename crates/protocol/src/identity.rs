@@ -250,7 +250,7 @@ impl fmt::Display for Profile {
 pub enum Relation {
     /// The two clusters are the same.
     Same,
-    /// The other cluster was recovered from the own cluster, and has taken its place. The old
+    /// The other cluster was recovered from the process's cluster, and has taken its place. The old
     /// members stop, and clients move to the successor.
     Successor,
     /// The other cluster is empty and has the same name. It was formed automatically by a member

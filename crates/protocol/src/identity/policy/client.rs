@@ -191,8 +191,7 @@ impl ClientKnowledge {
             return Verdict::Stay;
         }
 
-        // The client's cluster can't serve, so the client may move to a cluster that has replaced
-        // it.
+        // The client's cluster can't serve, so look for a cluster that has replaced it.
         let intruders = || others().filter(|other| seen.count_at(other, &addresses) > 0);
         let replacements = || others().filter(|other| self.may_replace(&own, &members, other, seen));
         let has_arrived =
@@ -293,6 +292,9 @@ impl ClientKnowledge {
             return other.may_be_called(self.usual_name()) && (answers_at_most || was_renamed);
         }
 
+        // Any other cluster qualifies in three cases. It has the current name and most of the
+        // member addresses. Or it has the original name, which `own` lacks, and most of the seeds.
+        // Or it was restored from the client's history, and answers at most of the addresses.
         let has_name = other.may_be_called(own.name.as_ref());
         let has_usual_name = !own.may_be_called(self.usual_name()) && other.may_be_called(self.usual_name());
         has_name && members.are_mostly(|address| seen.has(other, address))
