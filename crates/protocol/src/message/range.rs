@@ -117,9 +117,9 @@ impl RangeQuery {
         RangeQuery { keys, ..RangeQuery::rights(consistency) }
     }
 
-    /// Changes a query for users and roles, so that the reply has the [bcrypt
-    /// hash](crate::rights::EtcdPassword) of each password instead of Synod's own hash. Below
-    /// cluster version 5, the reply still has Synod's own hashes.
+    /// Changes a query for users and roles, so that the reply has each password's
+    /// [bcrypt hash](crate::rights::EtcdPassword) instead of Synod's own hash. Below cluster
+    /// version 5, the reply still has Synod's own hashes.
     #[doc(hidden)]
     #[must_use]
     pub fn with_etcd_passwords(self) -> RangeQuery {
