@@ -83,7 +83,7 @@ pub enum Tie {
 pub fn judge(caller: Caller<'_>, seen: &Sightings) -> Verdict {
     match caller {
         Caller::Client(client) => client.judge(seen),
-        Caller::Daemon(daemon) => daemon.look_for(seen),
+        Caller::Daemon(daemon) => daemon.choose_cluster_to_join(seen),
         Caller::Adopter(daemon, cluster) => daemon.adopt(cluster, seen),
         Caller::Server(stored) => compare_directories(stored),
         Caller::Founder { name, caller, is_listed } => {
@@ -92,13 +92,13 @@ pub fn judge(caller: Caller<'_>, seen: &Sightings) -> Verdict {
             let is_twin = relation(caller, &planned, is_listed) == Relation::Twin;
             if is_twin { Verdict::Refuse(Reason::Twin(caller.clone().into())) } else { Verdict::Stay }
         }
-        Caller::Member(own, introduction) => give_way_if_twin(own, introduction, seen),
+        Caller::Member(own, introduction) => stop_if_twin(own, introduction, seen),
         Caller::Observer(own, other) => observe(own, other, seen),
     }
 }
 
 impl Daemon<'_> {
-    fn look_for(self, seen: &Sightings) -> Verdict {
+    fn choose_cluster_to_join(self, seen: &Sightings) -> Verdict {
         if let Tie::OwnData(own) | Tie::Server(own) = self.tie {
             return Verdict::Move(own, Ground::Data);
         }
@@ -143,7 +143,7 @@ impl Daemon<'_> {
         let has_heard_enough = acceptors.iter().all(|(id, address)| seen.has_tried((*id).into(), address))
             || seen.has_most_of(cluster, &acceptors.values().map(String::as_str).collect());
 
-        let is_chosen = match self.look_for(seen) {
+        let is_chosen = match self.choose_cluster_to_join(seen) {
             Verdict::Move(chosen, _) => chosen == cluster.id && has_heard_enough,
             // The process that reported this cluster's members no longer answers at any address in
             // the file.
@@ -174,7 +174,7 @@ fn compare_directories(stored: &[Profile]) -> Verdict {
 /// contacted it. It stops only if both clusters have a quorum, and at least half of its cluster's
 /// acceptors are at the other cluster's addresses. Otherwise the other cluster may be a test
 /// restore that has borrowed this host.
-fn give_way_if_twin(own: &Profile, introduction: &Introduction, seen: &Sightings) -> Verdict {
+fn stop_if_twin(own: &Profile, introduction: &Introduction, seen: &Sightings) -> Verdict {
     let Some(caller) = introduction.profile() else { return Verdict::Stay };
     let is_twin =
         introduction.has_quorum && relation(&caller, own, introduction.lists_receiver) == Relation::Twin;

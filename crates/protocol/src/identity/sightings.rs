@@ -111,13 +111,16 @@ impl Sightings {
         Sightings { sockets, ..Sightings::default() }
     }
 
-    fn is_same(&self, one: &str, other: &str) -> bool {
+    fn is_same_address(&self, one: &str, other: &str) -> bool {
         let sockets = self.sockets.get(one).zip(self.sockets.get(other));
         one == other || sockets.is_some_and(|(one, other)| !one.is_disjoint(other))
     }
 
     fn answers_at(&self, address: &str) -> impl Iterator<Item = Option<ClusterId>> {
-        self.answers.iter().filter(move |((_, at), _)| self.is_same(at, address)).map(|(_, answer)| *answer)
+        self.answers
+            .iter()
+            .filter(move |((_, at), _)| self.is_same_address(at, address))
+            .map(|(_, answer)| *answer)
     }
 
     /// Whether no request to `address` has either been answered or failed.
@@ -142,7 +145,7 @@ impl Sightings {
 
     /// Whether the cluster's roster lists `address`, or another address of the same socket.
     pub(super) fn lists(&self, cluster: &Profile, address: &str) -> bool {
-        cluster.rosters.now.nodes().any(|(_, listed)| self.is_same(listed, address))
+        cluster.rosters.now.nodes().any(|(_, listed)| self.is_same_address(listed, address))
     }
 
     /// Whether the cluster *has* `address`: either it answers there, or its roster lists the

@@ -116,18 +116,18 @@ impl Placement {
         let needed = quorums.phase1().max(quorums.phase2());
 
         let obstacle = |lost: &Site| {
-            let left = |is_of_role: fn(&NodeId) -> bool| {
+            let count_survivors = |is_of_role: fn(&NodeId) -> bool| {
                 placed
                     .iter()
                     .filter(|(node, site)| *site != lost && is_of_role(node) && usable(*node))
                     .count()
             };
-            let acceptors = left(|node| matches!(node, NodeId::Acceptor(_)));
+            let acceptors = count_survivors(|node| matches!(node, NodeId::Acceptor(_)));
             if acceptors < needed {
                 Some(format!("it leaves {acceptors} of the {needed} acceptors needed"))
-            } else if left(|node| matches!(node, NodeId::Proposer(_))) == 0 {
+            } else if count_survivors(|node| matches!(node, NodeId::Proposer(_))) == 0 {
                 Some("it leaves no proposer".into())
-            } else if left(|node| matches!(node, NodeId::Learner(_))) == 0 {
+            } else if count_survivors(|node| matches!(node, NodeId::Learner(_))) == 0 {
                 Some("it leaves no learner".into())
             } else {
                 None

@@ -131,8 +131,8 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             format!("{from} tells {to} that its disk is full."),
             "It accepts no new proposal until there is free space. A quorum can do without it.",
         ),
-        MessageSummary::Propose | MessageSummary::Forward => commands(from, to, values),
-        MessageSummary::Refused { reason } => refused(from, to, reason),
+        MessageSummary::Propose | MessageSummary::Forward => explain_commands(from, to, values),
+        MessageSummary::Refused { reason } => explain_refusal(from, to, reason),
         MessageSummary::Attach { .. } => {
             Explanation::new(format!("{from} asks {to} for its answers."), "Any learner can send them.")
         }
@@ -225,7 +225,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
     }
 }
 
-fn commands(from: NodeId, to: NodeId, values: &str) -> Explanation {
+fn explain_commands(from: NodeId, to: NodeId, values: &str) -> Explanation {
     let values = if values.is_empty() { "its commands" } else { values };
     Explanation::new(
         format!("{from} asks {to} to get {values} chosen."),
@@ -233,7 +233,7 @@ fn commands(from: NodeId, to: NodeId, values: &str) -> Explanation {
     )
 }
 
-fn refused(from: NodeId, to: NodeId, reason: ProposeRefusal) -> Explanation {
+fn explain_refusal(from: NodeId, to: NodeId, reason: ProposeRefusal) -> Explanation {
     match reason {
         ProposeRefusal::Busy { retry_ms } => Explanation::new(
             format!("{from} is busy: {to} is to try again in {retry_ms} ms."),

@@ -178,7 +178,7 @@ pub enum HandshakeRefusal {
     },
     /// This process doesn't serve the caller, which isn't a member. If both fields are equal, it
     /// means instead that the dialed role isn't running in its server.
-    #[error("{}", not_served(*refused_by, *from))]
+    #[error("{}", not_served_message(*refused_by, *from))]
     NotServed {
         /// The process that refused.
         refused_by: NodeId,
@@ -220,7 +220,7 @@ pub enum HandshakeRefusal {
         from: NodeId,
     },
     /// The member that the caller claims to be can't be reached for the callback.
-    #[error("{}", unreachable(*refused_by, *from))]
+    #[error("{}", unreachable_message(*refused_by, *from))]
     Unreachable {
         /// The process that refused.
         refused_by: NodeId,
@@ -228,7 +228,7 @@ pub enum HandshakeRefusal {
         from: NodeId,
     },
     /// The caller's certificate was issued for another name, or the caller lacks a member key.
-    #[error("{}", unproved(*refused_by, *from))]
+    #[error("{}", credential_message(*refused_by, *from))]
     Certificate {
         /// The process that refused.
         refused_by: NodeId,
@@ -245,7 +245,7 @@ pub enum HandshakeRefusal {
     },
 }
 
-fn unreachable(refused_by: NodeId, from: NodeId) -> String {
+fn unreachable_message(refused_by: NodeId, from: NodeId) -> String {
     if let NodeId::Client(_) = from {
         format!(
             "{refused_by} can't ask the member whose key it was shown: use the cluster file of a member that runs"
@@ -258,7 +258,7 @@ fn unreachable(refused_by: NodeId, from: NodeId) -> String {
     }
 }
 
-fn unproved(refused_by: NodeId, from: NodeId) -> String {
+fn credential_message(refused_by: NodeId, from: NodeId) -> String {
     if let NodeId::Client(_) = from {
         format!(
             "{refused_by} was shown no credential, or another one's certificate. If it runs with etcd's flags, use \
@@ -271,7 +271,7 @@ fn unproved(refused_by: NodeId, from: NodeId) -> String {
     }
 }
 
-fn not_served(refused_by: NodeId, from: NodeId) -> String {
+fn not_served_message(refused_by: NodeId, from: NodeId) -> String {
     if refused_by == from {
         format!("{refused_by} is stopped, though its server runs; that server's log and /readyz say why")
     } else {
@@ -347,8 +347,9 @@ pub fn check(own: &Hello, theirs: &Hello) -> Result<(), HandshakeRefusal> {
         return Err(HandshakeRefusal::WrongAddress { expected: theirs.to });
     }
 
-    let asks = |hello: &Hello| matches!(hello.from, NodeId::Client(_)) && hello.limits == UNKNOWN_LIMITS;
-    if theirs.limits != own.limits && !asks(theirs) && !asks(own) {
+    let asks_for_limits =
+        |hello: &Hello| matches!(hello.from, NodeId::Client(_)) && hello.limits == UNKNOWN_LIMITS;
+    if theirs.limits != own.limits && !asks_for_limits(theirs) && !asks_for_limits(own) {
         return Err(HandshakeRefusal::Limits { refused_by });
     }
 

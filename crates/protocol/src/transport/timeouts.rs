@@ -84,20 +84,22 @@ impl RoundTrips {
         members: &Roster,
         round_trip_time: impl Fn(NodeId) -> Option<Duration>,
     ) -> RoundTrips {
-        let known = |nodes: &mut dyn Iterator<Item = NodeId>| {
-            let mut known: Vec<u64> = nodes
+        let sorted_trips_ms = |nodes: &mut dyn Iterator<Item = NodeId>| {
+            let mut sorted_trips_ms: Vec<u64> = nodes
                 .filter_map(&round_trip_time)
                 .map(|time| (time.as_millis() as u64).min(MAX_ROUND_TRIP_MS))
                 .collect();
-            known.sort_unstable();
-            known
+            sorted_trips_ms.sort_unstable();
+            sorted_trips_ms
         };
 
-        let acceptors = known(&mut members.quorums.acceptors().map(NodeId::from));
+        let acceptors = sorted_trips_ms(&mut members.quorums.acceptors().map(NodeId::from));
         let farthest_ms = match own {
-            NodeId::Acceptor(_) => known(&mut members.proposers().map(NodeId::from)).pop(),
+            NodeId::Acceptor(_) => sorted_trips_ms(&mut members.proposers().map(NodeId::from)).pop(),
             NodeId::Proposer(_) => acceptors.last().copied(),
-            NodeId::Learner(_) | NodeId::Client(_) => known(&mut members.addresses.keys().copied()).pop(),
+            NodeId::Learner(_) | NodeId::Client(_) => {
+                sorted_trips_ms(&mut members.addresses.keys().copied()).pop()
+            }
         };
 
         let quorum = members.quorums.phase1().max(members.quorums.phase2());

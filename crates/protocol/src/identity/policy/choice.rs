@@ -35,7 +35,7 @@ pub(super) fn successor_of<'a>(
 fn fit(seen: &Sightings, cluster: &Profile, name: Option<&ClusterName>, addresses: &BTreeSet<&str>) -> Fit {
     let roster = &cluster.rosters.now;
     let listed = if roster.is_known() { &cluster.addresses() } else { addresses };
-    let left = roster.nodes().filter(|(node, address)| {
+    let remaining_acceptors = roster.nodes().filter(|(node, address)| {
         matches!(node, NodeId::Acceptor(_)) && !seen.is_taken_from(cluster, address)
     });
 
@@ -44,7 +44,7 @@ fn fit(seen: &Sightings, cluster: &Profile, name: Option<&ClusterName>, addresse
         has_name: cluster.may_be_called(name),
         may_have_quorum: !roster.is_known()
             || seen.has_quorum(cluster)
-            || left.count() >= roster.quorums.phase1(),
+            || remaining_acceptors.count() >= roster.quorums.phase1(),
         addresses: seen.share_of(cluster, addresses),
     }
 }

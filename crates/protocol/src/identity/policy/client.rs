@@ -18,15 +18,15 @@ const MAX_FORMER: usize = 16;
 
 /// Nodes with their addresses.
 #[derive(Clone, Debug)]
-struct Places(Vec<(NodeId, String)>);
+struct NodeAddresses(Vec<(NodeId, String)>);
 
-impl Places {
+impl NodeAddresses {
     fn addresses(&self) -> BTreeSet<&str> {
         self.0.iter().map(|(_, address)| address.as_str()).collect()
     }
 
     /// The addresses that clients must be able to reach. A firewall may block the acceptors.
-    fn open_addresses(&self) -> BTreeSet<&str> {
+    fn client_facing_addresses(&self) -> BTreeSet<&str> {
         let open = self.0.iter().filter(|(node, _)| !matches!(node, NodeId::Acceptor(_)));
         open.map(|(_, address)| address.as_str()).collect()
     }
@@ -34,7 +34,7 @@ impl Places {
     /// Whether `holds` is true for more than half of all addresses, or for more than half of the
     /// addresses that clients must be able to reach.
     fn are_mostly(&self, holds: impl Fn(&str) -> bool) -> bool {
-        [self.addresses(), self.open_addresses()]
+        [self.addresses(), self.client_facing_addresses()]
             .iter()
             .any(|all| all.iter().filter(|address| holds(address)).count() * 2 > all.len())
     }
@@ -46,7 +46,7 @@ pub struct ClientKnowledge {
     /// The name in the client's cluster file. `None` if the client was given endpoints instead.
     file_name: Option<ClusterName>,
     /// The members in the client's cluster file, or its endpoints.
-    seeds: Places,
+    seeds: NodeAddresses,
     own: Option<Profile>,
     /// The clusters that the client has left, the latest first.
     former: Vec<Profile>,
@@ -56,11 +56,11 @@ pub struct ClientKnowledge {
     has_few_seeds: bool,
     /// Whether the chosen cluster's roster listed none of the seeds, as happens behind a tunnel.
     /// Answers from the roster's addresses then say nothing about the cluster.
-    is_translated: bool,
+    is_tunneled: bool,
     /// The socket addresses to which the seeds have resolved, for the seeds that don't appear
     /// literally in the roster. They link a seed's host name to an IP address in the roster. If the
     /// name is later given to a new host, that host counts as answering at the roster's address.
-    spellings: Sightings,
+    seed_sockets: Sightings,
 }
 
 impl ClientKnowledge {
@@ -70,13 +70,13 @@ impl ClientKnowledge {
     fn new<'a>(file_name: Option<ClusterName>, seeds: impl Iterator<Item = (NodeId, &'a str)>) -> Self {
         ClientKnowledge {
             file_name,
-            seeds: Places(seeds.map(|(node, address)| (node, address.into())).collect()),
+            seeds: NodeAddresses(seeds.map(|(node, address)| (node, address.into())).collect()),
             own: None,
             former: Vec::new(),
             first_name: None,
             has_few_seeds: false,
-            is_translated: false,
-            spellings: Sightings::default(),
+            is_tunneled: false,
+            seed_sockets: Sightings::default(),
         }
     }
 
@@ -114,7 +114,7 @@ impl ClientKnowledge {
     /// The initial sightings for a new survey of the addresses. They contain no answers, only the
     /// remembered socket addresses of the seeds.
     pub fn new_sightings(&self) -> Sightings {
-        self.spellings.clone()
+        self.seed_sockets.clone()
     }
 
     /// Whether `introduction` reports a quorum, and exactly the name and members in the client's
@@ -143,17 +143,16 @@ impl ClientKnowledge {
     pub fn move_to(&mut self, cluster: ClusterId, ground: Ground, seen: &Sightings) {
         let mut new = seen.profile(cluster).expect("S13: a verdict names a cluster that was seen").clone();
         // Releases before 0.1.3 don't report their cluster's name.
-        new.name = new.name.or_else(|| self.usual_name().cloned());
+        new.name = new.name.or_else(|| self.original_name().cloned());
 
         let seeds = self.seeds.addresses();
         if matches!(ground, Ground::MostAddresses | Ground::FewAddresses) {
             self.first_name.clone_from(&new.name);
             self.has_few_seeds = ground == Ground::FewAddresses;
-            self.is_translated =
-                new.rosters.now.is_known() && !seeds.iter().any(|seed| seen.lists(&new, seed));
+            self.is_tunneled = new.rosters.now.is_known() && !seeds.iter().any(|seed| seen.lists(&new, seed));
         }
 
-        self.spellings = seen.sockets_of(&(&seeds - &new.addresses()));
+        self.seed_sockets = seen.sockets_of(&(&seeds - &new.addresses()));
         if let Some(old) = self.own.replace(new) {
             self.former.insert(0, old);
             self.former.truncate(MAX_FORMER);
@@ -161,7 +160,7 @@ impl ClientKnowledge {
     }
 
     /// The name in the client's cluster file, or else the name of its first cluster.
-    fn usual_name(&self) -> Option<&ClusterName> {
+    fn original_name(&self) -> Option<&ClusterName> {
         self.file_name.as_ref().or(self.first_name.as_ref())
     }
 
@@ -176,10 +175,10 @@ impl ClientKnowledge {
         // Find the addresses at which this client reaches its cluster. Behind a tunnel, a client
         // with a cluster file dials the file's addresses. A client with endpoints uses them only to
         // learn the roster, and dials the roster's addresses.
-        let members = if self.is_translated && self.file_name.is_some() || !own.rosters.now.is_known() {
+        let members = if self.is_tunneled && self.file_name.is_some() || !own.rosters.now.is_known() {
             self.seeds.clone()
         } else {
-            Places(own.rosters.now.nodes().map(|(node, address)| (*node, address.clone())).collect())
+            NodeAddresses(own.rosters.now.nodes().map(|(node, address)| (*node, address.clone())).collect())
         };
         let addresses = members.addresses();
         let others = || seen.clusters().filter(|other| other.id != own.id);
@@ -194,10 +193,10 @@ impl ClientKnowledge {
         // The client's cluster can't serve, so look for a cluster that has replaced it.
         let intruders = || others().filter(|other| seen.count_at(other, &addresses) > 0);
         let replacements = || others().filter(|other| self.may_replace(&own, &members, other, seen));
-        let has_arrived =
+        let is_confirmed =
             |other: &Profile| seen.has_quorum(other) && !self.may_be_abandoned(&own, &members, other, seen);
-        match replacements().max_by_key(|other| has_arrived(other)) {
-            Some(other) if has_arrived(other) => Verdict::Move(other.id, Ground::Replacement),
+        match replacements().max_by_key(|other| is_confirmed(other)) {
+            Some(other) if is_confirmed(other) => Verdict::Move(other.id, Ground::Replacement),
             Some(_) => Verdict::Wait(Reason::TooFewAnswers),
             None if intruders().next().is_none() => Verdict::Stay,
             None => {
@@ -230,7 +229,7 @@ impl ClientKnowledge {
         // A membership change or a recovery would explain why the best cluster has only a minority
         // of the seeds.
         let is_unexplained = best.rosters.now.number == 1 && !best.is_recovered();
-        let mut silent = self.seeds.open_addresses();
+        let mut silent = self.seeds.client_facing_addresses();
         silent.retain(|seed| seen.is_silent(seed));
 
         // A cluster file lists exactly one cluster, so any silent seed may hide the intended
@@ -254,7 +253,13 @@ impl ClientKnowledge {
     /// lists the hosts that were restored, so only the addresses at which `other` really answers
     /// count. A cluster doesn't record all of its ancestors, so this check applies to every cluster
     /// whose relation to `own` is unknown.
-    fn may_be_abandoned(&self, own: &Profile, members: &Places, other: &Profile, seen: &Sightings) -> bool {
+    fn may_be_abandoned(
+        &self,
+        own: &Profile,
+        members: &NodeAddresses,
+        other: &Profile,
+        seen: &Sightings,
+    ) -> bool {
         // `may_replace` has its own rule for the predecessors of a recovery.
         let is_explained = other.is_loaded_from(own) || self.is_predecessor(own, other);
         !is_explained && !members.are_mostly(|address| seen.is_at(other, address))
@@ -274,31 +279,32 @@ impl ClientKnowledge {
     }
 
     /// Whether `other` may have taken the place of `own`, whose addresses are those of `members`.
-    fn may_replace(&self, own: &Profile, members: &Places, other: &Profile, seen: &Sightings) -> bool {
+    fn may_replace(&self, own: &Profile, members: &NodeAddresses, other: &Profile, seen: &Sightings) -> bool {
         // The client's cluster still answers at an endpoint that its roster doesn't list. From the
         // client's network, the roster's addresses may always have led to another cluster.
-        if self.is_translated && self.file_name.is_none() && seen.count_at(own, &self.seeds.addresses()) > 0 {
+        if self.is_tunneled && self.file_name.is_none() && seen.count_at(own, &self.seeds.addresses()) > 0 {
             return false;
         }
 
-        let answers_at_most = members.are_mostly(|address| seen.is_at(other, address));
+        let answers_at_majority = members.are_mostly(|address| seen.is_at(other, address));
         if self.is_predecessor(own, other) {
             // The client doesn't go back just because members that the recovery dropped have
             // returned. It goes back at the end of a rehearsed recovery, when an operator has
             // started the predecessor where the successor was running.
-            let was_renamed = !own.may_be_called(self.usual_name())
+            let was_renamed = !own.may_be_called(self.original_name())
                 && self.has_most_seeds(other, seen)
                 && seen.count_at(other, &members.addresses()) > 0;
-            return other.may_be_called(self.usual_name()) && (answers_at_most || was_renamed);
+            return other.may_be_called(self.original_name()) && (answers_at_majority || was_renamed);
         }
 
         // Any other cluster qualifies in three cases. It has the current name and most of the
         // member addresses. Or it has the original name, which `own` lacks, and most of the seeds.
         // Or it was restored from the client's history, and answers at most of the addresses.
         let has_name = other.may_be_called(own.name.as_ref());
-        let has_usual_name = !own.may_be_called(self.usual_name()) && other.may_be_called(self.usual_name());
+        let has_original_name =
+            !own.may_be_called(self.original_name()) && other.may_be_called(self.original_name());
         has_name && members.are_mostly(|address| seen.has(other, address))
-            || has_usual_name && self.has_most_seeds(other, seen)
-            || self.is_restored(own, other) && answers_at_most
+            || has_original_name && self.has_most_seeds(other, seen)
+            || self.is_restored(own, other) && answers_at_majority
     }
 }
