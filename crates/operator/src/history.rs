@@ -1,5 +1,6 @@
-//! History fetch: reads MVCC history from learners. Each learner keeps its own history, so another
-//! may have what one lacks.
+//! Reads the MVCC history of a key from the learners, for `synod log`, and looks up the time of a
+//! slot. Each learner keeps its own history, so one learner may have changes that another has
+//! discarded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::scoped_cluster::ScopedCluster;
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before a retry when a learner is busy, for instance because of fair scheduling.
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Timeout for the time of a slot, which is only for display.
+/// Timeout for looking up the time of a slot. That time is only displayed, so the lookup may fail.
 const SLOT_TIME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// No learner provided the requested history.
@@ -28,11 +29,12 @@ const SLOT_TIME_TIMEOUT: Duration = Duration::from_secs(1);
 #[error("no learner provides its history ({0})")]
 pub struct HistoryUnavailable(String);
 
-/// Each learner's reply to a request that none of them satisfied.
+/// Each learner's reply to a request that no learner could serve.
 pub(crate) type Replies = BTreeMap<LearnerId, Result<HistoryReply, RpcError>>;
 
 impl HistoryUnavailable {
-    /// `obstacle` may know better than a learner's reply why it can't help.
+    /// Describes each learner's reply. `obstacle` may return a more precise reason why a learner
+    /// can't serve the request.
     pub(crate) fn new<'a>(replies: &Replies, obstacle: impl Fn(LearnerId) -> Option<&'a str>) -> Self {
         let each = replies.iter().map(|(learner, reply)| match (reply, obstacle(*learner)) {
             (Ok(HistoryReply::Forgotten), _) => format!("{learner} has discarded it"),
@@ -68,8 +70,9 @@ impl ChunkRequest for HistoryFetch {
     }
 }
 
-/// The leader's clock at a slot that a learner has just read or backed up, in microseconds since
-/// 1970. Returns `None` if no learner knows it.
+/// Returns the time of `slot` by the leader's clock, in microseconds since 1970. The slot must be
+/// one that a learner has just served a read or a backup from. Returns `None` if no learner knows
+/// the time.
 pub async fn slot_time(file: &Cluster, slot: Slot) -> Option<u64> {
     match ask_slot_time(&ScopedCluster::of(file), slot).await {
         Some(time_us) => Some(time_us),
@@ -95,8 +98,8 @@ async fn ask_slot_time(cluster: &ScopedCluster, slot: Slot) -> Option<u64> {
     None
 }
 
-/// Makes a linearizable read, so that a lagging learner shows nothing that was compacted. Returns
-/// false if the learner is busy.
+/// Makes a linearizable read, so that a lagging learner catches up and doesn't return changes that
+/// were already compacted. Returns false if the learner is busy.
 async fn catch_up(learner: &mut Connection) -> Result<bool, RpcError> {
     let query = ToLearner::Look(RangeQuery::read_barrier(0));
     let extract = |reply| match reply {
@@ -137,6 +140,8 @@ pub async fn key_history(
         }
         waited = Duration::ZERO;
 
+        // If no learner has the changes right after `reached`, use the history that reaches back
+        // furthest.
         let (after, upto, events) = reply.or_else(|replies| {
             let longest = replies.values().flatten().filter_map(parts).min_by_key(|(after, ..)| *after);
             longest.ok_or_else(|| HistoryUnavailable::new(&replies, |_| None))

@@ -1,5 +1,6 @@
-//! How backups, archives and restores wait: they retry with exponential backoff, say what they wait
-//! for, and give up after a minute without progress. Only an archiver never gives up.
+//! The retry policy of backups, archives and restores. They retry with exponential backoff, and
+//! report what they are waiting for. Backups and restores give up after a minute without progress,
+//! whereas an archiver never gives up.
 
 use std::time::Duration;
 
@@ -9,12 +10,12 @@ use tokio::time::{Instant, sleep};
 /// The time without progress after which a backup or a restore gives up.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// A shorter wait isn't reported.
+/// A wait that is shorter than this isn't reported.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// The shortest time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The wait of one task for its next step.
+/// The retry state of one task since its last successful step.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     progress_at: Instant,
@@ -30,19 +31,19 @@ impl Waiter {
         Waiter { progress_at: now, give_up_at: now + STALL_TIMEOUT, failures: 0, reported: None }
     }
 
-    /// A step has succeeded.
+    /// Records that a step has succeeded, and reports the recovery if the wait was reported.
     pub(crate) fn on_progress(&mut self, mut report: impl FnMut(&str)) {
         if std::mem::replace(self, Waiter::new()).reported.is_some() {
             report("it works again");
         }
     }
 
-    /// The task still waits, but the cluster is working towards the end of that wait.
+    /// Postpones the deadline, because the cluster is making progress towards what the task needs.
     pub(crate) fn extend(&mut self) {
         self.give_up_at = Instant::now() + STALL_TIMEOUT;
     }
 
-    /// The time since the last step.
+    /// The time since the last successful step.
     pub(crate) fn elapsed(&self) -> Duration {
         self.progress_at.elapsed()
     }
@@ -52,7 +53,8 @@ impl Waiter {
         Instant::now() >= self.give_up_at
     }
 
-    /// Reports why the task waits, unless the wait is young, or that was said lately.
+    /// Reports why the task is waiting. Stays silent if the wait has only just begun, if the reason
+    /// is unchanged, or if the last report was recent.
     pub(crate) fn explain(&mut self, reason: &str, mut report: impl FnMut(&str)) {
         let is_due = match &self.reported {
             None => self.elapsed() >= QUIET_PERIOD,
@@ -64,7 +66,7 @@ impl Waiter {
         }
     }
 
-    /// A step has failed: explains why, and pauses before the next attempt.
+    /// Handles a failed step: reports `reason`, and pauses before the next attempt.
     pub(crate) async fn pause(&mut self, reason: &str, report: impl FnMut(&str)) {
         self.explain(reason, report);
         sleep(BACKOFF.delay(self.failures)).await;

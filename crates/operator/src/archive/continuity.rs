@@ -1,11 +1,14 @@
-//! Whether the cluster still has the history that the archive holds (I23).
+//! Lets the archiver verify that the cluster still has the history that the archive holds (I23: an
+//! archive holds a single history).
 //!
-//! A cluster whose hosts are all reverted keeps its id, and uses slots and revisions a second time.
-//! So numbers can refute that a page continues the archive, but only content can confirm it.
+//! If all hosts are reverted to an earlier disk image, the cluster keeps its ID, and reuses slots
+//! and revisions. So slot and revision numbers can show that a page doesn't continue the archive,
+//! but only a comparison of content can show that it does.
 //!
-//! As in Raft's log matching, the archive's last entry stands for all before it: it has its slot's
-//! time in microseconds, which no second history repeats. A revert breaks connections, so that
-//! entry is compared after each new one. If the archive or the learners lack it, the states are.
+//! As in Raft's log matching, a match of the archive's last entry implies a match of all earlier
+//! entries: the entry has its slot's time in microseconds, which a second history won't repeat. A
+//! revert breaks all connections, so the entry is compared after each new connection. If the
+//! archive or the learners lack the entry, the keys, leases and users are compared instead.
 
 use std::path::PathBuf;
 
@@ -22,7 +25,7 @@ use crate::backup::{StateFetch, StateFetchError};
 use crate::history::HistoryUnavailable;
 use crate::source::Source;
 
-/// What shows that the cluster has another history.
+/// The evidence that the cluster's history differs from the archive's.
 #[derive(Debug, thiserror::Error)]
 enum Difference {
     #[error("its log ends at slot {0}, before the archive's end")]
@@ -37,7 +40,8 @@ enum Difference {
     LeasesOrRights,
 }
 
-/// The checks that stand between the cluster and the archive. Each is cancel-safe.
+/// The checks that the cluster must pass before its data is added to the archive. Each check is
+/// cancel-safe.
 pub(super) struct Continuity<'a> {
     archiver: &'a Archiver<'a>,
     /// The archive's last page with entries, unless a gap follows it.
@@ -47,8 +51,9 @@ pub(super) struct Continuity<'a> {
 }
 
 impl<'a> Continuity<'a> {
+    /// Finds the last page with entries in the archive's files.
     pub(super) fn resume(archiver: &'a Archiver<'a>) -> Result<Continuity<'a>, ArchiveError> {
-        // A damaged file counts as a gap.
+        // A file that can't be read counts as a gap.
         let read = |(_, path): (_, PathBuf)| files::pages(&path).unwrap_or_default().0;
         let backwards = archiver.files()?.changes.into_iter().flat_map(read).rev();
 
@@ -67,18 +72,19 @@ impl<'a> Continuity<'a> {
         Ok(Continuity { archiver, last_changes, compared_connections: 0 })
     }
 
-    /// A page with entries was appended.
+    /// Records that `page`, which has entries, was appended to the archive.
     pub(super) fn on_archived(&mut self, page: &Page) {
         self.last_changes = Some(page.clone());
     }
 
-    /// The open connections are known to lead to the archive's history.
+    /// Records that the learners behind the open connections have the archive's history.
     pub(super) fn trust(&mut self, learners: &Source) {
         self.compared_connections = learners.connections();
     }
 
-    /// Checks the slot of a linearizable read, which includes every slot that was ever chosen
-    /// (S10).
+    /// Checks that the cluster's log doesn't end before the archive. `newest` is the slot of a
+    /// linearizable read, so it covers every slot that was ever chosen (S10: a read sees every
+    /// acknowledged write).
     pub(super) fn check_end(&self, newest: Slot) -> Result<(), ArchiveError> {
         if (newest.next(), 0) < self.archiver.reached.get().spot {
             return Err(self.refuse(&Difference::Shorter(newest)));
@@ -86,7 +92,7 @@ impl<'a> Continuity<'a> {
         Ok(())
     }
 
-    /// Checks a page that `learners` have just sent for the archive's end.
+    /// Checks that a page that `learners` have just sent continues the archive.
     pub(super) async fn check_page(
         &mut self,
         page: &Page,
@@ -102,12 +108,14 @@ impl<'a> Continuity<'a> {
         Ok(())
     }
 
-    /// Checks the cluster before it gives a base to which no changes lead.
+    /// Checks the cluster's keys before a base is added that no archived changes lead up to.
     pub(super) async fn check_gap(&mut self) -> Result<(), ArchiveError> {
         self.last_changes = None;
         self.check_keys().await.map(drop)
     }
 
+    /// Compares the archive's last entry with the cluster's. If either side lacks that entry,
+    /// compares the states instead.
     async fn check_last_entry(&self, learners: &mut Source) -> Result<(), ArchiveError> {
         let Some((position, entry)) = self.last_changes.iter().flat_map(Page::entries).last() else {
             return self.check_state(learners).await;
@@ -122,7 +130,8 @@ impl<'a> Continuity<'a> {
             return Err(self.refuse(&Difference::Entry(slot)));
         }
 
-        // The archive's later slots have changed nothing, and so must the cluster's.
+        // The archive has no entries between its last entry and its end, so the cluster must have
+        // none there either.
         let Some(rest) = fetch((slot, index + 1), end, learners).await? else {
             return self.check_state(learners).await;
         };
@@ -132,6 +141,8 @@ impl<'a> Continuity<'a> {
         }
     }
 
+    /// Compares the keys at the archive's end. Then replays the cluster's later pages on top of the
+    /// archive, and compares the resulting leases, users and roles with the cluster's.
     async fn check_state(&self, learners: &mut Source) -> Result<(), ArchiveError> {
         let Some(replay) = self.check_keys().await? else { return Ok(()) };
         let state = async {
@@ -146,11 +157,11 @@ impl<'a> Continuity<'a> {
         let mut from = replay.reached.spot;
         let mut replay = replay.up_to_slot(state.slot);
         while from < end {
-            // The stream meets the same gap, and reports it.
+            // The history stream will run into the same gap, and report it.
             let Some(page) = fetch(from, end, learners).await? else { return Ok(()) };
             from = page.head.to.spot;
             replay.push_page(page).map_err(|_| self.refuse(&Difference::LeasesOrRights))?;
-            // The changed keys would only fill the memory.
+            // Discard the changed keys, which would only fill the memory.
             replay.merge_records(None);
         }
 
@@ -161,14 +172,16 @@ impl<'a> Continuity<'a> {
         }
     }
 
-    /// Returns the rest of the archive's last moment, if it has one that can be read.
+    /// Compares the keys at the archive's end with the cluster's. Returns the archive's last state
+    /// without its keys, or `None` if the archive has no base or can't be read.
     async fn check_keys(&self) -> Result<Option<Replay>, ArchiveError> {
         match last_moment::with_same_keys(&self.archiver.settings.directory, self.archiver.client).await {
             Ok(Some(rest)) => Ok(Some(rest)),
             Ok(None) => Err(self.refuse(&Difference::Keys)),
             Err(CompareError::Archive(ArchiveError::NoBase)) => Ok(None),
             Err(CompareError::Cluster(error)) => Err(error.into()),
-            // Nothing is replayed across an unreadable end, and the next base needs the changes.
+            // Continue without the comparison. No restore can replay across the unreadable part
+            // anyway, and the next base needs the changes that lead up to it.
             Err(error @ (CompareError::Archive(_) | CompareError::Base(_))) => {
                 (self.archiver.report)(&format!("can't compare the archive's end with the cluster: {error}"));
                 Ok(None)
@@ -186,8 +199,8 @@ impl<'a> Continuity<'a> {
     }
 }
 
-/// A page with the cluster's first entry at or after `from`, or one that shows that there is
-/// none up to `end`. `None` if learners have discarded that part.
+/// Fetches a page that has the cluster's first entry at or after `from`, or that shows that there
+/// is no entry up to `end`. Returns `None` if the learners have discarded that part of the history.
 async fn fetch(
     from: EntryOffset,
     end: EntryOffset,

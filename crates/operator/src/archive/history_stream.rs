@@ -1,8 +1,9 @@
-//! Streams pages of history from the learners, and appends them to the archive's open file.
+//! The archiver's main task: streams pages of history from the learners, and appends them to the
+//! archive's open file.
 //!
 //! While no key changes, an occasional empty page serves as a heartbeat: it records up to which
 //! time the archive is complete. The time at a page's end comes from the archiver's clock, so it
-//! also shows up a leader whose clock is wrong.
+//! also exposes a leader whose clock is wrong.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -32,20 +33,20 @@ const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for an unreachable learner if the others no longer have the next changes.
 const ABSENT_LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long an archiver that is asked to stop waits for a keyless snapshot, before the last
-/// changes.
+/// How long a stopping archiver waits for a keyless snapshot before it fetches the last changes.
 const LAST_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file to which pages are appended.
 struct OpenFile {
     path: PathBuf,
-    /// Where its first page begins.
+    /// The position in the history at which the file's first page begins.
     from: EntryOffset,
     bytes: u64,
     /// When the file got its first change.
     since: Option<Instant>,
 }
 
+/// The state of the task that appends the cluster's changes to the archive.
 pub(super) struct HistoryStream<'a> {
     archiver: &'a Archiver<'a>,
     learners: Source,
@@ -55,10 +56,11 @@ pub(super) struct HistoryStream<'a> {
     needs_base: bool,
     /// Whether the stream has logged that it has caught up.
     has_reported_start: bool,
-    /// When the last page was written; `changed_at` is the same for the last page with changes.
+    /// When the last page was written.
     written_at: Instant,
+    /// When the last page with changes was written.
     changed_at: Instant,
-    /// Since when some learners report that they no longer have the next changes.
+    /// Since when some learners, but not all, have reported that they discarded the next changes.
     compacted_since: Option<Instant>,
 }
 
@@ -70,6 +72,8 @@ impl<'a> HistoryStream<'a> {
     ) -> Result<HistoryStream<'a>, ArchiveError> {
         let (mut files, mut open, now) = (archiver.files()?, None, Instant::now());
         files.bases.last().into_iter().for_each(|(base, _)| archiver.reached.set(*base));
+
+        // Find the last page, and remove trailing files that have no complete page.
         while let Some((from, path)) = files.changes.pop() {
             let (pages, damage) = files::pages(&path)?;
             damage.map_or(Ok(()), Err)?;
@@ -83,6 +87,7 @@ impl<'a> HistoryStream<'a> {
             open = files::is_open(&path).then_some(OpenFile { path, from, bytes, since });
             break;
         }
+
         let (learners, needs_base) = (Source::new(file, Some(archiver.id)), files.bases.is_empty());
         Ok(HistoryStream {
             archiver,
@@ -98,7 +103,8 @@ impl<'a> HistoryStream<'a> {
         })
     }
 
-    /// Archives every change that was acknowledged so far. Cancel-safe.
+    /// Archives every change that was acknowledged so far. `is_last` means that the archiver is
+    /// about to stop. Cancel-safe.
     pub(super) async fn catch_up(&mut self, is_last: bool) -> Result<(), ArchiveError> {
         let archiver = self.archiver;
         self.learners.learn_members(&archiver.cluster.borrow());
@@ -109,7 +115,7 @@ impl<'a> HistoryStream<'a> {
 
         if self.has_reported_start && (is_last || self.keyless.is_due()) {
             let fetch = self.keyless.fetch(self.learners.cluster(), archiver.id, self.learners.learner());
-            // The last changes are archived even if this state doesn't arrive in time.
+            // The last changes are archived even if the keyless snapshot doesn't arrive in time.
             let _ = timeout(if is_last { LAST_STATE_TIMEOUT } else { Duration::MAX }, fetch).await;
         }
 
@@ -149,13 +155,16 @@ impl<'a> HistoryStream<'a> {
             };
             self.compacted_since = None;
 
-            // Comparing all keys with a base of a moment ago would only download them again.
+            // The base was downloaded a moment ago. Comparing its keys with the cluster's would
+            // only download them again.
             if has_new_base {
                 self.continuity.trust(&self.learners);
                 has_new_base = false;
             }
             self.continuity.check_page(&page, &mut self.learners).await?;
 
+            // If the page has caught up, the archive is complete up to the start of the
+            // linearizable read.
             if is_caught_up(&page) {
                 page.head.to.time_us = page.head.to.time_us.max(requested_us);
             }
@@ -171,6 +180,7 @@ impl<'a> HistoryStream<'a> {
                 self.append(&page)?;
             }
 
+            // The changes have reached a downloaded base, so the retention task may add that base.
             if unlinked_base.is_some_and(|base| base <= page.head.to.spot)
                 && archiver.unlinked_base.get() == unlinked_base
             {
@@ -192,7 +202,8 @@ impl<'a> HistoryStream<'a> {
         Ok(())
     }
 
-    /// Takes a base to which no changes lead: the archive's first, or the first after a gap.
+    /// Takes a base that no archived changes lead up to: the archive's first base, or the first
+    /// after a gap.
     async fn begin_with_base(&mut self) -> Result<(), ArchiveError> {
         self.finish_file()?;
         self.open = None;
@@ -204,18 +215,21 @@ impl<'a> HistoryStream<'a> {
         Ok(())
     }
 
-    /// The position of a new base that waits to be shipped after the open file.
+    /// The position of a new base that is waiting to be shipped. The file with the changes that
+    /// lead up to the base should be finished and shipped first.
     fn base_to_ship(&self) -> Option<EntryOffset> {
         let (base, _) = self.archiver.last_base.get().filter(|_| self.archiver.settings.carry.is_some())?;
         let from = self.open.as_ref().map_or(self.archiver.reached.get().spot, |open| open.from);
         (from < base).then_some(base)
     }
 
-    /// If no learner has the next changes any more, the archive starts again with a new base.
+    /// Schedules a new base if no learner has the next changes any more. The archive then has a
+    /// gap.
     fn on_history_unavailable(&mut self, answers: &Replies) {
         if answers.keys().any(|learner| self.learners.has_deferred(*learner)) {
             self.compacted_since = None;
         }
+
         let count = answers.values().filter(|answer| matches!(answer, Ok(HistoryReply::Forgotten))).count();
         if count == answers.len()
             || count > 0
@@ -240,6 +254,7 @@ impl<'a> HistoryStream<'a> {
         if open.bytes == 0 {
             sync_directory(directory).map_err(failed(directory))?;
         }
+
         open.bytes += page.head.bytes;
         self.written_at = Instant::now();
         if !page.body.is_empty() {
@@ -251,7 +266,8 @@ impl<'a> HistoryStream<'a> {
         self.save_state()
     }
 
-    /// Saves the last keyless snapshot beside the open file, once that reaches its slot.
+    /// Saves the last keyless snapshot beside the open file, once the archive has reached the
+    /// snapshot's slot.
     fn save_state(&mut self) -> Result<(), ArchiveError> {
         let Some(path) = self.open.as_ref().map(|open| open.path.with_extension(STATE)) else {
             return Ok(());
@@ -259,7 +275,8 @@ impl<'a> HistoryStream<'a> {
         self.keyless.save(self.archiver.reached.get().spot.0, &path).map_err(failed(&path))
     }
 
-    /// Finishes the open file, unless it ends where it begins: the next one would get its name.
+    /// Finishes the open file. A file that ends at the position where it begins stays open, because
+    /// the next file would get the same name.
     pub(super) fn finish_file(&mut self) -> Result<(), ArchiveError> {
         if let Some(open) = self.open.as_ref().filter(|open| open.from < self.archiver.reached.get().spot) {
             let finished = open

@@ -1,9 +1,11 @@
-//! The part of the state that an archive's changes lack: sessions, the leases' renewals and owners,
-//! the size quota, the cluster version and the state hash. With it, a recovery executes the votes
-//! after the archive's end exactly as the learners did (I25).
+//! Fetches and stores keyless snapshots, which hold the part of the state that an archive's changes
+//! lack: sessions, lease renewals and owners, the storage quota, the cluster version and the state
+//! hash. With this data, a disaster recovery executes the votes after the archive's end exactly as
+//! the learners did (I25: only chosen values count as certain).
 //!
-//! The archiver fetches a keyless snapshot about once a second. When the changes have reached its
-//! slot, it replaces the `.state` file beside the open file. A restore needs none of these files.
+//! The archiver fetches a keyless snapshot about once a second. When the archived changes have
+//! reached the snapshot's slot, the archiver replaces the `.state` file beside the open file. A
+//! restore needs none of these files.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -22,21 +24,22 @@ use crate::scoped_cluster::ScopedCluster;
 
 /// The shortest time between two snapshots.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A large snapshot is fetched more rarely, so that it takes at most this many bytes per second.
+/// Large snapshots are fetched less often, so that they use at most this many bytes per second.
 const BYTES_PER_S: u32 = 64 << 10;
-/// So is a slow one, so that the changes have the link for this many times as long.
+/// The time between two fetches is at least this many times the duration of a fetch, so that a slow
+/// link stays available for the changes.
 const PAUSE_FACTOR: u32 = 10;
 
-/// A verified keyless snapshot.
+/// A verified snapshot of a learner's state without the keys.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct KeylessState {
-    /// Its slot.
+    /// The last slot that the state includes.
     pub slot: Slot,
-    /// Its size quota in bytes.
+    /// The storage quota in bytes.
     pub quota_bytes: Option<u64>,
-    /// Its chunks.
+    /// The snapshot's encoded chunks.
     pub chunks: Vec<Bytes>,
 }
 
@@ -48,7 +51,7 @@ impl KeylessState {
         Some(KeylessState { slot: reader.finish().ok()?.applied, quota_bytes, chunks })
     }
 
-    /// Reads a `.state` file, unless it is damaged.
+    /// Reads a `.state` file. Returns `None` if the file is corrupt or can't be read.
     pub(super) fn read(path: &Path) -> Option<KeylessState> {
         let mut reader = BackupReader::new(BufReader::new(File::open(path).ok()?)).ok()?;
         let chunks: Result<_, _> = std::iter::from_fn(|| reader.chunk().transpose()).collect();
@@ -85,7 +88,8 @@ impl KeylessFetcher {
         Instant::now() >= self.due_at
     }
 
-    /// Asks `learner` for a snapshot. A failure only makes a recovery less certain. Cancel-safe.
+    /// Requests a snapshot from `learner`. Failures are ignored, because a missing snapshot only
+    /// makes a recovery less certain. Cancel-safe.
     pub(super) async fn fetch(&mut self, cluster: &ScopedCluster, id: ClusterId, learner: LearnerId) {
         let began = Instant::now();
         let state = self.request(cluster, id, learner).await.and_then(KeylessState::verify);

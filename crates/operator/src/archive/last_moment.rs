@@ -1,7 +1,9 @@
-//! The archive's last moment, for a comparison with the cluster's state (I23).
+//! Compares the last state in an archive with the cluster's state, to detect that the cluster was
+//! rolled back (I23: an archive holds a single history).
 //!
-//! The cluster can show its keys at an earlier revision, but leases and users only as they are. So
-//! keys are compared at the archive's end, and the rest after replaying the cluster's later pages.
+//! The cluster can serve its keys at an earlier revision, but only its current leases and users. So
+//! the keys are compared at the archive's last revision. Leases and users are compared after the
+//! cluster's later pages have been replayed on top of the archive.
 
 use std::fs::File;
 use std::path::Path;
@@ -26,7 +28,8 @@ pub(super) enum CompareError {
     Base(#[from] ReadError),
 }
 
-/// Returns the last moment without its keys, if the cluster had the same keys at that revision.
+/// Compares the archive's last keys with the cluster's keys at the same revision. If they match,
+/// returns the archive's last state without its keys. Returns `None` if they differ.
 pub(super) async fn with_same_keys(
     directory: &Path,
     client: &Client,
@@ -64,7 +67,7 @@ pub(super) async fn with_same_keys(
     Ok((!has_more).then_some(keyless))
 }
 
-/// Whether a replay has led to the leases, users and roles of `state`.
+/// Whether `replay` has the same leases, users and roles as `state`.
 pub(super) fn has_led_to(replay: &Replay, state: &StateAtSlot) -> bool {
     let [own, other] = [&replay.rights, &state.rights];
     let has_same_rights = own.login == other.login && own.users == other.users && own.roles == other.roles;
@@ -72,7 +75,7 @@ pub(super) fn has_led_to(replay: &Replay, state: &StateAtSlot) -> bool {
     has_same_leases && has_same_rights
 }
 
-/// The keys of one moment of the archive, in their order.
+/// An iterator over the keys of an archived state, in key order.
 struct ArchivedKeys {
     reader: Reader<File>,
     chunk: std::vec::IntoIter<(Bytes, Record)>,

@@ -1,4 +1,4 @@
-//! The request for one page of a learner's history.
+//! The request with which the archiver fetches one page of a learner's history.
 
 use synod_protocol::message::{HistoryReply, HistoryRequest, Message, ToClient, ToLearner};
 use synod_store::history::{EntryOffset, Page, PageHeader};
@@ -9,7 +9,7 @@ use crate::rpc::RpcError;
 /// The request for the next page.
 pub(super) struct PageFetch {
     pub(super) from: EntryOffset,
-    /// Whether more pages are known to follow, so that they are asked for ahead.
+    /// Whether more pages probably follow. If so, the requests for them are pipelined.
     pub(super) is_behind: bool,
 }
 
@@ -19,7 +19,7 @@ impl ChunkRequest for PageFetch {
     async fn send(&mut self, learner: &mut Pipeline) -> Result<HistoryReply, RpcError> {
         let message = |request| Message::Learner(ToLearner::Recall(request));
         let request = message(HistoryRequest::Page { from: self.from });
-        // An empty page that was asked for earlier says nothing about the present.
+        // An empty page in reply to an earlier request doesn't show that there are no changes now.
         let is_wanted = |reply: &ToClient| {
             let ToClient::Recalled(HistoryReply::Page(bytes)) = reply else { return false };
             bytes.len() > PageHeader::BYTES
@@ -31,7 +31,7 @@ impl ChunkRequest for PageFetch {
     }
 }
 
-/// The page in a reply, if it has an intact one.
+/// The page in `reply`, if there is one and it is intact.
 pub(super) fn page_of(reply: &HistoryReply) -> Option<Page> {
     let HistoryReply::Page(bytes) = reply else { return None };
     Page::read(bytes)

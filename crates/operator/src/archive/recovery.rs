@@ -1,5 +1,5 @@
-//! Point-in-time recovery from an archive, and verification of a whole archive. Both need no
-//! cluster, and write nothing.
+//! Point-in-time recovery from an archive, and verification of a whole archive. Neither needs a
+//! cluster or writes a file.
 
 use std::fs::File;
 use std::io;
@@ -22,9 +22,11 @@ pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Repl
     let last_base = |is_before: &dyn Fn(&HistoryPosition) -> bool| {
         files.bases.iter().rfind(|(base, _)| is_before(base)).ok_or(ArchiveError::TooEarly(*first))
     };
+
     match until {
         RecoveryTarget::Latest => replay_from(&files, last_base(&|_| true)?, until, None),
-        // A base that has the revision may have been made after users or leases changed again.
+        // Prefer a base with a lower revision. A base with exactly this revision may include later
+        // changes to users or leases, which have no revision of their own.
         RecoveryTarget::Revision(revision) => last_base(&|base| base.revision < revision)
             .and_then(|base| replay_from(&files, base, until, None))
             .or_else(|error| match last_base(&|base| base.revision == revision) {
@@ -33,12 +35,15 @@ pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Repl
             }),
         RecoveryTarget::Time(time_us) => {
             let is_earlier = |base: &HistoryPosition| base.time_us <= time_us;
-            // What precedes a base is irrelevant if archiver and leader both date it earlier.
+            // The scan can skip the history before a base if two clocks place the base before the
+            // target: the archiver's clock, which dated the base, and the leader's clock, which
+            // dated a later entry.
             let start = last_base(&is_earlier).map_or(*first, |(base, _)| *base);
             let mut timeline = scan(&files, start, time_us);
             if !timeline.has_earlier_entry() && start != *first {
                 timeline = scan(&files, *first, time_us);
             }
+
             match timeline.moment() {
                 Ok(Moment::Slot(slot)) => {
                     replay_from(&files, last_base(&|base| base.spot.0 <= slot.next())?, until, Some(slot))
@@ -56,8 +61,8 @@ pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Repl
     }
 }
 
-/// Returns the last sound base, and the changes after it up to the first damage or gap. `on_flaw`
-/// gets the reason for each part that is left out.
+/// Returns the last intact base, and the changes after it up to the first corruption or gap.
+/// `on_flaw` is called with the reason for each part that is left out.
 pub fn salvage(
     directory: &Path,
     mut on_flaw: impl FnMut(ArchiveError),
@@ -76,31 +81,33 @@ pub fn salvage(
     Err(ArchiveError::NoBase)
 }
 
-/// The newest keyless snapshot between the base at `base_slot` and the slot `end`, with the changes
-/// from that base up to it.
+/// Returns the newest keyless snapshot whose slot lies after the base at `base_slot` and not after
+/// `end`. Also returns the changes from that base up to the snapshot's slot.
 pub fn exact_moment(directory: &Path, base_slot: Slot, end: Slot) -> Option<(KeylessState, Replay)> {
     let files = Files::list(directory, None).ok()?;
     let base = files.bases.iter().rfind(|(base, _)| base.spot.0 == base_slot.next())?;
     let mut states = files.states.iter().rev().filter_map(|(_, path)| KeylessState::read(path));
     let state = states.find(|state| state.slot <= end).filter(|state| state.slot > base_slot)?;
+
     let mut replay = begin_replay(base.0, &base.1, RecoveryTarget::Latest).ok()?.up_to_slot(state.slot);
-    // Damage after that slot does no harm.
+    // Corruption after the snapshot's slot does no harm.
     let _damage = follow(&files, &mut replay);
     replay.has_reached_target().ok()?.then_some((state, replay))
 }
 
-/// Looks for a time in all changes from `base` on.
+/// Searches all changes from `base` on for the time `time_us`.
 fn scan(files: &Files, base: HistoryPosition, time_us: u64) -> Timeline {
     let mut timeline = Timeline::new(time_us);
     for (_, path) in &files.changes[files.first_after(base)..] {
-        // The replay reports a damaged file, if it needs that file.
+        // A corrupt file is reported later, by the replay, if the replay needs that file.
         let pages = files::pages(path).map(|(pages, _)| pages).unwrap_or_default();
         pages.iter().for_each(|page| timeline.push_page(page, base.spot));
     }
     timeline
 }
 
-/// Replays the changes after a base: up to `last_slot` if there is one, and otherwise `until`.
+/// Replays the changes after a base, up to `last_slot` if that is given, and otherwise up to
+/// `until`.
 fn replay_from(
     files: &Files,
     (base, path): &(HistoryPosition, PathBuf),
@@ -122,10 +129,13 @@ fn replay_from(
 fn begin_replay(base: HistoryPosition, path: &Path, until: RecoveryTarget) -> Result<Replay, ArchiveError> {
     let unusable = |error| ArchiveError::Base(path.into(), error);
     let mut reader = Reader::open(path).map_err(unusable)?;
+
+    // Leases, users and roles precede the first key, so read up to that key.
     while reader.records().map_err(unusable)?.is_some_and(|records| records.is_empty()) {}
     Ok(Replay::new(HistoryPosition { time_us: 0, ..base }, reader.leases(), reader.rights().clone(), until))
 }
 
+/// Feeds the archive's pages to `replay`, until the replay needs no more or the pages end.
 fn follow(files: &Files, replay: &mut Replay) -> Result<(), ArchiveError> {
     for (_, path) in &files.changes[files.first_after(replay.reached)..] {
         let (pages, damage) = files::pages(path)?;
@@ -139,7 +149,7 @@ fn follow(files: &Files, replay: &mut Replay) -> Result<(), ArchiveError> {
     Ok(())
 }
 
-/// A contiguous part of an archive.
+/// A part of an archive that has no gaps.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveryWindow {
     /// The window's first base. Without one, nothing in the window can be restored.
@@ -157,6 +167,7 @@ pub fn verify(directory: &Path) -> Result<Vec<RecoveryWindow>, ArchiveError> {
             .map_err(|error| ArchiveError::Base(path.clone(), error))?;
         parts.push((*base, RecoveryWindow { base: Some(*base), end: *base }));
     }
+
     for (_, path) in &files.changes {
         let (pages, damage) = files::pages(path)?;
         damage.map_or(Ok(()), Err)?;
@@ -166,6 +177,7 @@ pub fn verify(directory: &Path) -> Result<Vec<RecoveryWindow>, ArchiveError> {
         }
     }
 
+    // Merge the parts that overlap or touch.
     parts.sort_by_key(|(from, _)| from.spot);
     let mut windows: Vec<RecoveryWindow> = Vec::new();
     for (from, part) in parts {
@@ -180,9 +192,9 @@ pub fn verify(directory: &Path) -> Result<Vec<RecoveryWindow>, ArchiveError> {
     Ok(windows)
 }
 
-/// Whether a part that begins at `from` overlaps or continues one that ends at `end`. Slots alone
-/// don't show that: an archiver of an earlier release may have followed a cluster through a
-/// rollback.
+/// Whether a part that begins at `from` overlaps or continues a part that ends at `end`. Equal
+/// slots aren't enough, because an archiver of an earlier release may have followed a cluster
+/// through a rollback.
 fn is_continued(end: HistoryPosition, from: HistoryPosition) -> bool {
     from.spot < end.spot || (from.spot == end.spot && from.revision == end.revision)
 }

@@ -1,5 +1,6 @@
-//! Retention: takes new base backups, ships finished files elsewhere, and removes expired ones. A
-//! file is never removed while it waits to be shipped.
+//! The archiver's housekeeping: takes new base backups, ships finished files elsewhere with the
+//! `--carry` command, and removes expired files. A file is never removed while it waits to be
+//! shipped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,27 +17,30 @@ use super::{ArchiveError, Archiver, POLL_INTERVAL, now_us};
 use crate::backup::{Download, Target, sync_directory};
 use crate::source::Source;
 
-/// The folder of receipts: an empty file with the name of each file that was shipped.
+/// The subdirectory for receipts. A receipt is an empty file with the name of a file that was
+/// shipped.
 const CARRIED: &str = "carried";
-/// Bytes of changes after which a new base is due, unless the last one is larger. A restore may
-/// have to hold them in memory.
+/// A new base is due after this many bytes of changes, or after the size of the last base if that
+/// is larger. The limit exists because a restore may have to hold the changes in memory.
 const CHANGES_BYTES: u64 = 1 << 30;
-/// Time between two progress reports of a base.
+/// Time between two progress reports while a base is downloaded.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a new base waits to be shipped after the changes that lead up to it.
+/// The longest time for which the shipping of a new base is delayed, so that the changes that lead
+/// up to the base are shipped first.
 const SHIPPING_DELAY: Duration = Duration::from_secs(10);
 
-/// A base that is whole, but not yet part of the archive. Dropping it removes its file.
+/// A base that is completely downloaded, but not yet part of the archive. Dropping it removes its
+/// file.
 pub(super) struct NewBase {
     path: PathBuf,
     summary: SnapshotSummary,
     bytes: u64,
-    /// When it was whole, in microseconds since 1970.
+    /// When the download finished, in microseconds since 1970.
     time_us: u64,
 }
 
 impl NewBase {
-    /// The position at which the changes after it begin.
+    /// The position at which the changes after this base begin.
     fn position(&self) -> HistoryPosition {
         HistoryPosition::after_slot(self.summary.applied, self.summary.revision)
     }
@@ -44,7 +48,8 @@ impl NewBase {
 
 impl Drop for NewBase {
     fn drop(&mut self) {
-        // It was renamed, or else the archiver's next start removes it.
+        // This fails if the file was renamed into the archive. After any other failure, the
+        // archiver removes the file at its next start.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -60,7 +65,8 @@ impl Archiver<'_> {
         Ok(NewBase { path, summary: backup_info.summary, bytes: backup_info.bytes, time_us: now_us() })
     }
 
-    /// Makes a base part of the archive. Returns the position at which the changes after it begin.
+    /// Makes a base part of the archive. Returns the position at which the changes after the base
+    /// begin.
     pub(super) fn add_base(&self, base: NewBase) -> Result<HistoryPosition, ArchiveError> {
         let directory = &self.settings.directory;
         let SnapshotSummary { applied, revision, keys, .. } = base.summary;
@@ -82,12 +88,13 @@ impl Archiver<'_> {
             return Ok(());
         }
 
-        // The base is known to have the archive's history only once the changes have led up to it.
+        // The base is known to belong to the archive's history only once the archived changes have
+        // reached its position.
         let base = self.download_base().await?;
         self.unlinked_base.set(Some(base.position().spot));
         while self.unlinked_base.get().is_some() {
             sleep(POLL_INTERVAL).await;
-            // Those changes may be waiting for room.
+            // Those changes may be waiting for free disk space.
             self.remove_expired()?;
         }
         self.add_base(base).map(drop)
@@ -99,7 +106,9 @@ impl Archiver<'_> {
         if let Some(needed) = files.bases.iter().rposition(|(base, _)| age(base) >= keep) {
             self.remove_before(&files, needed)?;
         }
-        // A recovery needs only the newest, or the one before if that is damaged.
+
+        // A recovery needs only the newest `.state` file, or the previous one if the newest is
+        // corrupt.
         let outdated = files.states.iter().rev().skip(2).map(|(_, path)| path);
         for path in outdated.filter(|path| !self.awaits_shipping(path)) {
             fs::remove_file(path).map_err(failed(path))?;
@@ -121,8 +130,8 @@ impl Archiver<'_> {
         Ok(is_due && self.reached.get().revision > newest.revision)
     }
 
-    /// Removes the bases before index `base`, then their changes. Stops at the first unshipped
-    /// file.
+    /// Removes the bases before index `base`, and then the changes that only those bases need.
+    /// Stops at the first file that still waits to be shipped.
     fn remove_before(&self, files: &Files, base: usize) -> Result<(), ArchiveError> {
         let changes = files.changes[..files.first_after(files.bases[base].0)].iter().map(|(_, path)| path);
         let all = files.bases[..base].iter().map(|(_, path)| path).chain(changes);
@@ -139,11 +148,14 @@ impl Archiver<'_> {
         self.settings.carry.is_some() && !is_open(path) && !receipt(path).exists()
     }
 
-    /// Runs the shipping command for each finished file that has no receipt yet. They go in the
-    /// order of the history, so that the copies have no gap before their newest base.
+    /// Runs the shipping command for each finished file that has no receipt yet. The files are
+    /// shipped in the order of the history, so that the copies have no gap before their newest
+    /// base.
     pub(super) async fn ship_files(&self) -> Result<(), ArchiveError> {
         let Some(command) = &self.settings.carry else { return Ok(()) };
         let Files { bases, changes, states } = self.files()?;
+
+        // A new base waits briefly for the changes that lead up to it.
         let is_early = |base: &HistoryPosition| {
             self.last_base.get().is_some_and(|(spot, at)| spot == base.spot && at.elapsed() < SHIPPING_DELAY)
                 && changes.last().is_some_and(|(from, path)| {
@@ -155,6 +167,7 @@ impl Archiver<'_> {
             bases.chain(changes.iter().chain(&states).map(|(from, path)| (*from, path))).collect();
         all.sort_by_key(|(spot, _)| *spot);
         let all = all.into_iter().map(|(_, path)| path);
+
         // A file may have been shipped and removed while the command ran for the file before it.
         for path in all.filter(|path| self.awaits_shipping(path) && path.exists()) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -169,6 +182,7 @@ impl Archiver<'_> {
             if !status.success() {
                 return Err(ArchiveError::Carry(path.clone(), status));
             }
+
             let folder = path.with_file_name(CARRIED);
             fs::create_dir_all(&folder)
                 .and_then(|()| fs::write(receipt(path), []))

@@ -1,10 +1,15 @@
-//! Finds a time in an archive, although clocks may have been wrong (I23).
+//! Finds the position in an archive that corresponds to a target time, although clocks may have
+//! been wrong (I23: every moment in an archive can be restored).
 //!
-//! Each entry has the time of its leader's clock, and each page ends with the time of the
-//! archiver's. A time divides the history only if the entries before it are all earlier than those
-//! after it, and if no clock contradicts the two entries next to it. Otherwise there is no telling
-//! which clock was right, and the time is refused. A time that is exactly that of a slot, as
-//! `synod log` prints it, always names that slot.
+//! Each entry has a timestamp from its leader's clock, and each page ends with a timestamp from the
+//! archiver's clock. A target is accepted on two conditions. All entries with timestamps up to the
+//! target must precede all entries with later timestamps. And no other timestamp may contradict the
+//! two entries next to the target. Otherwise it is unknown which clock was right, and the target is
+//! refused. For example, if three entries have the times 10:00, 10:20 and 10:10, the target 10:15
+//! is refused.
+//!
+//! A target that equals the timestamp of a slot, as `synod log` prints it, always selects that
+//! slot.
 
 use synod_protocol::{Revision, Slot};
 use synod_store::history::{EntryOffset, HistoryPosition, Page};
@@ -12,7 +17,7 @@ use synod_store::history::{EntryOffset, HistoryPosition, Page};
 /// Microseconds by which two clocks may differ without contradicting each other.
 const TOLERANCE_US: u64 = 5_000_000;
 
-/// Two clocks contradict each other about the time that is sought.
+/// Two clocks contradict each other about the position of the target time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a clock was wrong, so this time may lie anywhere from revision {earliest} to {latest}: name a revision, or a time exactly as \
@@ -23,29 +28,32 @@ pub(super) struct AmbiguousTime {
     latest: Revision,
 }
 
-/// Where a time lies in the history.
+/// The position of the target time in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Moment {
-    /// This is the last slot that has exactly this time.
+    /// The last slot whose timestamp equals the target.
     Slot(Slot),
-    /// It lies before this entry, which is the first with a later time; or after all entries.
+    /// The target lies just before this entry, which is the first with a later timestamp. `None`
+    /// means after all entries.
     Before(Option<EntryOffset>),
 }
 
-/// The search for one time, over pages in the order of the history.
+/// The search for one target time. Pages must be pushed in the order of the history.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     target_us: u64,
+    /// The last slot whose timestamp equals the target.
     exact: Option<Slot>,
-    /// The highest time so far, and the revision before it.
+    /// The highest timestamp so far, and the revision just before that timestamp.
     highest: (u64, Revision),
-    /// Whether any entry isn't later than the target.
+    /// Whether any entry has a timestamp at or before the target.
     has_earlier_entry: bool,
-    /// If the last such entry is earlier than a time before it: the revision before that time.
+    /// Set if the last entry at or before the target is contradicted by a higher timestamp earlier
+    /// in the history. It is the revision just before that higher timestamp.
     doubted_from: Option<Revision>,
     /// The position before the first entry that is later than the target.
     first_later: Option<HistoryPosition>,
-    /// The last revision that may lie before the target, if a clock is in doubt.
+    /// Set if clocks contradict each other. It is the last revision that may lie before the target.
     doubted_upto: Option<Revision>,
 }
 
@@ -54,7 +62,7 @@ impl Timeline {
         Timeline { target_us, ..Timeline::default() }
     }
 
-    /// Takes the next page, as far as it lies at or after `start`.
+    /// Processes the next page, and ignores any part of it before `start`.
     pub(super) fn push_page(&mut self, page: &Page, start: EntryOffset) {
         let mut positions = page.entries().map(|(position, _)| position).peekable();
         while let Some(position) = positions.next() {
@@ -92,12 +100,12 @@ impl Timeline {
         }
     }
 
-    /// Whether any entry so far isn't later than the time.
+    /// Whether any entry so far has a timestamp at or before the target.
     pub(super) fn has_earlier_entry(&self) -> bool {
         self.has_earlier_entry
     }
 
-    /// Where the time lies, once all pages are taken.
+    /// The position of the target. Call this after the last page.
     pub(super) fn moment(&self) -> Result<Moment, AmbiguousTime> {
         match (self.exact, self.doubted_upto) {
             (Some(slot), _) => Ok(Moment::Slot(slot)),

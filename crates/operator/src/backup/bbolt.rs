@@ -1,8 +1,9 @@
-//! Reads a bbolt file, the format of etcd's backend: named buckets, each a B+tree of sorted
-//! entries.
+//! Reads a bbolt file, the format of etcd's backend. The file consists of named buckets, each of
+//! which is a B+tree of sorted entries.
 //!
-//! The file is outside input. So every offset is checked, only the pages on one path of a tree are
-//! in memory, and a walk reads no more than the file has, whatever its pages point at.
+//! The file is untrusted input. So every offset is checked, and only the pages on one path from the
+//! root are kept in memory. A walk never reads more pages than the file has, even if the pages
+//! refer to each other in a cycle.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -11,34 +12,37 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 
 const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
-/// The bytes at the start of a file that tell whether it is bbolt's.
+/// The number of bytes at the start of a file that identify it as a bbolt file.
 pub(super) const SIGNATURE_BYTES: usize = PAGE_HEADER_BYTES + MAGIC.len();
-/// Size of a page's header, and of the element that describes each of its entries.
+/// Size of a page's header.
 const PAGE_HEADER_BYTES: usize = 16;
+/// Size of the element that describes one entry of a page.
 const ELEMENT_BYTES: usize = 16;
-/// A bucket's value begins with the number of its root page, and a counter. If that number is 0,
-/// its only page follows.
+/// Size of the header of a bucket's value: the number of the root page, and a counter. If the page
+/// number is 0, the bucket's only page follows the header.
 const BUCKET_HEADER_BYTES: usize = 16;
 /// Size of a meta page's body, without its checksum.
 const META_BYTES: usize = 56;
 const BRANCH_PAGE: u64 = 0x01;
 const LEAF_PAGE: u64 = 0x02;
-/// The bytes of the pages on one path. A leaf has up to four values, of at most 10 MiB in etcd.
+/// Limit on the total size of the pages on one path. A leaf has up to four values, of at most 10
+/// MiB each in etcd.
 const MAX_PATH_BYTES: u64 = 256 << 20;
-/// Each branch has at least two children.
+/// Limit on a tree's depth. No valid tree reaches it, because each branch has at least two
+/// children.
 const MAX_DEPTH: u32 = 48;
 
 pub(super) fn is_bbolt(start: &[u8]) -> bool {
     start.get(PAGE_HEADER_BYTES..SIGNATURE_BYTES) == Some(&MAGIC)
 }
 
-/// The error for a file that can't be used.
+/// The error for a corrupt file.
 pub(super) fn damaged(what: impl std::fmt::Display) -> io::Error {
     let text = format!("etcd's file is damaged ({what}); save another snapshot, or use another copy");
     io::Error::new(ErrorKind::InvalidData, text)
 }
 
-/// The number of `size` bytes at `offset`.
+/// Reads the little-endian integer of `size` bytes at `offset`.
 fn number(bytes: &[u8], offset: usize, size: usize) -> io::Result<u64> {
     let field = bytes.get(offset..offset + size).ok_or_else(|| damaged("a page is too short"))?;
     Ok(field.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
@@ -81,7 +85,7 @@ impl Meta {
 pub(super) struct Entry {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
-    /// Where the value lies in the file.
+    /// The value's offset in the file.
     pub(super) offset: u64,
 }
 
@@ -92,8 +96,9 @@ pub(super) struct Database {
 }
 
 impl Database {
-    /// Opens the last committed state. bbolt would pass over a damaged meta page and show the state
-    /// before it, which is no state to move from.
+    /// Opens the last committed state. If a meta page is corrupt, bbolt falls back to the previous
+    /// state. This function fails instead, because a migration must not start from an outdated
+    /// state.
     pub(super) fn open(file: File) -> io::Result<Database> {
         let read =
             |offset| Meta::read(&file, offset).ok_or_else(|| damaged("a meta page is wrong or missing"));
@@ -116,12 +121,12 @@ impl Database {
         &self.file
     }
 
-    /// The bytes at the start of the file that are in use.
+    /// The number of bytes at the start of the file that are in use.
     pub(super) fn used_bytes(&self) -> u64 {
         self.meta.pages * self.meta.page_bytes
     }
 
-    /// Visits the entries of a bucket, in the order of their keys. Returns whether it exists.
+    /// Visits the entries of the bucket `name` in key order. Returns whether the bucket exists.
     pub(super) fn scan(
         &self,
         name: &str,
@@ -154,7 +159,7 @@ impl Database {
 struct Walk<'a> {
     database: &'a Database,
     visit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
-    /// How many more pages it may read: no tree has a page twice.
+    /// How many more pages the walk may read. A valid tree contains no page twice.
     pages_left: u64,
     path_bytes: u64,
     last_key: Option<Bytes>,
@@ -173,6 +178,7 @@ impl<'a> Walk<'a> {
         if number(&page, 8, 2)? != BRANCH_PAGE {
             return self.leaf(&page, root * self.database.meta.page_bytes);
         }
+
         self.path_bytes += page.len() as u64;
         for index in 0..number(&page, 10, 2)? as usize {
             self.tree(number(&page, PAGE_HEADER_BYTES + index * ELEMENT_BYTES + 8, 8)?, depth + 1)?;
@@ -181,7 +187,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Reads a page, with those into which it overflows.
+    /// Reads a page, including its overflow pages.
     fn read_page(&mut self, id: u64) -> io::Result<Bytes> {
         let Database { file, meta: Meta { page_bytes, pages, .. } } = self.database;
         let wrong = || damaged(format_args!("page {id} is wrong or missing"));
@@ -198,14 +204,14 @@ impl<'a> Walk<'a> {
             return Err(wrong());
         }
 
-        // Pages that refer to each other in a circle use up this budget.
+        // A cycle of pages uses up this budget.
         self.pages_left = self.pages_left.checked_sub(count).ok_or_else(wrong)?;
         let mut page = vec![0; bytes as usize];
         file.read_exact_at(&mut page, id * page_bytes)?;
         Ok(page.into())
     }
 
-    /// Visits the entries of the leaf that lies at `offset`.
+    /// Visits the entries of the leaf `page`, which begins at `offset` in the file.
     fn leaf(&mut self, page: &Bytes, offset: u64) -> io::Result<()> {
         let wrong = || damaged(format_args!("the page at byte {offset} is wrong"));
         if number(page, 8, 2)? != LEAF_PAGE {

@@ -1,4 +1,5 @@
-//! The users and roles in an etcd's file, as Synod's rights.
+//! Reads the users and roles from an etcd snapshot or database, and converts them to Synod's
+//! `Rights`.
 
 use std::io::{self, ErrorKind};
 
@@ -11,7 +12,7 @@ use super::bbolt::{Database, damaged};
 use crate::report::Level;
 use crate::text::escape;
 
-/// The costs of bcrypt that gateways verify. At 14 a login takes about a second.
+/// The bcrypt costs that gateways accept. At cost 14, checking a password takes about a second.
 const BCRYPT_COSTS: std::ops::RangeInclusive<u32> = 4..=14;
 
 #[derive(Message)]
@@ -46,7 +47,8 @@ struct Permission {
     range_end: Bytes,
 }
 
-/// Reads the rights. `notes` gets what the operator has to set again.
+/// Reads the users, the roles and whether authentication is enabled. Adds a warning to `notes` for
+/// each password that the operator has to set again.
 pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io::Result<Rights> {
     let mut rights = Rights::default();
     database.scan("auth", |entry| {
@@ -93,11 +95,12 @@ pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io:
         return Err(damaged("logins are on without a user root"));
     }
 
-    // The restore draws the seal.
+    // The key that signs tokens is only a placeholder here. The restore generates a new one.
     rights.seal = rights.login.then(Secret::default);
     Ok(rights)
 }
 
+/// The error for a user or role that etcd allows, but that Synod can't represent.
 fn unfit(what: String) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, format!("{what}; change that in etcd, and save another snapshot"))
 }
@@ -124,16 +127,16 @@ fn grants(name: &str, role: EtcdRole) -> io::Result<Grants> {
             }
         };
 
-        // A copy, so that the right doesn't keep its page in memory.
+        // Copy the key, so that the permission doesn't keep its whole page in memory.
         let first = Bytes::copy_from_slice(&key);
         let keys = match &range_end[..] {
             [] => KeyRange::one(first),
-            // For etcd, this end means all keys from the first one on.
+            // In etcd, this range end means all keys from `first` on.
             [0] => KeyRange { first, end: None },
             end => KeyRange::range(first, end.to_vec()),
         };
 
-        // etcd may list a range twice, and then allows what either entry does.
+        // etcd may list a range twice, and then grants the access of both entries.
         let known = grants.entry(keys).or_insert(access);
         if *known != access {
             *known = Access::ReadWrite;
@@ -142,7 +145,8 @@ fn grants(name: &str, role: EtcdRole) -> io::Result<Grants> {
     Ok(grants)
 }
 
-/// A hash such as `$2a$10$` and 53 characters.
+/// Returns `bytes` if they are a bcrypt hash with an accepted cost: a prefix such as `$2a$10$`,
+/// followed by 53 characters.
 fn bcrypt_hash(bytes: &[u8]) -> Option<Secret> {
     let hash = str::from_utf8(bytes).ok()?;
     let ["", "2a" | "2b" | "2x" | "2y", cost, rest] = Vec::from_iter(hash.split('$'))[..] else {

@@ -1,11 +1,11 @@
-//! Reads an etcd's snapshot, or a member's database, as if it were a backup.
+//! Reads an etcd snapshot, or the database of an etcd member, as if it were a Synod backup.
 //!
-//! etcd files every change under its revision, and a backup has each key once, in order. So a pass
-//! over all changes notes where the last one of each key lies, and then those are read. If the keys
-//! don't fit the index, it keeps the lowest, and the next pass goes on behind them. No value is
-//! held.
+//! etcd stores every change under its revision, whereas a backup has each key once, in key order.
+//! So a pass over all changes builds an index of the last change of each key, and those changes are
+//! then read in key order. If the keys don't all fit in the index, the index keeps the lowest keys,
+//! and another pass continues after them. The index holds no values.
 //!
-//! etcd's revisions are one higher than Synod's, since its empty store has revision 1.
+//! etcd's revisions are one higher than Synod's, because an empty etcd store has revision 1.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -27,17 +27,20 @@ use super::gateway_facts::GatewayFacts;
 use crate::report::Level;
 use crate::text::escape;
 
-/// The memory of the index, and what it counts for a key beside its bytes.
+/// The memory limit of the index, in bytes.
 const INDEX_BYTES: Cap<usize> = Cap::size(96 << 20, 200..=20_000);
+/// The memory that an index entry is assumed to take in addition to its key.
 const INDEX_ENTRY_BYTES: usize = 96;
-/// Bytes of the records that are returned together.
+/// The approximate size in bytes of the records that are returned together.
 const CHUNK_BYTES: Cap<usize> = Cap::size(1 << 20, 1..=2_000);
-/// A snapshot is a database, whose size is a multiple of this, and its SHA-256.
+/// A snapshot consists of a database, whose size is a multiple of this, followed by the database's
+/// SHA-256.
 const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
-/// No store has reached this revision, and Synod can skip any number after it.
+/// The highest revision that is accepted. No real store reaches it, and it leaves enough numbers
+/// for any revision bump.
 const MAX_REVISION: u64 = 1 << 61;
-/// The kind of an [`Alarm`] that says that members differ.
+/// The kind of [`Alarm`] with which etcd reports that its members have different data.
 const CORRUPT: i32 = 2;
 
 #[derive(Message)]
@@ -70,37 +73,40 @@ struct Alarm {
     kind: i32,
 }
 
-/// Where a [`KeyValue`] lies in the file.
+/// The location of an encoded [`KeyValue`] in the file.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     offset: u64,
     bytes: usize,
 }
 
-/// What the file has beside the keys.
+/// Everything in the file other than the keys.
 #[derive(Debug, Default)]
 pub(super) struct EtcdState {
     pub(super) revision: Revision,
-    /// Raft's term. It is 0 in files of etcd 3.4 and of gateways.
+    /// The Raft term. It is 0 in files that etcd 3.4 or a Synod gateway has written.
     pub(super) term: u64,
     /// Each lease with its time to live in milliseconds.
     pub(super) leases: BTreeMap<LeaseId, u64>,
     pub(super) rights: Rights,
-    /// Identifies the content.
+    /// The first eight bytes of the database's SHA-256, which identify the content.
     pub(super) checksum: u64,
     pub(super) bytes: u64,
-    /// What the operator should know about the file.
+    /// Messages about the file for the operator.
     pub(super) notes: Vec<(Level, String)>,
-    /// Whether it is a member's database, which has no checksum.
+    /// Whether the file is a member's database instead of a snapshot. A database has no checksum.
     pub(super) is_database: bool,
-    /// Whether `etcdutl` has bumped its revision.
+    /// Whether `etcdutl` has bumped the revision.
     pub(super) is_bumped: bool,
-    /// The revision of the last change of a key that it has.
+    /// The revision of the last change to a key in the file.
     changed_at: Revision,
-    /// Present if a gateway has written it, and no etcd has run on it. They lack their rights.
+    /// Present if a gateway has written the file, and etcd hasn't run on it since. Its `rights`
+    /// field is empty, because the users and roles are in the field `rights` above.
     pub(super) facts: Option<GatewayFacts>,
+    /// The bcrypt hashes of the users whose stored hash in `rights` is a different one.
     pub(super) etcd_passwords: Vec<EtcdPassword>,
-    /// The bytes to which a gateway's cluster had raised the limit of a value, or 0.
+    /// The raised limit on the size of a value, in bytes, if a gateway has recorded one. Otherwise
+    /// 0.
     pub(super) raised_value_bytes: u64,
 }
 
@@ -111,7 +117,9 @@ impl EtcdState {
         if self.is_bumped { self.revision.0.saturating_sub(before.0) } else { 0 }
     }
 
-    /// Takes the same users and roles in Synod's own form, which has hashes that etcd may lack.
+    /// Replaces the users and roles from etcd's buckets with the gateway's copy, `own`. That copy
+    /// has Synod's own password hashes, which etcd's buckets may lack. The bcrypt hashes are kept
+    /// in `etcd_passwords`.
     fn take_own_users(&mut self, own: Rights) {
         self.rights.roles = own.roles;
         for (name, user) in std::mem::replace(&mut self.rights.users, own.users) {
@@ -123,19 +131,22 @@ impl EtcdState {
             }
         }
 
-        // They have only named the users without a bcrypt hash.
+        // The only notes so far warn about users without a bcrypt hash, and those users now have
+        // Synod's hash.
         self.notes.clear();
     }
 }
 
+/// An open etcd snapshot or database, and the progress of reading its keys.
 #[derive(Debug)]
 pub(super) struct EtcdSnapshot {
     database: Database,
     state: EtcdState,
-    /// The next keys.
+    /// The keys to return next, each with the location of its last change.
     index: BTreeMap<Box<[u8]>, Place>,
-    /// The lowest key that the next pass has to index, if there must be one.
+    /// The lowest key that the next pass has to index, or `None` if no further pass is needed.
     next_pass: Option<Box<[u8]>>,
+    /// Whether a key was found whose lease doesn't exist. Only the first such key is reported.
     has_dangling_lease: bool,
 }
 
@@ -156,7 +167,8 @@ impl EtcdSnapshot {
         database.scan("meta", |entry| {
             match &entry.key[..] {
                 b"term" => state.term = first_number(&entry.value)?,
-                // A compaction removes the last change too, if that was a delete.
+                // The keys alone may not show the current revision, because a compaction also
+                // removes the last change if that was a delete.
                 b"finishedCompactRev" | b"scheduledCompactRev" => {
                     state.revision = state.revision.max(revision(first_number(&entry.value)?)?);
                 }
@@ -178,6 +190,8 @@ impl EtcdSnapshot {
         Ok(snapshot)
     }
 
+    /// Reads the bucket that a Synod gateway adds to its snapshots, and uses the parts that are
+    /// still valid.
     fn read_facts(&mut self) -> io::Result<()> {
         let mut found: Option<GatewayFacts> = None;
         self.database.scan(GatewayFacts::BUCKET, |entry| {
@@ -190,8 +204,8 @@ impl EtcdSnapshot {
         })?;
         let Some(mut facts) = found else { return Ok(()) };
 
-        // etcd's auth revision counts each change of a user or role. It doesn't count `auth
-        // enable`, so only etcd's bucket says whether logins are on.
+        // etcd's auth revision counts each change of a user or role, but not `auth enable`. So only
+        // etcd's bucket shows whether authentication is enabled.
         let own = std::mem::take(&mut facts.rights);
         let has_same_users = own.changes == self.state.rights.changes;
         let has_same_rights = has_same_users && own.login == self.state.rights.login;
@@ -221,23 +235,25 @@ impl EtcdSnapshot {
         Ok(())
     }
 
-    /// Whether an etcd has served from this file since a gateway saved it at this revision.
+    /// Whether etcd has served from this file since a gateway saved the file at revision `saved`.
     fn has_etcd_run_since(&self, saved: Revision) -> io::Result<bool> {
-        // Leases change without a revision. But etcd's first leader records the cluster's version,
-        // which `etcdutl` neither writes nor removes.
+        // Leases can change without a new revision, so revisions alone don't answer this. But
+        // etcd's first leader records the cluster version, which `etcdutl` neither writes nor
+        // removes.
         let mut has_cluster_version = false;
         self.database.scan("cluster", |entry| {
             has_cluster_version |= entry.key == "clusterVersion";
             Ok(())
         })?;
 
-        // `etcdutl` writes the first term, and any leader has a later one.
+        // `etcdutl` writes term 1, and every leader has a higher term.
         let state = &self.state;
         let has_other_keys = state.changed_at > saved || state.revision > saved && !state.is_bumped;
         Ok(has_cluster_version || state.term > 1 || has_other_keys)
     }
 
-    /// Synod's alarms end with their causes, so none is restored. But this one concerns the keys.
+    /// Warns if etcd had raised the CORRUPT alarm, because the keys may then be wrong. No alarm is
+    /// restored, because Synod's alarms end when their causes end.
     fn note_corruption(&mut self) -> io::Result<()> {
         let mut is_corrupt = false;
         self.database.scan("alarm", |entry| {
@@ -266,7 +282,8 @@ impl EtcdSnapshot {
         let EtcdSnapshot { database, state, index, next_pass, .. } = self;
         let mut index_bytes = 0;
         let is_etcds = database.scan("key", |entry| {
-            // The key is a revision, `_`, a number within it, and `t` for a tombstone.
+            // The entry's key consists of a revision, `_`, a sub-revision, and `t` if it is a
+            // tombstone.
             let is_delete = match entry.key.get(8..) {
                 Some([b'_', _, _, _, _, _, _, _, _]) => false,
                 Some([b'_', _, _, _, _, _, _, _, _, b't']) => true,
@@ -276,7 +293,8 @@ impl EtcdSnapshot {
             state.revision = state.revision.max(revision(first_number(&entry.key)?)?);
             let place = Place { offset: entry.offset, bytes: entry.value.len() };
             let KeyValue { key, version, .. } = KeyValue::decode(entry.value).map_err(damaged)?;
-            // An empty change is how `etcdutl` bumps the revision. Only Synod has the empty key.
+            // `etcdutl` bumps the revision by adding an empty change. Synod allows the empty key,
+            // but a real put of that key has a version above 0.
             state.is_bumped = key.is_empty() && version == 0;
             if !state.is_bumped {
                 state.changed_at = revision(first_number(&entry.key)?)?;
@@ -305,7 +323,7 @@ impl EtcdSnapshot {
         if is_etcds { Ok(()) } else { Err(io::Error::other("this is a bbolt file, but not one of etcd's")) }
     }
 
-    /// The next records, in the order of their keys. Returns `None` after the last.
+    /// Returns the next records in key order, or `None` after the last record.
     pub(super) fn records(&mut self) -> io::Result<Option<Vec<(Bytes, Record)>>> {
         if self.index.is_empty() {
             let Some(first) = self.next_pass.take() else { return Ok(None) };
@@ -351,7 +369,8 @@ impl EtcdSnapshot {
     }
 }
 
-/// Hashes the database, and compares that with the end of the file if it is a snapshot.
+/// Hashes the database. If the file is a snapshot, compares the hash with the checksum at the
+/// file's end.
 fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()> {
     let file = database.file();
     state.bytes = file.metadata()?.len();
@@ -386,6 +405,7 @@ fn first_number(bytes: &[u8]) -> io::Result<u64> {
     bytes.first_chunk().copied().map(u64::from_be_bytes).ok_or_else(|| damaged("a number is too short"))
 }
 
+/// Converts an etcd revision to a Synod revision.
 fn revision(etcds: u64) -> io::Result<Revision> {
     if etcds > MAX_REVISION {
         return Err(damaged(format_args!("it has revision {etcds}")));

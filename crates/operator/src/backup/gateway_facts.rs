@@ -1,7 +1,9 @@
-//! What a gateway's snapshot has beyond etcd's buckets, so that it is a whole backup.
+//! The extra bucket that a Synod gateway writes into an etcd snapshot. It holds the data that
+//! etcd's own buckets lack, so that the snapshot is a complete Synod backup.
 //!
-//! etcd ignores the bucket, but keeps it, also in its own later snapshots. So the facts count only
-//! until etcd has run on the file. Users and roles count until it has changed one.
+//! etcd ignores the bucket but keeps it, even in the snapshots that etcd saves later. So the data
+//! is valid only until etcd has run on the file. The users and roles stay valid until etcd changes
+//! a user or role.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +11,37 @@ use serde::{Deserialize, Serialize};
 use synod_protocol::rights::Rights;
 use synod_protocol::{ClusterId, LeaseId, Revision, Slot};
 
-/// The value of one entry.
+/// The value of the bucket's main entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayFacts {
     /// The revision of the keys.
     pub revision: Revision,
-    /// The slot of the state. Release 0.1.3 has read leases and users a moment later.
+    /// The slot of the state. In snapshots of release 0.1.3, the leases and users were read shortly
+    /// after this slot.
     pub slot: Slot,
-    /// The cluster.
+    /// The ID of the cluster that the snapshot was taken from.
     pub cluster: Option<ClusterId>,
-    /// Its encoded [lineage](synod_protocol::Lineage), which may grow.
+    /// The cluster's [lineage](synod_protocol::Lineage). It is stored encoded, because its format
+    /// may grow.
     pub lineage: Option<Vec<u8>>,
-    /// Whether they were read without a quorum.
+    /// Whether the state was read without a quorum.
     pub is_stale: bool,
-    /// The size quota.
+    /// The storage quota in bytes.
     pub quota_bytes: Option<u64>,
-    /// The times to live that are no whole seconds, in milliseconds.
+    /// The times to live, in milliseconds, of the leases whose time to live isn't a whole number of
+    /// seconds.
     pub odd_ttls: BTreeMap<LeaseId, u64>,
-    /// Users and roles with Synod's own hashes, but without the seal.
+    /// Users and roles with Synod's own password hashes, but without the key that signs tokens.
     pub rights: Rights,
 }
 
 impl GatewayFacts {
     /// The name of the bucket.
     pub const BUCKET: &str = "synod";
-    /// The key of the entry, which names its format.
+    /// The key of the main entry. It includes the version of the entry's format.
     pub const KEY: &str = "facts 1";
-    /// The key of a second entry: the bytes to which the limit of a value was raised, big-endian.
-    /// It counts even after etcd has run on the file, since the large values may still be there.
+    /// The key of a second entry, which holds the raised limit on the size of a value, in bytes and
+    /// big-endian. This entry stays valid after etcd has run on the file, because the large values
+    /// may still be there.
     pub const RAISED_LIMIT_KEY: &str = "raised value_bytes";
 }

@@ -1,5 +1,6 @@
 //! Reads the records of a backup in key order, and verifies its checksums and totals. The backup
-//! may also be a [snapshot of etcd](super::etcd_snapshot), and either may be packed with gzip.
+//! may also be a [snapshot of etcd](super::etcd_snapshot). Either kind of file may be compressed
+//! with gzip.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -29,7 +30,7 @@ pub enum ReadError {
     /// The file can't be opened.
     #[error("can't be opened: {0}")]
     Open(io::Error),
-    /// The file is damaged.
+    /// The file is corrupt, or reading it has failed.
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The checksums match, but the content is invalid.
@@ -37,7 +38,7 @@ pub enum ReadError {
     Content {
         /// The byte offset at which the chunk begins.
         offset: u64,
-        /// What is wrong with it.
+        /// The defect in the chunk.
         error: SnapshotError,
     },
     /// Another backup was being restored when this one was made.
@@ -50,19 +51,19 @@ pub enum ReadError {
 /// A description of a backup that has passed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// A summary of its content.
+    /// A summary of the backup's content.
     pub summary: SnapshotSummary,
-    /// Bytes of the file.
+    /// The size of the file in bytes.
     pub bytes: u64,
-    /// The checksum at its end, which identifies it.
+    /// The checksum at the end of the file, which identifies the backup.
     pub checksum: u64,
-    /// Bytes of its longest key.
+    /// The length of the longest key, in bytes.
     pub longest_key: u64,
-    /// Bytes of its longest value.
+    /// The length of the longest value, in bytes.
     pub longest_value: u64,
 }
 
-/// The bytes of a file, which are unpacked if it is packed with gzip.
+/// A reader that decompresses its input if the input is compressed with gzip.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Unpacked<R>(Packing<R>);
@@ -70,7 +71,8 @@ pub struct Unpacked<R>(Packing<R>);
 #[derive(Debug)]
 enum Packing<R> {
     Plain(BufReader<R>),
-    /// [`Reader`] is released as unwind safe, and the decoder shares its state with nobody.
+    /// [`Reader`] is `UnwindSafe` in the released API. The assertion is sound because the decoder
+    /// shares no state.
     Gzip(AssertUnwindSafe<Box<MultiGzDecoder<BufReader<R>>>>),
 }
 
@@ -97,7 +99,7 @@ impl<R: Read> Read for Unpacked<R> {
     }
 }
 
-/// The first bytes of a file, which were looked at, and the rest.
+/// The first bytes of a file, which were read to detect its format, followed by the rest.
 type Peeked<R> = Chain<Cursor<Vec<u8>>, Unpacked<R>>;
 
 #[derive(Debug)]
@@ -110,7 +112,7 @@ enum Input<R> {
 #[derive(Debug)]
 pub struct Reader<R> {
     input: Input<R>,
-    /// It stays empty for a snapshot of etcd.
+    /// The parser of a Synod backup's chunks. It stays empty for an etcd snapshot.
     contents: SnapshotReader,
     /// The archived changes to apply on top of the backup.
     replay: Option<Replay>,
@@ -119,7 +121,8 @@ pub struct Reader<R> {
     longest_value: u64,
 }
 
-/// Copies a stream into a file without a name, so that it can be read twice or out of order.
+/// Copies a stream into an anonymous temporary file, so that the data can be read twice or out of
+/// order.
 #[doc(hidden)]
 pub fn spool(input: impl Read) -> io::Result<File> {
     let no_space = |error: io::Error| {
@@ -143,7 +146,7 @@ impl Reader<File> {
         Reader::of_file(File::open(path).map_err(ReadError::Open)?)
     }
 
-    /// Like [`Reader::open`], with a file that is open at its start.
+    /// Like [`Reader::open`], but for an open file that is positioned at its start.
     #[doc(hidden)]
     pub fn of_file(file: File) -> Result<Reader<File>, ReadError> {
         let mut start = [0; SIGNATURE_BYTES];
@@ -193,7 +196,8 @@ impl<R: Read> Reader<R> {
         self.etcd().map_or(0, EtcdState::bump)
     }
 
-    /// Takes a member's database for whole, since `etcdutl` has just made it of a snapshot.
+    /// Treats a member's database as complete, which suppresses the note about writes in etcd's
+    /// WAL. Use this if `etcdutl` has just created the database from a snapshot.
     #[doc(hidden)]
     pub fn assume_empty_wal(&mut self) {
         if let Input::Etcd(snapshot) = &mut self.input {
@@ -201,19 +205,21 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// The second hashes of the passwords. They come before the first record.
+    /// The bcrypt hashes that accompany Synod's own password hashes. They are known before the
+    /// first record is returned.
     #[doc(hidden)]
     pub fn etcd_passwords(&self) -> Vec<EtcdPassword> {
         self.etcd().map_or_else(|| self.contents.etcd_passwords(), |state| state.etcd_passwords.clone())
     }
 
-    /// If this is a snapshot of etcd: its Raft term, or 0 if it names none.
+    /// The Raft term of an etcd snapshot, or 0 if the snapshot has none. Returns `None` for a Synod
+    /// backup.
     #[doc(hidden)]
     pub fn etcd_term(&self) -> Option<u64> {
         self.etcd().map(|state| state.term)
     }
 
-    /// What an operator should know about the file. It is complete after the last chunk.
+    /// Messages about the file for the operator. The list is complete after the last chunk.
     #[doc(hidden)]
     pub fn notes(&self) -> Vec<String> {
         self.leveled_notes().iter().map(|(level, note)| level.worded(note)).collect()
@@ -245,7 +251,7 @@ impl<R: Read> Reader<R> {
             .collect()
     }
 
-    /// Applies the archived changes in `replay`, if any, to what is read.
+    /// Applies the archived changes in `replay`, if any, on top of the backup.
     #[must_use]
     pub fn with_replay(self, replay: Option<Replay>) -> Reader<R> {
         Reader { replay, ..self }
@@ -264,6 +270,7 @@ impl<R: Read> Reader<R> {
         if let Some(replay) = &mut self.replay {
             records = replay.merge_records(records);
         }
+
         let Some(records) = records else { return Ok(None) };
         self.keys += records.len() as u64;
         for (key, record) in &records {
@@ -278,8 +285,8 @@ impl<R: Read> Reader<R> {
         self.facts().map_or(self.contents.quota_bytes(), |facts| facts.quota_bytes)
     }
 
-    /// The bytes to which the limit of a value was raised, or 0. It is known before the first
-    /// record is returned.
+    /// The raised limit on the size of a value, in bytes, or 0 if the limit wasn't raised. It is
+    /// known before the first record is returned.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         let own = self.etcd().map_or(self.contents.raised_value_bytes(), |state| state.raised_value_bytes);
@@ -290,7 +297,8 @@ impl<R: Read> Reader<R> {
     pub fn origin(&self) -> SnapshotOrigin {
         let mut origin = self.contents.origin();
         origin.lacks_sessions |= self.etcd().is_some();
-        // No slot of its cluster has a bumped revision.
+        // A state with a bumped revision matches no slot of the original cluster, so its origin
+        // doesn't name that cluster.
         if let (Some(facts), 0) = (self.facts(), self.bump()) {
             origin.cluster_id = facts.cluster;
             origin.cluster = facts.cluster.map(|id| id.0 as u32);
@@ -298,21 +306,22 @@ impl<R: Read> Reader<R> {
         origin
     }
 
-    /// What the backup's cluster was loaded from. It is known before the first record is returned.
+    /// The source from which the backup's cluster was restored or recovered. It is known before the
+    /// first record is returned.
     pub fn lineage(&self) -> Option<Lineage> {
         self.contents.lineage().or_else(|| Lineage::decode(self.facts()?.lineage.as_ref()?))
     }
 
-    /// The backup's cluster, and then the one from which that was loaded, as far as they are known.
-    /// A bumped revision doesn't change them.
+    /// The ID of the backup's cluster, followed by the ID of the cluster from which that cluster
+    /// was loaded. Unknown IDs are left out. A bumped revision doesn't affect the result.
     #[doc(hidden)]
     pub fn sources(&self) -> Vec<ClusterId> {
         let own = self.facts().map_or(self.contents.origin().cluster_id, |facts| facts.cluster);
         own.into_iter().chain(self.lineage().and_then(|lineage| lineage.source)).collect()
     }
 
-    /// Whether the backup's cluster began with a restore, from cluster version 3 on. It is known
-    /// before the first record is returned.
+    /// Whether the backup's cluster began with a restore. Backups record this from cluster version
+    /// 3 on. It is known before the first record is returned.
     pub fn is_restored(&self) -> bool {
         self.contents.is_restored() || self.facts().is_some_and(|facts| facts.lineage.is_some())
     }
@@ -326,13 +335,14 @@ impl<R: Read> Reader<R> {
         )
     }
 
-    /// Users and roles. They come before the first record.
+    /// The users and roles. They are known before the first record is returned.
     pub fn rights(&self) -> &Rights {
         let own = self.etcd().map_or(self.contents.rights(), |state| &state.rights);
         self.replay.as_ref().map_or(own, |replay| &replay.rights)
     }
 
-    /// Each lease with its time to live in milliseconds. They come before the first record.
+    /// Each lease with its time to live in milliseconds. The leases are known before the first
+    /// record is returned.
     pub fn leases(&self) -> BTreeMap<LeaseId, u64> {
         let own = || self.etcd().map_or_else(|| self.contents.leases(), |state| state.leases.clone());
         self.replay.as_ref().map_or_else(own, |replay| replay.leases.clone())
@@ -354,9 +364,11 @@ impl<R: Read> Reader<R> {
                 (SnapshotSummary { applied, chain: 0, revision, keys, restoring: false }, bytes, checksum)
             }
         };
+
         if summary.restoring {
             return Err(ReadError::Restoring);
         }
+
         if let Some(Replay { reached, leases, .. }) = replay {
             (summary.keys, summary.revision) = (keys, reached.revision);
             checksum = wire::hash_of(&(checksum, reached.revision, leases)) as u64;

@@ -1,7 +1,8 @@
-//! The receiving side of a snapshot transfer into a backup: its cursor and its requests.
+//! The requests with which a backup fetches a learner's snapshot chunk by chunk, and the cursor of
+//! that transfer.
 //!
-//! Any learner with a snapshot of the same slot can resume at the cursor. Chunks of other slots are
-//! ignored.
+//! Any learner that has a snapshot of the same slot can resume the transfer at the cursor. Chunks
+//! of other slots are ignored.
 
 use bytes::Bytes;
 use synod_protocol::Slot;
@@ -15,7 +16,7 @@ use crate::rpc::RpcError;
 pub(super) struct SnapshotTransfer {
     /// The minimum slot of an acceptable snapshot.
     least: Slot,
-    /// The slot of the snapshot, once the first chunk has come.
+    /// The slot of the snapshot, once the first chunk has arrived.
     slot: Option<Slot>,
     /// The cursor of the next chunk.
     cursor: Bytes,
@@ -26,9 +27,10 @@ pub(super) struct SnapshotTransfer {
 pub(super) enum ChunkReply {
     /// The expected chunk.
     Chunk(SnapshotChunk),
-    /// The learner has no such snapshot. It has applied this slot.
+    /// The learner doesn't have the requested snapshot. The slot is the last one that the learner
+    /// has applied.
     NoSnapshot(Slot),
-    /// Another chunk, or one whose checksum doesn't match its content.
+    /// An unexpected chunk, or a chunk whose checksum doesn't match its content.
     Damaged,
 }
 
