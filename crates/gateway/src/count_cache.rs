@@ -1,9 +1,13 @@
-//! Remembers how many keys follow a page of a list, so that a paginated list counts each key once.
+//! Caches how many keys follow a page of a list, so that a paginated list counts each key once.
 //!
-//! etcd's response to a range with a limit says how many keys the whole range has. Kubernetes asks
-//! for one page after another at one revision. Counting the rest for each page would take quadratic
-//! time wherever keys must be scanned: in the disk engine, and in the history of an older revision.
-//! The keys at a revision never change (D14), so only the keys between two pages are counted.
+//! In etcd, the response to a range with a limit includes the number of keys in the whole range.
+//! Kubernetes requests one page after another at the same revision. Counting the remaining keys for
+//! each page would take quadratic time wherever keys must be scanned: in the disk engine, and in
+//! the history of an older revision.
+//!
+//! The keys at a revision never change (rule D14: a list shows one moment), so it is enough to
+//! count the keys between two pages. For example, if 9,500 keys follow the first page, and the
+//! second page has 500 keys, then 9,000 keys follow the second page.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -13,12 +17,12 @@ use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Revision};
 
 use crate::util::lock;
 
-/// The number of lists that are remembered.
+/// The maximum number of cached counts.
 const MAX_LISTS: usize = 32;
-/// A range with longer bounds isn't remembered.
+/// The count of a range isn't cached if its two bounds together are longer than this.
 const MAX_BOUND_BYTES: usize = 4 << 10;
 
-/// The latest counts that one client of the cluster has made, the newest last.
+/// The most recent counts of one Synod client, with the newest last.
 #[derive(Debug, Default)]
 pub(crate) struct CountCache(Mutex<VecDeque<Count>>);
 
@@ -32,7 +36,8 @@ struct Count {
 }
 
 impl Count {
-    /// Whether the range of `later` is the end of this one, at the same moment.
+    /// Whether the range of `later` is a suffix of this count's range, at the same revision of the
+    /// same cluster.
     fn precedes(&self, later: &Count) -> bool {
         (self.cluster_generation, self.revision) == (later.cluster_generation, later.revision)
             && self.keys.end == later.keys.end
@@ -41,8 +46,8 @@ impl Count {
 }
 
 impl CountCache {
-    /// Counts the rest of a range, whose beginning `client` has just read at `revision`. That read
-    /// has checked the caller's rights, and that the revision isn't compacted.
+    /// Counts `keys`, the rest of a range whose beginning `client` has just read at `revision`.
+    /// That read has already checked the user's permissions, and that the revision isn't compacted.
     pub(crate) async fn count_rest(
         &self,
         client: &Client,
@@ -54,10 +59,12 @@ impl CountCache {
         let count = |keys| count_at(client, keys, revision, consistency);
         let mut derived = None;
         if let Some(earlier) = self.nearest_before(&rest) {
-            // The caller may have lost its right to the keys in between.
+            // This count can fail because the user has lost the permission to read the keys in
+            // between. The whole rest is then counted instead.
             let between = count(KeyRange::range(earlier.keys.first, rest.keys.first.clone())).await;
             derived = between.ok().and_then(|between| earlier.count.checked_sub(between));
         }
+
         rest.count = match derived {
             Some(derived) => derived,
             None => count(rest.keys.clone()).await?,
@@ -66,6 +73,7 @@ impl CountCache {
         Ok(rest.count)
     }
 
+    /// Returns the cached count of the shortest range that has the range of `rest` as a suffix.
     fn nearest_before(&self, rest: &Count) -> Option<Count> {
         let counts = lock(&self.0);
         counts.iter().filter(|earlier| earlier.precedes(rest)).max_by_key(|it| &it.keys.first).cloned()
@@ -76,8 +84,10 @@ impl CountCache {
         if first.len() + end.map_or(0, <[u8]>::len) > MAX_BOUND_BYTES {
             return;
         }
+
         // Without a copy, the bounds would keep alive the messages in which they arrived.
         let keys = KeyRange { first: Bytes::copy_from_slice(first), end: end.map(Bytes::copy_from_slice) };
+
         let mut counts = lock(&self.0);
         if counts.len() == MAX_LISTS {
             counts.pop_front();
@@ -86,8 +96,8 @@ impl CountCache {
     }
 }
 
-/// Counts keys at a revision that exists. Any learner that has it answers alike, so a quorum read
-/// is needed only to wait for a learner that lags.
+/// Counts keys at a revision that is known to exist. Every learner that has the revision returns
+/// the same count, so a quorum read is needed only to wait for a lagging learner.
 async fn count_at(
     client: &Client,
     keys: KeyRange,

@@ -1,4 +1,6 @@
-//! Keeps a list's revision at its learner while the gateway reads no page of it.
+//! Makes a learner retain the revision of a paginated list while the gateway isn't reading pages,
+//! for example because the client is slow. Without such keep-alives, the learner retains the
+//! revision for only a few seconds, and a compaction could then make the list fail.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,12 +13,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::util::lock;
 
-/// How long a client may stall and keep its revision.
+/// How long the keep-alives continue while the list makes no progress.
 const MAX_STALL: Duration = Duration::from_secs(3_600);
 
-/// Reminds the learner of a list's place, until this is dropped.
+/// Sends periodic keep-alives for a list to its learner, until this value is dropped.
 pub(crate) struct ListKeeper {
-    /// The place, and when the list has reached it.
+    /// The list's position, and the time at which the list reached it.
     place: Arc<Mutex<(Arc<List>, Instant)>>,
     task: JoinHandle<()>,
 }
@@ -31,7 +33,8 @@ impl ListKeeper {
                 sleep(period).await;
                 let (list, since) = lock(&shared).clone();
                 if since.elapsed() < MAX_STALL {
-                    // If this fails, the next page comes from the history, or fails too.
+                    // Errors are ignored. The next page is then read from the history, or reports
+                    // its own error.
                     drop(list.keep_alive().await);
                 }
             }
@@ -39,7 +42,7 @@ impl ListKeeper {
         ListKeeper { place, task }
     }
 
-    /// Keeps the place that the list has reached meanwhile.
+    /// Moves the keeper to the list's current position, and restarts the `MAX_STALL` timer.
     pub(crate) fn follow(&self, list: &List) {
         *lock(&self.place) = (Arc::new(list.bookmark()), Instant::now());
     }

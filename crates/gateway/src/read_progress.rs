@@ -1,4 +1,5 @@
-//! Tells a client that reads a response slowly from one that has stopped.
+//! Tracks a client's progress in reading a response, to distinguish a slow client from a client
+//! that has stopped reading.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -16,7 +17,8 @@ use crate::util::lock;
 
 /// Reading this much of a large response counts as progress.
 const SLICE_BYTES: usize = 128 << 10;
-/// How long a client may read nothing while other responses need the memory that it holds.
+/// How long a client may read nothing while other responses need the memory that its response
+/// holds.
 pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
 
 /// Removes the next slice from `rest`.
@@ -24,7 +26,7 @@ pub(crate) fn take_slice(rest: &mut Bytes) -> Bytes {
     if rest.len() > SLICE_BYTES { rest.split_to(SLICE_BYTES) } else { std::mem::take(rest) }
 }
 
-/// When a connection has last taken a part of one call's response.
+/// The time at which the connection last consumed a part of one RPC's response.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadProgress(Arc<Mutex<Instant>>);
 
@@ -37,11 +39,13 @@ impl ReadProgress {
         lock(&self.0).elapsed()
     }
 
+    /// Records that the client has made progress just now.
     pub(crate) fn note(&self) {
         *lock(&self.0) = Instant::now();
     }
 
-    /// Cuts a body of HTTP/2 into slices, and notes when each is taken.
+    /// Splits an HTTP/2 response body into slices, and records progress whenever the connection
+    /// consumes a slice.
     pub(crate) fn track(self, mut body: Body) -> Body {
         let mut rest = Bytes::new();
         Body::new(StreamBody::new(stream::poll_fn(move |context| {

@@ -8,9 +8,9 @@ use crate::api::etcdserverpb::Compare;
 use crate::api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::convert::{key_range, parse_lease_id, parse_revision};
 
-/// True for every key, also for one that doesn't exist.
+/// A predicate that is true for every key, even for a missing key.
 const ALWAYS: Predicate<Bytes> = Predicate::Version(Comparison::Different, u64::MAX);
-/// True for no key.
+/// A predicate that is false for every key.
 const NEVER: Predicate<Bytes> = Predicate::Version(Comparison::Equal, u64::MAX);
 
 pub(crate) fn condition(compare: &Compare) -> Condition<Bytes> {
@@ -24,7 +24,8 @@ fn predicate(compare: &Compare) -> Predicate<Bytes> {
         CompareResult::Less => Comparison::Less,
         CompareResult::NotEqual => Comparison::Different,
     };
-    // As in etcd, an operand for another target counts as absent.
+
+    // As in etcd, an operand whose type doesn't match the target is treated as 0 or as empty.
     let number = match (compare.target(), &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(number)))
         | (CompareTarget::Create, Some(TargetUnion::CreateRevision(number)))
@@ -32,6 +33,7 @@ fn predicate(compare: &Compare) -> Predicate<Bytes> {
         | (CompareTarget::Lease, Some(TargetUnion::Lease(number))) => *number,
         _ => 0,
     };
+
     match compare.target() {
         CompareTarget::Version => match u64::try_from(number) {
             Ok(version) => Predicate::Version(comparison, version),
@@ -52,7 +54,8 @@ fn predicate(compare: &Compare) -> Predicate<Bytes> {
     }
 }
 
-/// Compares with a negative number, which is less than every version and revision.
+/// Returns the predicate for a comparison with a negative operand, which is less than every version
+/// and revision.
 fn compare_with_negative(comparison: Comparison) -> Predicate<Bytes> {
     match comparison {
         Comparison::Different | Comparison::Greater => ALWAYS,
@@ -60,8 +63,9 @@ fn compare_with_negative(comparison: Comparison) -> Predicate<Bytes> {
     }
 }
 
-/// Compares a revision. A key that doesn't exist has revision 0 in both systems. All other
-/// revisions are one higher in etcd's numbering, so no key has revision 1 there.
+/// Returns the predicate that compares a key's revision with `number`, which is in etcd's
+/// numbering. A missing key has revision 0 in both etcd and Synod. All other revisions are one
+/// higher in etcd's numbering, so no key has revision 1 there.
 fn compare_revision(
     comparison: Comparison,
     number: i64,

@@ -1,8 +1,11 @@
-//! Pagination of range reads, so that a range of any length takes bounded memory.
+//! Reads a range page by page, so that a range of any length needs only bounded memory.
 //!
-//! The pages are responses that concatenate to the whole one. All are read at one revision (D14).
-//! Only the last has a header, `more` and `count`. It also has the last key, since Kubernetes reads
-//! a stream no further: so a full page looks one key ahead.
+//! Each page is a `RangeResponse`, and the pages concatenate to the complete response. All pages
+//! are read at the same revision (rule D14: a list shows the keys at one moment). Only the last
+//! page has a header, `more` and `count`.
+//!
+//! Kubernetes doesn't read a stream beyond the last key, so that key must be on the last page. The
+//! pager therefore looks one key ahead before it ends a full page.
 
 use std::sync::Arc;
 
@@ -26,22 +29,23 @@ use crate::membership::Membership;
 
 /// The size at which a page is full.
 pub(crate) const PAGE_BYTES: Cap<usize> = Cap::size(1 << 20, 100..=220);
-/// The keys in the first message of etcd's RangeStream. Their number doubles after each message
-/// below [`SMALL_CHUNK_BYTES`].
+/// The number of keys in the first message of etcd's RangeStream. The number doubles after each
+/// message that is smaller than [`SMALL_CHUNK_BYTES`].
 const FIRST_CHUNK_KEYS: usize = 10;
 const SMALL_CHUNK_BYTES: usize = 3 << 18;
-/// Memory that an entry takes beside its key and value.
+/// The memory that an entry needs in addition to its key and value.
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 96;
-/// The memory that an entry takes.
+/// Returns the memory that an entry occupies.
 pub(crate) fn memory_bytes(kv: &KeyValue) -> usize {
     KEY_OVERHEAD_BYTES + kv.key.len() + kv.value.len()
 }
 
-/// The remaining pages of a range in key order.
+/// Reads the remaining pages of a range in key order.
 pub(crate) struct KeyOrderPager {
     cursor: RangeCursor,
     list: List,
-    /// The first entry of the next page. The cursor hasn't passed it.
+    /// The first entry of the next page, if it has been read already. The cursor hasn't advanced
+    /// past this entry.
     ahead: Option<KeyValue>,
 }
 
@@ -54,19 +58,19 @@ pub(crate) struct RangeCursor {
     keys: KeyRange,
     /// The request. Its `revision` is set once the first page has arrived.
     request: RangeRequest,
-    /// The last page's header. Its `revision` is 0 until it is known.
+    /// The header for the last page. Its `revision` is 0 until the revision is known.
     header: ResponseHeader,
     /// The last key that was scanned.
     last: Option<Bytes>,
     /// The number of keys scanned so far.
     count: u64,
-    /// The number of all keys in the range, once it is counted.
+    /// The number of keys in the whole range, once they have been counted.
     total: Option<u64>,
     /// How many more keys the limit allows.
     remaining: u64,
     /// The maximum number of keys in the next page, if pages are the messages of a stream.
     chunk_keys: Option<usize>,
-    /// The most data that one reply of a learner brings.
+    /// The maximum size of one reply from a learner.
     reply_bytes: usize,
 }
 
@@ -77,7 +81,8 @@ impl RangeCursor {
         RangeCursor { header, ..RangeCursor::of_keys(ctx, &ctx.client, keys, request) }
     }
 
-    /// A cursor with which `client` reads `keys` in place of the request's own.
+    /// A cursor that reads `keys` through `client`. It uses the options of `request`, but not its
+    /// key range.
     pub(crate) fn of_keys(ctx: &CallContext, client: &Client, keys: KeyRange, request: RangeRequest) -> Self {
         let remaining = if request.limit > 0 { request.limit.cast_unsigned() } else { u64::MAX };
         let (client, counts, membership) =
@@ -99,8 +104,8 @@ impl RangeCursor {
         }
     }
 
-    /// Makes the pages end where etcd ends the messages of a RangeStream, or earlier if they are
-    /// full.
+    /// Makes the pages end where etcd would end the messages of a RangeStream. A page still ends
+    /// earlier if it is full.
     pub(crate) fn cut_for_stream(&mut self) {
         self.chunk_keys = Some(FIRST_CHUNK_KEYS);
     }
@@ -114,8 +119,8 @@ impl RangeCursor {
         &self.request
     }
 
-    /// Prepares the cursor for the passes of a sorted read, which apply the limit themselves, and
-    /// need the values if they sort by them.
+    /// Prepares the cursor for the passes of a sorted read. The passes apply the limit themselves,
+    /// and they need the values if the range is sorted by value.
     pub(crate) fn widen_for_sorting(&mut self) {
         self.remaining =
             if limits_before_sorting(&self.request) { self.remaining.saturating_add(1) } else { u64::MAX };
@@ -127,24 +132,24 @@ impl RangeCursor {
         self.request.revision = other.request.revision;
     }
 
-    /// The keys that weren't scanned yet.
+    /// The keys that haven't been scanned yet.
     fn unread_keys(&self) -> KeyRange {
         let KeyRange { first, end } = self.keys.clone();
         let first = self.last.as_ref().map_or(first, |last| [&last[..], &[0]].concat().into());
         KeyRange { first, end }
     }
 
-    /// Counts these keys. The first page has fixed the revision.
+    /// Counts `keys` at the revision of the first page, which must have been read already.
     async fn count_keys(&self, keys: KeyRange) -> Result<u64, EtcdError> {
         let (revision, consistency) =
             (parse_revision(self.request.revision).unwrap_or_default(), read_consistency(&self.request));
         Ok(self.counts.count_rest(&self.client, keys, revision, consistency).await?)
     }
 
-    /// Fetches a key that was seen in the range, at the same revision.
+    /// Fetches the record of a key that an earlier scan found in the range, at the same revision.
     pub(crate) async fn fetch(&self, key: Bytes) -> Result<KeyValue, EtcdError> {
         let found = self.list(KeyRange::one(key)).next().await?;
-        // Only a restore of the cluster gives one revision two states.
+        // The key can be missing at the same revision only if the cluster was restored meanwhile.
         found.map(key_value).ok_or(EtcdError::Compacted)
     }
 
@@ -153,6 +158,7 @@ impl RangeCursor {
         parse_revision(self.request.revision).into_iter().fold(list, List::at)
     }
 
+    /// Returns a pager for the keys after the cursor.
     pub(crate) fn pager(self) -> KeyOrderPager {
         // Read one key beyond the limit, to learn whether there are more.
         let is_limited = !is_filtered(&self.request) && !self.request.count_only;
@@ -161,7 +167,10 @@ impl RangeCursor {
         } else {
             u64::MAX
         });
-        // Filters and sorting keep only a part of each page.
+
+        // With filters or sorting, only some of the keys are needed. A selection lets the learner
+        // omit the others. Values may share the memory of the learner's reply only if all of them
+        // are kept.
         let list = if is_limited && is_key_order(&self.request) {
             list.sharing_frames()
         } else if self.request.count_only || limits_before_sorting(&self.request) {
@@ -169,6 +178,7 @@ impl RangeCursor {
         } else {
             list.selecting(selection(&self.request))
         };
+
         KeyOrderPager {
             list: if self.request.keys_only { list.keys_only() } else { list },
             cursor: self,
@@ -186,19 +196,20 @@ impl KeyOrderPager {
         &self.list
     }
 
-    /// Adds a header that was read beside the first page.
+    /// Sets the response header, which was read concurrently with the page `first`. If `first` is
+    /// also the last page, this updates its header.
     pub(crate) fn set_header(&mut self, header: ResponseHeader, first: &mut RangeResponse) {
         let revision = header.revision.max(self.cursor.header.revision);
         self.cursor.header = ResponseHeader { revision, ..header };
         first.header = first.header.and(Some(self.cursor.header));
     }
 
-    /// Keeps the pager's place while nobody asks it for a page.
+    /// Returns a keeper, which makes the learner retain the list's revision while no page is read.
     pub(crate) fn keeper(&self) -> ListKeeper {
         ListKeeper::new(self.cursor.membership.cluster(), &self.list)
     }
 
-    /// Leaves the values out of the pages that the learner has yet to send.
+    /// Omits the values from the pages that the learner hasn't sent yet.
     pub(crate) fn without_values(self) -> KeyOrderPager {
         KeyOrderPager { list: self.list.keys_only(), ..self }
     }
@@ -208,10 +219,11 @@ impl KeyOrderPager {
         KeyOrderPager { cursor: self.cursor.clone(), list: self.list.fork(), ahead: self.ahead.clone() }
     }
 
-    /// The next page. Don't call it again after the page with a header.
+    /// Reads the next page. Don't call this function again after it has returned a page with a
+    /// header.
     ///
-    /// The first page charges `share` for itself and for the buffers of all later pages, so those
-    /// never fail for lack of memory.
+    /// The first call charges `share` for the first page and for the buffers of all later pages, so
+    /// later pages never fail for lack of memory.
     pub(crate) async fn next(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         if self.cursor.last.is_some() {
             return self.read_page(None).await;
@@ -230,7 +242,8 @@ impl KeyOrderPager {
         Ok(page)
     }
 
-    /// The first page of a serializable read, from a learner that has reached the high-water mark.
+    /// Reads the first page of a serializable read. Retries until the learner has reached the
+    /// high-water mark, which is the highest revision that this gateway has reported to a client.
     async fn first_local_page(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         let start = self.cursor.clone();
         loop {
@@ -238,7 +251,9 @@ impl KeyOrderPager {
             let page = self.read_page(share.as_deref_mut()).await;
             let is_behind = match (parse_revision(start.request.revision), &page) {
                 (None, Ok(_)) => self.cursor.request.revision < etcd_revision(mark),
-                // etcd's STM reads at the revision that another member has just reported.
+                // etcd's STM (software transactional memory) reads at a revision that another
+                // member has just reported, so the revision may exist although this learner lacks
+                // it.
                 (Some(wanted), Err(EtcdError::Future)) => {
                     wanted <= mark || confirm_revision(&start.client, start.membership.poller(), wanted).await
                 }
@@ -253,7 +268,8 @@ impl KeyOrderPager {
         }
     }
 
-    /// The next entry that passes the filters. The cursor passes only those that don't.
+    /// Returns the next entry that matches the revision filters. The cursor advances past the
+    /// entries that don't match, but not past the returned entry.
     async fn next_match(&mut self) -> Result<Option<KeyValue>, EtcdError> {
         if let Some(kv) = self.ahead.take() {
             return Ok(Some(kv));
@@ -280,8 +296,9 @@ impl KeyOrderPager {
                 share.add_buffer(memory_bytes(&kv))?;
             }
 
-            // A sorted read scans on without values after its first page. It must end although
-            // the learner sends few keys, or the learner would read every value.
+            // A sorted read can omit the values only after its first page. If the learner is
+            // skipping keys, that page might never fill up, and the learner would read every value
+            // in the range. So end the page early.
             let is_long_sort =
                 begins_sort && bytes > 0 && self.list.skipped() > 0 && !self.list.has_last_page();
             let cursor = &mut self.cursor;
@@ -309,22 +326,26 @@ impl KeyOrderPager {
             *keys = keys.saturating_mul(2);
         }
 
+        // Later pages are read at this page's revision.
         let revision = list.revision().unwrap_or_default();
         cursor.membership.poller().high_water().raise(revision);
         cursor.request.revision = etcd_revision(revision);
         cursor.header.revision = cursor.header.revision.max(cursor.request.revision);
 
-        // A count is a list of its own, which couldn't begin after a compaction. So it follows the
-        // first page of a read that may end at its limit.
+        // Counting starts a new list, which would fail once the revision is compacted. So if the
+        // read may end at its limit, count the range right after the first page.
         let has_limit = cursor.request.limit > 0 && cursor.remaining <= i64::MAX.cast_unsigned();
         if cursor.total.is_none() && (page.more || (ahead.is_some() && has_limit)) {
-            // Keys that a learner has skipped may lie on either side of the cursor.
+            // Keys that the learner has skipped may be before or after the cursor, so the cursor's
+            // count can't be used then.
             cursor.total = Some(if list.skipped() > 0 {
                 cursor.count_keys(cursor.keys.clone()).await?
             } else {
                 cursor.count + cursor.count_keys(cursor.unread_keys()).await?
             });
         }
+
+        // Only the last page has a header and a count.
         if ahead.is_none() {
             page.header = Some(cursor.header);
             page.count = to_i64(cursor.total.unwrap_or(cursor.count + list.skipped()));

@@ -1,5 +1,6 @@
-//! Range and RangeStream: reads of one key or of many. They are linearizable unless the request
-//! says `serializable` (S10).
+//! Serves the Range and RangeStream RPCs, which read one key or a range of keys. Unless the request
+//! sets `serializable`, a read is linearizable (rule S10: it sees every write that was acknowledged
+//! before it began).
 
 use bytes::Bytes;
 use futures::future::join;
@@ -26,18 +27,21 @@ use crate::limits::response_budget::Share;
 
 /// Maximum bytes of keys and values in a response that is collected in memory.
 const MAX_BYTES: usize = 512 << 20;
-/// Pages that are buffered before a response counts as long.
+/// The number of pages that are buffered before a response is treated as long.
 const BUFFERED_PAGES: Cap<usize> = Cap::size(8, 1..=2);
-/// Further pages that a unary response buffers while its caller's quota has space.
+/// The number of additional pages that a long unary response buffers, as long as its tenant's
+/// memory quota allows.
 const OPTIONAL_PAGES: Cap<usize> = Cap::size(24, 0..=2);
-/// The size of the parts in which a long response is encoded. They stay in the CPU's cache.
+/// The size of the parts in which a long response is encoded. A part is small enough to stay in the
+/// CPU cache.
 const PART_BYTES: Cap<usize> = Cap::size(256 << 10, 100..=220);
-/// How often a read of the current revision begins again because of compactions.
+/// The maximum number of times that a read of the current revision restarts because of compactions.
 const MAX_RESTARTS: usize = 32;
-/// A sorted read with at most this limit starts without an overdraft.
+/// A sorted read whose limit is at most this number starts without an overdraft permit (see
+/// `limits::memory_quota`).
 const SMALL_SORT_KEYS: Cap<i64> = Cap::size(16, 1..=2);
 
-/// The remaining pages of a range.
+/// Reads the remaining pages of a range, in the order that the request specifies.
 pub(crate) enum RangePager {
     KeyOrderPager(Box<KeyOrderPager>),
     SortedPager(Box<SortedPager>),
@@ -52,7 +56,7 @@ impl RangePager {
         }
     }
 
-    /// The next page, as in [`KeyOrderPager::next`].
+    /// Reads the next page, as [`KeyOrderPager::next`] does.
     pub(crate) async fn next(&mut self, share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         match self {
             RangePager::KeyOrderPager(rest) => rest.next(share).await,
@@ -60,7 +64,8 @@ impl RangePager {
         }
     }
 
-    /// The next page of a range that is collected in memory.
+    /// Reads the next page of a range that is collected in memory, and charges the page to `share`
+    /// as a result.
     pub(crate) async fn next_result(&mut self, share: &mut Share) -> Result<RangeResponse, EtcdError> {
         let page = self.next(Some(share)).await?;
         if page.header.is_some() {
@@ -78,8 +83,9 @@ impl RangePager {
         }
     }
 
-    /// The remaining pages. They outlast a compaction, however slowly they are read. A sorted
-    /// pager has a keeper of its own.
+    /// Returns a stream of the remaining pages. The stream survives a compaction even if the client
+    /// reads slowly, because a `ListKeeper` makes the learner retain the revision. A sorted pager
+    /// already has its own keeper.
     pub(crate) fn stream(self) -> impl Stream<Item = Result<RangeResponse, Status>> {
         let keeper = self.in_key_order().map(KeyOrderPager::keeper);
         stream::try_unfold(Some((self, keeper)), |rest| async {
@@ -109,14 +115,16 @@ impl CallContext {
         share: &mut Share,
     ) -> Result<RangeResponse, EtcdError> {
         validate_range(&request)?;
-        // A get always brings its value.
+
+        // A get always fetches the value, so use a get only if the response needs the whole record.
         if request.range_end.is_empty() && parse_revision(request.revision).is_none() && !is_partial(&request)
         {
             let key = request.key.clone();
             let mark = request.serializable.then(|| self.membership.poller().high_water().get());
             let ReadResult { record, revision } =
                 self.client.record(key.clone(), read_consistency(&request)).await?.value;
-            // A paginated read waits for a learner that lags.
+            // If the learner is behind the high-water mark, fall back to a paginated read, which
+            // waits for the learner to catch up.
             if mark.is_none_or(|mark| revision >= mark) {
                 let found = record.map(|record| KeyValue { key, record });
                 let mut response = build_range_response(&request, found.into_iter().map(key_value).collect());
@@ -125,10 +133,11 @@ impl CallContext {
                 return Ok(response);
             }
         }
+
         Box::pin(self.collect_range(&request, share)).await
     }
 
-    /// Reads a range and its header together, so that they share a quorum read.
+    /// Reads a range and its header concurrently, so that both share one quorum read.
     async fn collect_range(
         &self,
         request: &RangeRequest,
@@ -141,7 +150,7 @@ impl CallContext {
         Ok(RangeResponse { header: Some(header), ..response })
     }
 
-    /// Collects all pages, as a transaction needs them.
+    /// Collects all pages into one response, as a transaction requires.
     async fn collect_pages(mut pager: RangePager, share: &mut Share) -> Result<RangeResponse, EtcdError> {
         let mut kvs = Vec::new();
         let mut bytes = 0;
@@ -164,8 +173,9 @@ impl CallContext {
         Ok(RangePager::new(self.cursor(request).await?))
     }
 
-    /// Starts a paginated read, and returns its first page too. At an older revision, that shares a
-    /// quorum read with the header.
+    /// Starts a paginated read, and returns its first page along with the pager. A linearizable
+    /// read of an older revision in key order fetches the first page and the header concurrently,
+    /// so that both share one quorum read.
     async fn first_page(
         &self,
         request: RangeRequest,
@@ -190,13 +200,15 @@ impl CallContext {
         Ok(RangeCursor::new(self, request, header))
     }
 
-    /// The header of a range, as far as its pages don't tell it.
+    /// Returns the preliminary header of a range. Unless the request names a revision, the pages
+    /// supply the header's revision later.
     async fn range_header(&self, request: &RangeRequest) -> Result<ResponseHeader, EtcdError> {
         if key_range(&request.key, &request.range_end).is_empty() {
-            // The cluster checks no rights for an empty range.
+            // The cluster checks no permissions for an empty range, so check authentication here.
             self.check_login(read_consistency(request)).await?;
         }
-        // The header of a historical read has the current revision.
+
+        // The header of a historical read reports the current revision.
         let revision = if request.revision > 0 {
             self.revision(read_consistency(request)).await?
         } else {
@@ -205,15 +217,16 @@ impl CallContext {
         Ok(self.header(revision).unwrap_or_default())
     }
 
-    /// Returns a short response whole, or the start of a long one and a pager for its rest. The
-    /// reservation and `share` cover what is buffered.
+    /// Returns the whole response if it is short. For a long response, returns its beginning and a
+    /// pager for the rest. The returned reservation and `share` account for the buffered data.
     pub(crate) async fn begin_range(
         &self,
         request: RangeRequest,
         share: &mut Share,
     ) -> Result<(RangeResponse, Option<RangePager>, Reservation), EtcdError> {
         let mut reservation = self.limiter.empty_reservation();
-        // Sorting allocates its memory before the first page.
+        // A sorted read allocates its memory before it returns the first page, so it needs the
+        // overdraft permit in advance.
         let mut needs_overdraft =
             !is_key_order(&request) && !(1..=SMALL_SORT_KEYS.get()).contains(&request.limit);
         let mut restarts = 0..MAX_RESTARTS;
@@ -232,7 +245,7 @@ impl CallContext {
                     reservation.release_bytes();
                     share.wait_to_retry(0).await?;
                 }
-                // A compaction has overtaken the revision at which the first page was read.
+                // The current revision was compacted during the read. Restart at a newer revision.
                 Err(EtcdError::Compacted) if request.revision <= 0 && restarts.next().is_some() => {
                     reservation.release_bytes();
                 }
@@ -241,7 +254,7 @@ impl CallContext {
         }
     }
 
-    /// Buffers the first pages. Returns `None` if the caller's memory quota doesn't allow that.
+    /// Buffers the first pages. Returns `None` if the tenant's memory quota doesn't allow that.
     async fn buffer_range(
         &self,
         request: RangeRequest,
@@ -279,12 +292,12 @@ impl CallContext {
         Ok(Some((RangeResponse { kvs, ..RangeResponse::default() }, Some(pager))))
     }
 
-    /// A page may exceed its size by one value.
+    /// The maximum size of a page, which may exceed `PAGE_BYTES` by one value.
     pub(super) fn max_page_bytes(&self) -> usize {
         PAGE_BYTES.get() + self.value_limit() as usize
     }
 
-    /// Serves Range, whose response is one message.
+    /// Serves the Range RPC, whose response is a single message.
     pub(crate) async fn range_unary(&self, request: RangeRequest) -> Result<Response<Body>, Status> {
         let mut share = Share::new(&self.limiter);
         if request.range_end.is_empty() {
@@ -314,8 +327,9 @@ impl CallContext {
         .await
     }
 
-    /// The response to a long range. The message's length precedes it, so whatever can't be
-    /// buffered is read twice: once to measure it, and once to send it.
+    /// Builds the response to a long range. In gRPC, a message starts with its length. The pages
+    /// that can't be buffered are therefore read twice: once to measure them, and once to send
+    /// them.
     async fn long_response(
         &self,
         mut buffered: RangeResponse,
@@ -329,7 +343,8 @@ impl CallContext {
             }
             self.limiter.take_turn(PAGE_BYTES.get()).await;
             let mut page = rest.next(None).await?;
-            // The first pages were charged twice, which covers the one that doesn't fit.
+            // The page is kept even if it doesn't fit. The first pages were charged at twice their
+            // size, which covers this excess.
             let fits = reservation.grow_refetchable(page.kvs.iter().map(memory_bytes).sum());
             buffered.kvs.append(&mut page.kvs);
             buffered = RangeResponse { kvs: buffered.kvs, ..page };
@@ -358,7 +373,8 @@ impl CallContext {
         Ok(grpc::streaming_frames(frames))
     }
 
-    /// Serves RangeStream, with one message per page. The reservation covers its buffers.
+    /// Serves the RangeStream RPC, with one message per page. The returned reservation accounts for
+    /// the stream's buffers.
     pub(crate) async fn range_stream(
         &self,
         request: RangeRequest,
@@ -372,7 +388,8 @@ impl CallContext {
         }
 
         let mut reservation = self.limiter.empty_reservation();
-        // A sorted read takes much more than its pages.
+        // A sorted read needs much more memory than its pages, so it always needs an overdraft
+        // permit.
         let is_sorted = !is_key_order(&request);
         if is_sorted || !reservation.grow_or_overdraw(self.streamed_list_bytes()) {
             reservation.wait_for_overdraft().await?;
@@ -390,7 +407,8 @@ impl CallContext {
     }
 }
 
-/// Splits a page into parts that concatenate to it, so that each is encoded only when it is sent.
+/// Splits a page into parts that concatenate to the same response, so that each part is encoded
+/// only when it is sent.
 pub(crate) fn split_page(mut page: RangeResponse) -> impl Iterator<Item = RangeResponse> {
     let mut kvs = std::mem::take(&mut page.kvs).into_iter();
     std::iter::from_fn(move || {
@@ -402,6 +420,8 @@ pub(crate) fn split_page(mut page: RangeResponse) -> impl Iterator<Item = RangeR
             bytes += memory_bytes(&kv);
             part.kvs.push(kv);
         }
+
+        // The last part carries the page's other fields.
         if kvs.len() == 0 {
             part = RangeResponse { kvs: part.kvs, ..std::mem::take(&mut page) };
         }

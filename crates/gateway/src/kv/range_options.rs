@@ -40,8 +40,8 @@ pub(crate) fn matches_filters(request: &RangeRequest, kv: &KeyValue) -> bool {
         && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// Whether the limit applies before keys are sorted by another target. That is so if the request
-/// has no sort order and no revision filter.
+/// Whether the limit is applied in key order, before the keys are sorted by the request's sort
+/// target. As in etcd, this is the case if the request has no sort order and no revision filter.
 pub(crate) fn limits_before_sorting(request: &RangeRequest) -> bool {
     request.limit > 0 && request.sort_order() == SortOrder::None && !is_filtered(request)
 }
@@ -54,12 +54,14 @@ pub(crate) fn validate_range(request: &RangeRequest) -> Result<(), EtcdError> {
     if is_known { Ok(()) } else { Err(EtcdError::invalid("invalid sort option")) }
 }
 
-/// Applies a request's filters, order and limit to all keys of its range.
+/// Builds the response to a request by applying its filters, order and limit to `kvs`, which are
+/// the keys of its range in key order.
 pub(crate) fn build_range_response(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> RangeResponse {
     let count = to_i64(kvs.len() as u64);
     if request.count_only {
         return RangeResponse { count, ..RangeResponse::default() };
     }
+
     if limits_before_sorting(request) {
         kvs.truncate(usize::try_from(request.limit).unwrap_or(usize::MAX).saturating_add(1));
     }
@@ -67,6 +69,7 @@ pub(crate) fn build_range_response(request: &RangeRequest, mut kvs: Vec<KeyValue
     if !is_key_order(request) {
         kvs.sort_by(|one, other| SortSpec::of(request).compare(one, other));
     }
+
     let more = kvs.len() > max_keys(request);
     kvs.truncate(max_keys(request));
     if request.keys_only {
@@ -75,9 +78,12 @@ pub(crate) fn build_range_response(request: &RangeRequest, mut kvs: Vec<KeyValue
     RangeResponse { header: None, kvs, more, count }
 }
 
-/// The request for the keys from which [`build_range_response`] selects, if `overwritten` of them
-/// may be replaced, and others may be added. It finds one key beyond the limit, and keeps the
-/// values that are sorted by.
+/// Returns a request for the candidates from which [`build_range_response`] selects the response.
+///
+/// A transaction's puts may replace up to `overwritten` of the candidates, and may add other keys.
+/// The limit therefore grows by `overwritten`, and by one more key that shows whether there are
+/// more. For example, a limit of 10 with 3 puts becomes 14. The candidates include their values if
+/// the request sorts by value.
 pub(crate) fn candidates_request(request: &RangeRequest, overwritten: usize) -> RangeRequest {
     RangeRequest {
         limit: if request.limit > 0 {
@@ -101,7 +107,7 @@ pub(crate) fn is_partial(request: &RangeRequest) -> bool {
     is_limited || request.count_only || request.keys_only || is_filtered(request)
 }
 
-/// The records that a learner must send for this request: those of [`candidates_request`].
+/// Returns the selection that lets a learner send only the records of [`candidates_request`].
 pub(crate) fn selection(request: &RangeRequest) -> Selection {
     if request.count_only {
         return Selection { limit: 0, ..Selection::ALL };

@@ -1,7 +1,7 @@
 //! Reads a transaction's short ranges concurrently, so that they share round trips.
 //!
-//! This is only a shortcut. The caller reads a range that is long or fails in the usual way, which
-//! also reports its error.
+//! This is only an optimization. If a range turns out to be long, or its read fails, the
+//! transaction reads the range again in the usual way, which also reports any error.
 
 use std::collections::VecDeque;
 
@@ -21,13 +21,14 @@ pub(crate) const MAX_CONCURRENT_READS: usize = 16;
 /// A range with at most this limit is probably short.
 const MAX_SHORT_LIMIT: i64 = 64;
 
-/// The responses to the next ranges, each with its part of the response budget (I14).
+/// The responses to the next ranges, or `None` for a range that wasn't read ahead. Each response
+/// holds a share of the response budget (rule I14: memory stays within its limits).
 #[derive(Default)]
 pub(crate) struct ReadAhead(VecDeque<Option<(RangeResponse, Share)>>);
 
 impl ReadAhead {
-    /// Takes the response to the first of `ranges`, if it was read ahead. The next call must be
-    /// for the second.
+    /// Returns the response to the first of `ranges`, if that range could be read ahead. The next
+    /// call must pass `ranges` without its first element.
     pub(crate) async fn next(
         &mut self,
         ctx: &CallContext,
@@ -43,6 +44,8 @@ impl ReadAhead {
     }
 }
 
+/// Reads a range that is likely to fit into one page. Returns `None` if the range must be read in
+/// the usual way.
 async fn read_if_short(
     ctx: &CallContext,
     client: &Client,
@@ -62,7 +65,7 @@ async fn read_if_short(
 
     match RangeCursor::of_keys(ctx, client, keys, range.clone()).pager().next(None).await {
         Ok(page) if page.header.is_some() => Ok(Some((page, share))),
-        // A second attempt would double the time until the client hears of it.
+        // A second attempt would double the time until the client learns of the outage.
         Err(error) if error.is_outage() => Err(error),
         Ok(_) | Err(_) => Ok(None),
     }

@@ -1,11 +1,15 @@
-//! Range reads in another order than by key, in bounded memory: a multi-pass top-k selection.
+//! Reads a range in an order other than ascending by key, in bounded memory. The algorithm is a
+//! multi-pass top-k selection.
 //!
-//! Learners return keys only in key order. So each pass scans the whole range at one revision, and
-//! keeps in a heap as many of the first unsent entries as fit. If their values don't fit, or only a
-//! few of many are wanted, it keeps only the keys, and fetches each value when its page is sent.
+//! Learners return keys only in key order. Each pass therefore scans the whole range at the same
+//! revision, and collects in a heap the next unsent entries in sort order, as many as fit. If their
+//! values don't fit, or if the limit selects only a few keys of a long range, the pass keeps only
+//! the keys. Each value is then fetched when its page is sent.
 //!
-//! No list may begin after a compaction (D9). So the first page is kept, and each pass continues
-//! the same list from there. Values that can't be fetched any more come with further passes.
+//! A new list can't start at a compacted revision (rule D9: discarded revisions are refused), but a
+//! list in progress can continue. So the pager keeps the first page, and each pass continues the
+//! same list from there. If a compaction prevents fetching the values separately, further passes
+//! read the entries with their values.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -28,6 +32,7 @@ pub(crate) const PASS_BYTES: Cap<usize> = Cap::size(16 << 20, 100..=400);
 /// Maximum number of keys in a page whose values must be fetched.
 const MAX_FETCHED_KEYS: Cap<usize> = Cap::size(256, 1..=3);
 
+/// An entry that is ordered by the request's sort order.
 #[derive(Clone, PartialEq, Eq)]
 struct Ranked(KeyValue, SortSpec);
 
@@ -43,7 +48,8 @@ impl PartialOrd for Ranked {
     }
 }
 
-/// The first page of the range in key order, and the place of the others.
+/// The common starting point of all passes: the first page of the range in key order, and a pager
+/// for the pages after it.
 struct Scan {
     first: RangeResponse,
     rest: KeyOrderPager,
@@ -57,7 +63,8 @@ impl Scan {
         if let Some(share) = share
             && first.header.is_none()
         {
-            // The budget assumes an encoded copy, which the heap doesn't have.
+            // The response budget allows for an encoded copy of each charged byte. The heap has no
+            // such copy, so only half of its size is charged.
             share.add_buffer(PASS_BYTES.get() / 2)?;
         }
 
@@ -66,25 +73,26 @@ impl Scan {
     }
 }
 
-/// The remaining pages of a sorted range.
+/// Reads the remaining pages of a sorted range.
 #[derive(Clone)]
 pub(crate) struct SortedPager {
     /// The start of the range.
     start: RangeCursor,
-    /// Where each pass begins, once the first has.
+    /// The starting point of each pass. `None` before the first pass.
     scan: Option<Arc<Scan>>,
     keys_only: bool,
     /// How many more keys the limit allows later passes to select.
     remaining: usize,
     /// The unsent entries of the last pass.
     buffered: std::vec::IntoIter<Ranked>,
-    /// The first entry that the last pass left out.
+    /// The first entry in sort order that the last pass left out. The next pass starts with this
+    /// entry.
     next: Option<Ranked>,
-    /// Whether values are requested but not buffered.
+    /// Whether the request wants values, but the buffered entries don't have them.
     lacks_values: bool,
     /// Whether values may be left out of a pass, and fetched later.
     may_fetch: bool,
-    /// The memory of the largest entry so far, with its value.
+    /// The memory size of the largest entry so far, including its value.
     max_entry_bytes: usize,
     /// The header and the count, once a pass has found them.
     summary: RangeResponse,
@@ -110,7 +118,7 @@ impl SortedPager {
         }
     }
 
-    /// The next page, as in [`KeyOrderPager::next`].
+    /// Reads the next page, as [`KeyOrderPager::next`] does.
     pub(crate) async fn next(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         let kvs = loop {
             if self.buffered.len() == 0 {
@@ -127,6 +135,7 @@ impl SortedPager {
         };
 
         self.scan.iter().for_each(|scan| scan.keeper.iter().for_each(|it| it.follow(scan.rest.list())));
+
         let more = self.next.is_some();
         if self.buffered.len() > 0 || (more && self.remaining > 0) {
             return Ok(RangeResponse { kvs, ..RangeResponse::default() });
@@ -134,6 +143,8 @@ impl SortedPager {
         Ok(RangeResponse { kvs, more, ..self.summary.clone() })
     }
 
+    /// Removes one page of entries from the buffer. An entry whose value has yet to be fetched is
+    /// assumed to be as large as the largest entry so far.
     fn take_page(&mut self) -> Vec<KeyValue> {
         let (mut kvs, mut bytes) = (Vec::new(), 0);
         while bytes < PAGE_BYTES.get()
@@ -149,7 +160,8 @@ impl SortedPager {
         kvs
     }
 
-    /// Leaves this page and the buffered entries to passes that bring their values.
+    /// Discards `page` and the buffered entries, so that later passes select them again with their
+    /// values.
     fn put_back(&mut self, page: Vec<KeyValue>) {
         self.remaining += page.len() + std::mem::take(&mut self.buffered).len();
         self.next = page.into_iter().next().map(|kv| Ranked(kv, SortSpec::of(self.start.request())));
@@ -172,12 +184,16 @@ impl SortedPager {
         let mut bytes = 0;
         self.summary = scan.first.clone();
         loop {
-            // From its better end, most of a page is passed over without a copy.
+            // Start at the end of the page that sorts first. Most of the other entries are then
+            // rejected without being copied.
             if matches!(&self.summary.kvs[..], [front, .., back] if order.compare(back, front).is_lt()) {
                 self.summary.kvs.reverse();
             }
             for kv in std::mem::take(&mut self.summary.kvs) {
                 self.max_entry_bytes = self.max_entry_bytes.max(memory_bytes(&kv));
+
+                // Skip the entries that earlier passes have selected, and the entries that sort
+                // after an entry that was already left out.
                 let mut candidate = Ranked(if self.lacks_values { without_value(kv) } else { kv }, order);
                 if Some(&candidate) < first.as_ref()
                     || self.next.as_ref().is_some_and(|next| candidate > *next)
@@ -197,6 +213,9 @@ impl SortedPager {
                         best.into_iter().map(|Ranked(kv, order)| Ranked(without_value(kv), order)).collect();
                     bytes = best.iter().map(|candidate| memory_bytes(&candidate.0)).sum();
                 }
+
+                // Evict the entries that sort last, until the heap is within its memory and the
+                // limit.
                 while (bytes > PASS_BYTES.get() && best.len() > 1) || best.len() > self.remaining {
                     self.next = best.pop().inspect(|worst| bytes -= memory_bytes(&worst.0));
                 }
@@ -205,6 +224,8 @@ impl SortedPager {
             if self.summary.header.is_some() {
                 break;
             }
+
+            // If only a few keys are wanted, scan the other pages without their values.
             self.lacks_values |= self.may_fetch && self.remaining <= MAX_FETCHED_KEYS.get();
             if self.lacks_values {
                 pager = pager.without_values();

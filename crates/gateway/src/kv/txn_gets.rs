@@ -1,8 +1,10 @@
-//! Serves a transaction that only gets a few values, without a slot in the log.
+//! A fast path for a transaction that consists only of a few gets. It needs no slot in the log.
 //!
-//! The gets leave in one message, so a learner nearly always answers them from one state. Each
-//! reply names its revision: if all agree, they are one snapshot, and as fresh as any of them
-//! (S10). A get brings its whole value, so this way is taken only if the response has them all.
+//! The gets are sent in one message, so a learner nearly always answers them from the same state.
+//! Each reply includes its revision. If all revisions are equal, the replies form one snapshot,
+//! which is as fresh as each single get (rule S10: a read sees every write that was acknowledged
+//! before it began). A get always fetches the whole value, so this path is used only if the
+//! response needs all the values.
 
 use futures::future::try_join_all;
 use prost::Message;
@@ -17,16 +19,18 @@ use crate::error::EtcdError;
 use crate::kv::range_options::is_filtered;
 use crate::limits::response_budget::Share;
 
-/// Maximum number of gets. Their values can be charged only once they have arrived.
+/// The maximum number of gets. It is small because their values can be charged to the memory limits
+/// only after they have arrived.
 const MAX_GETS: usize = 16;
 
-/// The operation's request, if it asks for the value of one key.
+/// Returns the operation's request, if the operation reads the value of a single key.
 fn as_get(operation: &RequestOp) -> Option<&RangeRequest> {
     let Some(Request::RequestRange(get)) = &operation.request else { return None };
     (get.range_end.is_empty() && !get.keys_only && !get.count_only && !is_filtered(get)).then_some(get)
 }
 
-/// The gets of a transaction that has a few, and nothing else.
+/// Returns the transaction's gets, if it has at most `MAX_GETS` gets and no conditions or other
+/// operations.
 pub(crate) fn only_gets(TxnRequest { compare, success, failure }: &TxnRequest) -> Option<Vec<&RangeRequest>> {
     if !compare.is_empty() || !failure.is_empty() || !(1..=MAX_GETS).contains(&success.len()) {
         return None;
@@ -35,8 +39,9 @@ pub(crate) fn only_gets(TxnRequest { compare, success, failure }: &TxnRequest) -
 }
 
 impl CallContext {
-    /// The response to such a transaction. `None` if it must run as any other: its replies differ
-    /// in their revisions, or don't fit the quota, or one is a refusal.
+    /// Serves a transaction that consists of `gets`. Returns `None` if the transaction must run in
+    /// the usual way, because the replies have different revisions, exceed the memory limits, or
+    /// include an error other than an outage.
     pub(crate) async fn txn_by_gets(
         &self,
         gets: Vec<&RangeRequest>,
@@ -47,7 +52,7 @@ impl CallContext {
             let mut share = Share::new(&self.limiter);
             let range = self.range(RangeRequest { serializable, ..get }, &mut share).await?;
             let mut reservation = self.limiter.empty_reservation();
-            // The response is a second copy.
+            // The data counts twice, because the encoded response is a second copy.
             let fits = reservation.grow_for_response(2 * range.encoded_len());
             if fits { Ok((range, (reservation, share))) } else { Err(EtcdError::Busy) }
         };
@@ -63,7 +68,7 @@ impl CallContext {
             return Ok(None);
         }
 
-        // A nested header has only the revision.
+        // The header of a nested response contains only the revision.
         let nested = header.map(|it| ResponseHeader { revision: it.revision, ..ResponseHeader::default() });
         let responses = replies.into_iter().map(|(range, _)| ResponseOp {
             response: Some(Response::ResponseRange(RangeResponse { header: nested, ..range })),

@@ -1,8 +1,9 @@
-//! The plan of a transaction: etcd's request with everything resolved that had to be read first.
+//! Translates an etcd transaction into a Synod transaction, and the results back into etcd's
+//! responses.
 //!
-//! A plan becomes a Synod transaction. etcd has more kinds of operations, so some become several
-//! steps: a put with `prev_kv` reads its key first. The results of those steps become etcd's
-//! responses again.
+//! The intermediate form is a `Plan`: etcd's request, with the data filled in that had to be read
+//! in advance. etcd's operations have more options than Synod's steps, so some operations become
+//! several steps. For example, a put with `prev_kv` becomes a read and a put.
 
 use std::vec::IntoIter;
 
@@ -22,7 +23,7 @@ use crate::convert::{etcd_revision, key_range, key_value, to_i64};
 use crate::error::EtcdError;
 use crate::kv::range_options::build_range_response;
 
-/// Conditions, and the operations for each outcome.
+/// A transaction's conditions, and the operations of its two branches.
 pub(crate) struct Plan {
     pub(crate) when: Vec<Condition<Bytes>>,
     pub(crate) then: Vec<Operation>,
@@ -30,7 +31,8 @@ pub(crate) struct Plan {
 }
 
 pub(crate) enum Operation {
-    /// A read, and the selection that follows it as a step of its own.
+    /// A read at the current revision. The optional selection is sent as an extra step, and lets
+    /// the learner omit the records that the response doesn't need.
     Range(RangeRequest, Option<Selection>),
     /// A read at an older revision. It was prefetched, since history doesn't change.
     Historical(RangeResponse),
@@ -46,19 +48,20 @@ pub(crate) enum Operation {
         with_previous: bool,
     },
     Txn(Plan),
-    /// An operation that must fail, and with it any transaction that reaches it.
+    /// An operation that is known to fail. The whole transaction fails if it reaches this
+    /// operation.
     Refused {
         is_put: bool,
         error: EtcdError,
-        /// A key that the transaction may change, if there is any.
+        /// Any key that the transaction may change, or `None` if the transaction changes no keys.
         key: Option<Bytes>,
     },
 }
 
-/// What an executed step has found.
+/// The result of an executed step.
 pub(crate) enum Executed {
     Step(StepResult),
-    /// The result of a range's step, to which the request's options are applied already.
+    /// The result of a read step, with the request's options already applied.
     Range(RangeResponse),
 }
 
@@ -85,8 +88,8 @@ impl Plan {
         Txn { when: self.when.clone(), then: steps(&self.then), otherwise: steps(&self.otherwise) }
     }
 
-    /// A transaction with the same conditions and no effects, which shows the branches that would
-    /// run.
+    /// Returns a transaction with the same conditions and nesting, but without any reads or writes.
+    /// Its result shows which branches would run.
     pub(crate) fn branch_probe(&self) -> Txn {
         let inner = |operations: &[Operation]| {
             let txns = operations.iter().filter_map(|operation| match operation {
@@ -117,8 +120,9 @@ impl Operation {
                 steps.push(Step::Do(Action::Delete(keys.clone())));
             }
             Operation::Txn(inner) => steps.push(Step::Txn(inner.to_txn())),
-            // Two puts of one key make the cluster refuse the whole transaction. One that changes
-            // no key needs no such steps, and its user may have no right to them.
+            // Putting the same key twice makes the cluster reject the whole transaction if it
+            // reaches these steps. A read-only transaction has no writes to prevent, and its user
+            // may lack write permission, so it gets no such steps.
             Operation::Refused { key, .. } => {
                 steps.extend(key.iter().chain(key).map(|key| Step::Do(Action::put(key.clone(), ""))));
             }
@@ -131,7 +135,7 @@ pub(crate) struct ResponseBuilder {
     steps: IntoIter<Executed>,
     /// The revision before the transaction.
     before: Revision,
-    /// Whether a step so far has changed anything.
+    /// Whether any step so far has changed a key.
     has_changed: bool,
 }
 
@@ -140,7 +144,7 @@ impl ResponseBuilder {
         ResponseBuilder { steps: steps.into_iter(), before, has_changed: false }
     }
 
-    /// The responses of the branch that ran, or the error of its first failing operation.
+    /// Returns the responses of the branch that ran, or the error of its first failing operation.
     pub(crate) fn branch(&mut self, plan: Plan, succeeded: bool) -> Result<Vec<ResponseOp>, EtcdError> {
         let operations = if succeeded { plan.then } else { plan.otherwise };
         operations.into_iter().map(|it| Ok(ResponseOp { response: Some(self.response(it)?) })).collect()
@@ -195,14 +199,14 @@ impl ResponseBuilder {
         })
     }
 
-    /// The header of a nested response, which has only the revision.
+    /// Returns the header of a nested response, which contains only the revision.
     fn header(&self) -> Option<ResponseHeader> {
         let revision = etcd_revision(self.before) + i64::from(self.has_changed);
         Some(ResponseHeader { revision, ..ResponseHeader::default() })
     }
 }
 
-/// The records that a step has read.
+/// Returns the records in the result of a read step.
 fn records(step: Option<Executed>) -> Result<Vec<KeyValue>, EtcdError> {
     match step {
         Some(Executed::Step(StepResult::Read(found))) => Ok(found.into_iter().map(key_value).collect()),

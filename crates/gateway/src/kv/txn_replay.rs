@@ -1,9 +1,11 @@
-//! Evaluates a transaction by reads at one revision, with each range's own limit and options.
+//! Evaluates a transaction in the gateway, by reading keys at one revision. Each range is read with
+//! its own limit and options.
 //!
-//! That serves a read-only transaction without a slot in the log. It also reconstructs the results
-//! of a committed transaction, if they were too large for one reply or the learner that had them is
-//! gone. Every learner knows whether the conditions succeeded, and the revision of the changes. The
-//! rest follows from the MVCC history at the previous revision, which any learner can serve.
+//! Such a *replay* has two uses. It serves a read-only transaction without a slot in the log. It
+//! also reconstructs the results of a committed transaction, if they were too large for one reply
+//! or if the learner that had them has failed. Every learner knows whether the conditions
+//! succeeded, and the revision of the changes. The other results follow from the MVCC history at
+//! the previous revision, which any learner can serve.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +30,7 @@ use crate::limits::response_budget::Share;
 
 /// The complete outcome of a transaction.
 pub(crate) struct TxnOutcome {
-    /// Whether its conditions were true.
+    /// Whether the transaction's conditions were true.
     pub(crate) succeeded: bool,
     /// The revisions before and after the transaction.
     pub(crate) before: Revision,
@@ -37,15 +39,16 @@ pub(crate) struct TxnOutcome {
 }
 
 impl CallContext {
-    /// The outcome of a plan that the cluster has run. `None` if the results are lost, and the plan
-    /// has had no effect, so that it must run again.
+    /// Returns the outcome of a plan that the cluster has executed. Returns `None` if the plan must
+    /// run again, because it had no effect and its results couldn't be recovered.
     pub(crate) async fn outcome(
         &self,
         plan: &Plan,
         Committed { held: succeeded, revision, seen }: Committed,
         share: &mut Share,
     ) -> Result<Option<TxnOutcome>, EtcdError> {
-        // Results that don't fit the budget are dropped, and read again like lost ones.
+        // Results that don't fit into the response budget are dropped, and are then read again as
+        // if they were lost.
         let prefetched_bytes = share.result_bytes();
         if let Some(results) = seen.filter(|results| share.add_result(read_bytes(&results.steps)).is_ok()) {
             let after = results.revision;
@@ -54,7 +57,8 @@ impl CallContext {
             return Ok(Some(TxnOutcome { succeeded, before, after, steps }));
         }
 
-        // They are probably large, so not even their first page is requested without memory for it.
+        // The missing results are probably large, so reserve memory before reading their first
+        // page.
         share.rewind(prefetched_bytes);
         if share.add_buffer(self.streamed_list_bytes()).is_err() {
             // After a timeout the replay still runs, since small results need no budget.
@@ -64,12 +68,13 @@ impl CallContext {
         share.rewind(prefetched_bytes);
         match revision {
             Some(revision) => Box::pin(self.reconstruct(plan, succeeded, revision, share)).await.map(Some),
-            // If the plan would still change nothing, reading is enough.
+            // The plan changed nothing. If that is still true at the current revision, a read-only
+            // evaluation is enough.
             None => Box::pin(self.evaluate(plan, Consistency::Linearizable, share)).await,
         }
     }
 
-    /// Replays a plan that has made its changes at `revision`.
+    /// Reconstructs the results of a plan that was committed at `revision`.
     async fn reconstruct(
         &self,
         plan: &Plan,
@@ -80,7 +85,8 @@ impl CallContext {
         let prefetched_bytes = share.result_bytes();
         loop {
             share.rewind(prefetched_bytes);
-            // Use the gateway's own rights: a user may delete keys that it can't read.
+            // Use the gateway's own permissions, because a user may be allowed to delete keys
+            // without being allowed to read them.
             let replay = Replay::new(
                 self,
                 &self.admin_client,
@@ -89,7 +95,8 @@ impl CallContext {
                 share,
             );
             match replay.run(plan, Some(succeeded)).await {
-                // The history lacks the keys of a large delete until they are counted.
+                // The history lacks the keys of a large range delete until the learner has counted
+                // them, so try again.
                 Err(EtcdError::Busy) => {}
                 Err(EtcdError::OverBudget) => {
                     let waited = share.wait_to_retry(prefetched_bytes).await;
@@ -99,7 +106,8 @@ impl CallContext {
                 Err(EtcdError::ResponseTooLarge { .. }) => {
                     return Err(has_taken_effect(revision, "are too large for this server's memory"));
                 }
-                // Clients would repeat a call that has timed out, and write again each time.
+                // Don't report a timeout here. Clients would retry the request, and write again
+                // each time.
                 Err(EtcdError::MemoryQuota) => {
                     return Err(has_taken_effect(revision, "are too large for held_bytes"));
                 }
@@ -110,14 +118,15 @@ impl CallContext {
                     ));
                 }
                 outcome @ (Ok(_) | Err(EtcdError::Internal(_))) => return outcome,
-                // No error may claim that the transaction has had no effect.
+                // The transaction has taken effect, so don't return an error that implies
+                // otherwise. A timeout means that the outcome is unknown.
                 Err(_) => return Err(EtcdError::TimedOut),
             }
         }
     }
 
-    /// Evaluates a plan at the current revision, with the caller's rights. `None` if it would
-    /// change keys, or the revision couldn't be read to the end.
+    /// Evaluates a plan at the current revision, with the user's permissions. Returns `None` if the
+    /// plan would change keys, or if the reads at that revision couldn't be completed.
     pub(crate) async fn evaluate(
         &self,
         plan: &Plan,
@@ -135,20 +144,21 @@ impl CallContext {
             ) => Err(error),
             Err(EtcdError::Compacted | EtcdError::Future) => Ok(None),
             Err(error) if consistency == Consistency::Stale => Err(error),
-            // The next attempt reports an error that lasts.
+            // If the error persists, the next attempt reports it.
             Err(_) => Ok(None),
         }
     }
 }
 
-/// The memory of the records that these steps have read.
+/// Returns the memory size of the records that these steps have read.
 fn read_bytes(steps: &[StepResult]) -> usize {
     let reads =
         steps.iter().filter_map(|step| if let StepResult::Read(found) = step { Some(found) } else { None });
     reads.flatten().map(|found| KEY_OVERHEAD_BYTES + found.key.len() + found.record.value.len()).sum()
 }
 
-/// The error of a transaction that has written, and whose results can't be given for this reason.
+/// Returns the error for a transaction that has taken effect, but whose results can't be returned.
+/// `reason` completes the sentence "its results ...".
 fn has_taken_effect(revision: Revision, reason: &str) -> EtcdError {
     EtcdError::Other(Status::failed_precondition(format!(
         "the transaction has taken effect at revision {}, but its results {reason}: don't repeat it, and read \
@@ -158,16 +168,18 @@ fn has_taken_effect(revision: Revision, reason: &str) -> EtcdError {
     )))
 }
 
-/// The keys at a revision, overlaid with the writes of the operations so far.
+/// The state of a replay: the keys at revision `before`, overlaid with the writes of the operations
+/// replayed so far.
 struct Replay<'a> {
     ctx: &'a CallContext,
     client: &'a Client,
     before: Revision,
     consistency: Consistency,
+    /// The value and lease of each key that has been put.
     put: BTreeMap<&'a Bytes, (&'a Bytes, Option<LeaseId>)>,
-    /// Sorted by their first keys.
+    /// The ranges that have been deleted, sorted by their first keys.
     deleted: Vec<&'a KeyRange>,
-    /// Charges the read results to the caller's memory quota.
+    /// Charges the read results to the tenant's memory quota.
     reservation: TxnReservation,
     share: &'a mut Share,
 }
@@ -186,6 +198,8 @@ impl<'a> Replay<'a> {
         Replay { ctx, client, before, consistency, put, deleted, reservation, share }
     }
 
+    /// Replays `plan`. `succeeded` is the result of its outermost conditions, if that is known
+    /// already.
     async fn run(mut self, plan: &'a Plan, succeeded: Option<bool>) -> Result<TxnOutcome, EtcdError> {
         let succeeded = match succeeded {
             Some(succeeded) => succeeded,
@@ -197,6 +211,7 @@ impl<'a> Replay<'a> {
             |operation: &&Operation| matches!(operation, Operation::Range(..) | Operation::Historical(_));
         let (leading, rest) = operations.split_at(operations.iter().take_while(is_read).count());
         let mut steps = self.read_leading_ranges(leading).await?;
+
         let mut pending = Vec::from_iter(rest.iter().rev());
         let whole = RangeRequest::default();
         while let Some(operation) = pending.pop() {
@@ -206,9 +221,11 @@ impl<'a> Replay<'a> {
                     steps.push(Executed::Range(self.read(&keys, range).await?));
                 }
                 Operation::Historical(_) => {}
-                // Nothing that follows has any effect.
+                // The transaction changes no keys, and fails at this operation. The remaining
+                // operations don't matter.
                 Operation::Refused { key: None, .. } => break,
-                // The cluster would refuse its puts, and the next attempt finds out why.
+                // The cluster would reject the duplicate puts that stand for this operation. The
+                // next attempt determines which error to report.
                 Operation::Refused { key: Some(_), error, .. } => return Err(error.clone()),
                 Operation::Put { key, value, lease, with_previous } => {
                     if *with_previous {
@@ -239,8 +256,8 @@ impl<'a> Replay<'a> {
         Ok(TxnOutcome { succeeded, before: self.before, after, steps })
     }
 
-    /// Reads the ranges that precede all other operations. No write affects them, so they can be
-    /// read concurrently.
+    /// Reads the ranges that precede all other operations. No write affects these ranges, so they
+    /// can be read concurrently.
     async fn read_leading_ranges(&mut self, operations: &[Operation]) -> Result<Vec<Executed>, EtcdError> {
         let ranges = Vec::from_iter(operations.iter().filter_map(|operation| match operation {
             Operation::Range(range, _) => Some(self.pinned(range.clone())),
@@ -264,7 +281,7 @@ impl<'a> Replay<'a> {
         Ok(steps)
     }
 
-    /// This request, at the revision and with the consistency of the replay.
+    /// Returns `request` with the revision and the consistency of the replay.
     fn pinned(&self, request: RangeRequest) -> RangeRequest {
         RangeRequest {
             revision: etcd_revision(self.before),
@@ -277,7 +294,8 @@ impl<'a> Replay<'a> {
         self.client.list(keys).at(self.before).with(self.consistency)
     }
 
-    /// Evaluates conditions. They see the effects of no operation.
+    /// Whether all `conditions` are true. Conditions see the keys as they were before the
+    /// transaction.
     async fn holds(&self, conditions: &[Condition<Bytes>]) -> Result<bool, EtcdError> {
         for Condition { keys, test } in conditions {
             let list = self.list(keys.clone());
@@ -296,14 +314,16 @@ impl<'a> Replay<'a> {
         Ok(true)
     }
 
-    /// Reads `keys` with the options of `request`. Each part that isn't deleted contributes its
-    /// best candidates, and so do the puts.
+    /// Reads `keys` with the options of `request`, as the operations so far have left them. The
+    /// response is selected from the keys that were put, and from the best candidates of each part
+    /// of the range that wasn't deleted.
     async fn read(&mut self, keys: &KeyRange, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
         let puts =
             try_join_all(self.put.keys().filter(|key| keys.contains(key)).map(|key| self.put_record(key)));
         let mut kvs = puts.await?;
-        // Only the keys that the puts have created: the pages below count the others.
+        // Count only the keys that the puts have created. The pages below count the other keys.
         let mut count = to_i64(kvs.iter().filter(|kv| kv.version == 1).count() as u64);
+
         // Without writes there is nothing to merge, so the pages are the response.
         let is_unchanged = kvs.is_empty() && self.deleted.is_empty();
         let candidates =
@@ -335,7 +355,7 @@ impl<'a> Replay<'a> {
         Ok(RangeResponse { count, ..build_range_response(request, kvs) })
     }
 
-    /// The record that an earlier put has given `key`.
+    /// Returns the record of `key`, which an earlier operation of the transaction has put.
     async fn put_record(&self, key: &Bytes) -> Result<KeyValue, EtcdError> {
         let old = self.list(KeyRange::one(key.clone())).keys_only().next().await?.map(|old| old.record.stamp);
         let (value, lease) = self.put[key];

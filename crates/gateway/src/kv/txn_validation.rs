@@ -13,7 +13,8 @@ use crate::convert::{key_range, parse_enum, require_key};
 use crate::error::EtcdError;
 use crate::kv::range_options::validate_range;
 
-/// Refuses a transaction that etcd refuses. A list may have `max_ops` conditions or operations.
+/// Rejects a transaction that etcd would reject. Each list of conditions or operations may have up
+/// to `max_ops` entries.
 pub(crate) fn validate_txn(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError> {
     validate_lists(request, max_ops)?;
     write_set(&request.success)?;
@@ -21,8 +22,9 @@ pub(crate) fn validate_txn(request: &TxnRequest, max_ops: usize) -> Result<(), E
     Ok(())
 }
 
-/// Refuses malformed operations, and lists that are too long. A nested transaction may use only
-/// what its parent's longest list leaves of `max_ops`.
+/// Rejects malformed operations, and lists that are too long. The limit for a nested transaction is
+/// `max_ops` minus the length of its parent's longest list. For example, if `max_ops` is 128 and
+/// the parent has 100 operations, the nested lists may have 28 entries.
 fn validate_lists(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError> {
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let Some(remaining_ops) = max_ops.checked_sub(longest) else {
@@ -56,8 +58,8 @@ fn validate_lists(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError>
     Ok(())
 }
 
-/// The keys that a list of operations may put, and the ranges that it may delete. Refuses a list
-/// that may change a key twice.
+/// Returns the keys that a list of operations may put, and the ranges that it may delete. Rejects a
+/// list that may put a key twice, or put a key in a deleted range.
 fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRanges), EtcdError> {
     let duplicate_key = || EtcdError::invalid("duplicate key given in txn request");
     let (mut put, mut deleted) = (BTreeSet::new(), DeletedRanges::default());
@@ -79,8 +81,8 @@ fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRange
             return Err(duplicate_key());
         }
 
-        // Merge the smaller set into the larger, or each level of nesting would sort all keys
-        // again.
+        // Merge the smaller set into the larger one. Otherwise each level of nesting would insert
+        // all keys again.
         for mut branch in [then, otherwise] {
             if branch.0.len() + branch.1.0.len() > put.len() + deleted.0.len() {
                 (branch, (put, deleted)) = ((put, deleted), branch);
@@ -110,10 +112,12 @@ impl DeletedRanges {
         self.0.range::<Bytes, _>(..=key).next_back().map(|(_, keys)| keys).filter(|keys| keys.contains(key))
     }
 
+    /// Adds a range, and merges it with the ranges that it overlaps.
     fn add(&mut self, mut keys: KeyRange) {
         if keys.is_empty() {
             return;
         }
+
         keys.first = self.containing(&keys.first).unwrap_or(&keys).first.clone();
         while let Some((_, next)) =
             self.0.range::<Bytes, _>(&keys.first..).next().filter(|(first, _)| keys.contains(first))

@@ -1,5 +1,5 @@
-//! Put, DeleteRange and Compact. A plain put goes straight to the cluster; other puts and all
-//! deletes run as transactions.
+//! Serves the Put, DeleteRange and Compact RPCs. A put without a lease or options goes directly to
+//! the cluster. Other puts and all deletes run as transactions.
 
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision};
 use synod_protocol::command::Operation;
@@ -23,12 +23,15 @@ impl CallContext {
             let revision = self.under_current_quota(put).await?.value;
             return Ok(PutResponse { header: self.header(revision), prev_kv: None });
         }
+
         let lease_id = parse_lease_id(request.lease);
         let result = Box::pin(self.single_op_txn(Request::RequestPut(request), share)).await;
-        // etcd checks the lease first for a single put, but the key first in a transaction.
+        // For a single put, etcd reports a missing lease before a missing key. In a transaction, it
+        // checks the key first.
         if let (Err(EtcdError::KeyNotFound), Some(id)) = (&result, lease_id) {
             self.client.granted(id).await?.ok_or_else(EtcdError::no_lease)?;
         }
+
         match result? {
             (header, Response::ResponsePut(put)) => Ok(PutResponse { header, ..put }),
             _ => Err(EtcdError::internal("a put has another kind of response")),
@@ -59,22 +62,26 @@ impl CallContext {
         Ok((header, response.ok_or_else(|| EtcdError::internal("an operation has no response"))?))
     }
 
-    /// Compacts the MVCC history before a revision. That is optional here: each learner keeps only
-    /// a limited history, by default ten minutes.
+    /// Compacts the MVCC history before a revision. Compaction is optional in Synod, because each
+    /// learner keeps only a limited history, by default ten minutes.
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, EtcdError> {
         self.check_subject().await?;
         if request.revision < 0 {
             self.check_login(Consistency::Linearizable).await?;
             return Err(EtcdError::Compacted);
         }
+
         let revision = parse_revision(request.revision).unwrap_or_default();
-        // Only if no receipt comes, as from a learner of 0.1.1, does this earlier read decide.
+        // The write's receipt reports whether the revision was already compacted. If no receipt
+        // arrives, as with a learner of release 0.1.1, this read before the write provides the
+        // answer.
         let before = Revision(revision.0.saturating_sub(1));
         let read = self.admin_client.list(KeyRange::none()).at(before).with(Consistency::Stale).next().await;
         let (outcome, receipt) = self.client.write_with_receipt(Operation::Compact { revision }).await?;
         if receipt.is_none() && matches!(read, Err(CallError::Failed(Failure::Compacted { .. }))) {
             return Err(EtcdError::Compacted);
         }
+
         Ok(CompactionResponse { header: self.header_of_write(outcome, receipt).await? })
     }
 }
