@@ -1,11 +1,13 @@
-//! Bootstrap: forms a new cluster in two phases, as in two-phase commit (S12).
+//! Forms a new cluster, for `synod admin form`. A formation has two phases, as in two-phase commit
+//! (S12: a disk that has lost votes isn't counted, and each process knows its cluster).
 //!
-//! First all acceptors are prepared under one formation id, then they are opened. Only open
+//! First, all acceptors are prepared under one formation ID. Then they are opened. Only open
 //! acceptors vote. An interrupted formation can be run again, because the next step follows from
-//! the acceptors' states alone ([`plan`], a pure function). Once any acceptor is open, an empty one
-//! is never prepared: it has lost its disk, with votes that others may have counted. Acceptors with
-//! data from a release without rosters are opened in the same way, and their combined records
-//! determine the first roster.
+//! the acceptors' states alone ([`plan`], a pure function).
+//!
+//! Once any acceptor is open, an empty acceptor is never prepared: it must have lost its disk, and
+//! with it votes that others may have counted. Acceptors with data from a release without rosters
+//! are opened like prepared ones, and their combined records determine the first roster.
 
 mod unattended;
 
@@ -30,8 +32,9 @@ pub use unattended::UnattendedFormation;
 
 /// Timeout for one acceptor's reply to one step.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// A formation needs three queries: before preparing, before opening, and at the end. Each step
-/// that loses a race needs one more.
+/// The maximum number of times that the acceptors' states are queried. A formation needs three
+/// queries: before preparing, before opening, and at the end. Each step that loses a race needs one
+/// more.
 const MAX_QUERIES: usize = 6;
 /// Timeout for processes that are still starting, or for a leader to be elected.
 pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,7 +81,7 @@ pub enum FormError {
          while a quorum is left; let it in with its new disk by `synod admin change --replace {0}`"
     )]
     LostDisk(AcceptorList),
-    /// An acceptor was started with a disk that another one had replaced.
+    /// An acceptor was started with an old disk, which a newer disk has replaced.
     #[error(
         "{0} has a disk that was replaced by another one: it lacks votes; nothing was changed; start {0} with its newer disk"
     )]
@@ -89,7 +92,7 @@ pub enum FormError {
          acceptor must have the directory it was formed with"
     )]
     DifferentClusters(String),
-    /// An acceptor is prepared under another formation than the open ones.
+    /// An acceptor is prepared under a different formation than the open acceptors.
     #[error(
         "the cluster is formed already, but {0} is prepared for another formation: its directory is not the one that the \
          cluster was formed with; nothing was changed; give it its own directory back"
@@ -120,7 +123,7 @@ pub enum FormError {
 /// The result of a successful formation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Formed {
-    /// The cluster.
+    /// The ID of the cluster.
     pub cluster: ClusterId,
     /// Whether the cluster was formed already, so that nothing was done.
     pub already: bool,
@@ -151,6 +154,7 @@ pub fn plan(
             Formation::Open { cluster, .. } => drop(clusters.insert(*id, *cluster)),
         }
     }
+
     let disk = |id: &AcceptorId| states.get(id).and_then(Formation::disk);
     let stale_disks: Vec<_> =
         replaced.iter().filter(|(id, (_, newer))| disk(id) != Some(*newer)).map(|(id, _)| *id).collect();
@@ -159,6 +163,7 @@ pub fn plan(
     let formations: BTreeSet<_> = prepared.iter().map(|(_, formation)| *formation).collect();
     let formation = formations.first().copied().unwrap_or(new_formation);
     let cluster_id = clusters.values().next().copied();
+
     let is_foreign = |(_, other): &&(AcceptorId, u128)| match cluster_id {
         Some(cluster_id) => {
             legacy_formation != Some(*other) && first.cluster(*other, &cluster.limits) != cluster_id
@@ -166,6 +171,7 @@ pub fn plan(
         None => false,
     };
     let foreign: Vec<_> = prepared.iter().filter(is_foreign).map(|(id, _)| *id).collect();
+
     if clusters.values().collect::<BTreeSet<_>>().len() > 1 {
         let list: Vec<_> = clusters.iter().map(|(id, other)| format!("{id}: {other}")).collect();
         return Err(FormError::DifferentClusters(list.join(", ")));
@@ -207,7 +213,8 @@ pub async fn form_with(
     form_successor(cluster, settings, None, timeout, report).await
 }
 
-/// Like [`form_with`]. The members of the cluster `old` will stop when they meet the new one.
+/// Like [`form_with`], for a successor of the cluster `old`. The members of `old` will stop when
+/// they contact the new cluster.
 pub async fn form_successor(
     cluster: &Cluster,
     settings: &Settings,
@@ -219,15 +226,17 @@ pub async fn form_successor(
     form_on_disks(cluster, settings, |_, _| serving_disk(old), &descent, timeout, report).await
 }
 
-/// The clusters from which a new one comes. Members and clients read that in its roster (S13).
+/// The earlier clusters from which a new cluster descends. They are recorded in its roster, where
+/// members and clients read them (S13: a request is answered only by the cluster that its client
+/// intends).
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Descent {
-    /// The cluster whose members stop when they meet the new one.
+    /// The cluster whose members stop when they contact the new cluster.
     pub replaces: Option<ClusterId>,
-    /// Further such clusters.
+    /// Further clusters whose members stop in the same way.
     pub predecessors: Predecessors,
-    /// The cluster whose state is loaded, and then the source of that.
+    /// The cluster whose state is loaded, followed by the cluster from which that one was loaded.
     pub sources: Vec<ClusterId>,
 }
 
@@ -241,7 +250,8 @@ impl Descent {
     }
 }
 
-/// The id of a disk in a cluster that serves at once, and replaces `old`.
+/// Generates a disk ID for a cluster that serves immediately, without a load. The ID records that
+/// the cluster replaces `old`, if that is given.
 fn serving_disk(old: Option<ClusterId>) -> DiskId {
     loop {
         let disk = old.map_or(DiskId(host::random()), |old| DiskId::succeeding(old, host::random()));
@@ -251,7 +261,8 @@ fn serving_disk(old: Option<ClusterId>) -> DiskId {
     }
 }
 
-/// The id of an acceptor's disk in a cluster that is formed to be loaded, and replaces `old`.
+/// Generates an acceptor's disk ID for a cluster that is formed to be loaded. The ID records that
+/// the cluster replaces `old`, if that is given.
 fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, acceptor: NodeId) -> DiskId {
     let rank = cluster.acceptors.keys().take_while(|id| NodeId::from(**id) != acceptor).count();
     disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())
@@ -268,7 +279,7 @@ pub(crate) async fn form_for_load(
     form_on_disks(cluster, settings, disk, descent, STARTUP_TIMEOUT, report).await
 }
 
-/// Forms the cluster. `disk` gives an acceptor's disk its id in a formation.
+/// Forms the cluster. `disk` generates a disk ID from the formation ID and the acceptor.
 async fn form_on_disks(
     cluster: &Cluster,
     settings: &Settings,
@@ -285,6 +296,7 @@ async fn form_on_disks(
         }
     })
     .await;
+
     let new_formation = host::random();
     let mut already = true;
     let mut refused: Option<(BTreeMap<AcceptorId, Formation>, FormError)> = None;
@@ -307,7 +319,7 @@ async fn form_on_disks(
             }
             Plan::Open { formation, mut first, prepared } => {
                 descent.record_in(&mut first);
-                // If an acceptor is open or has data, the cluster already has its cluster version.
+                // If any acceptor is open or has data, the cluster already has a cluster version.
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
                     set_version(cluster, settings.initial_cluster_version, &mut report).await?;
                 }
@@ -325,8 +337,9 @@ async fn form_on_disks(
     Err(FormError::Unsettled)
 }
 
-/// Gives prepared acceptors their first cluster version: `wanted`, or the newest one that all of
-/// them support. If one runs a release without cluster versions, they get none.
+/// Sets the initial cluster version of the prepared acceptors: `wanted`, or the newest version that
+/// all of them support if that is lower. Sets no version if any acceptor runs a release without
+/// cluster versions.
 async fn set_version(
     cluster: &ScopedCluster,
     wanted: ClusterVersion,
@@ -357,7 +370,7 @@ async fn set_version(
 
     let set = async |(id, mut connection): (AcceptorId, Connection)| {
         connection.push_control(&Control::ClusterVersion(Some(version)));
-        // The reply to this query proves that the control message before it has arrived.
+        // The reply to this query proves that the preceding control message has arrived.
         (id, connection.form(FormStep::Query).await)
     };
     collect_states(join_all(all.into_iter().map(set)).await, &mut |_, _| {}).map(drop)
@@ -377,6 +390,7 @@ async fn send_step(
     collect_states(cluster.poller(acceptors, RPC_TIMEOUT).once(request).await, report)
 }
 
+/// An acceptor's state after a step, and its reason if it has refused the step.
 type StepReply = Result<(Formation, Option<String>), RpcError>;
 
 fn collect_states(
@@ -401,6 +415,7 @@ fn collect_states(
             }
         }
     }
+
     match refused {
         Some(refused) => Err(refused),
         None if unreachable.is_empty() => Ok(states),

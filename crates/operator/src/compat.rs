@@ -1,4 +1,5 @@
-//! The names of release 15f95a26, as aliases of the current ones. New code uses none of them.
+//! Aliases that keep the public names of an earlier release (commit 15f95a26) working. New code
+//! uses the current names.
 
 /// The released name of [`crate::bootstrap`].
 pub mod admin {
@@ -67,7 +68,7 @@ pub mod watch {
     pub use crate::monitor::format_milliseconds as milliseconds;
 }
 
-// The modules that keep their names re-export these aliases.
+// The modules that have kept their own names re-export the following aliases.
 
 pub(crate) mod archive_aliases {
     pub use crate::archive::RecoveryWindow as Stretch;

@@ -1,4 +1,5 @@
-//! Discovers the running gateways. No roster lists them, but each registers with the learners.
+//! Discovers the running gateways. Gateways aren't in the roster, but each registers with the
+//! learners.
 
 use bytes::Bytes;
 use prost::Message;
@@ -6,23 +7,25 @@ use prost::Message;
 use crate::rpc::{Connection, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 
-/// A gateway's card, the record by which it announces itself to learners: etcd's `Member`, plus a
-/// field that older gateways skip.
+/// A gateway's card: the record with which the gateway registers with learners. It is etcd's
+/// `Member` message, plus fields that older gateways skip.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Card {
     #[prost(string, repeated, tag = "4")]
     pub(crate) client_urls: Vec<String>,
     #[prost(string, tag = "1000")]
     pub(crate) release: String,
-    /// Why one of its certificates is unusable. The gateway adds this to each heartbeat.
+    /// Why one of the gateway's certificates is unusable. The gateway adds this to each heartbeat.
     #[prost(string, optional, tag = "996")]
     pub(crate) certificate_fault: Option<String>,
 }
 
-/// The cards of all gateways, once for each learner to which they are connected.
+/// Returns the cards of all running gateways. A card appears once for each learner to which its
+/// gateway is connected.
 pub(crate) async fn running_gateways(cluster: &ScopedCluster) -> Vec<Card> {
     let query = |mut connection: Connection| async move {
-        // The request must contain a card. No gateway mistakes this invalid one for a member's.
+        // The request must contain a card. This one is invalid, so that no gateway mistakes it for
+        // a member's card.
         let no_member = Bytes::from_static(&[0xff]);
         Ok(connection.status_and_cards(&no_member).await?.1)
     };

@@ -1,4 +1,4 @@
-//! Cluster membership: discovers the roster in force, and changes it by reconfiguration.
+//! Cluster membership: discovers the roster that is in effect, and changes it by reconfiguration.
 //!
 //! A cluster file may be out of date, so commands begin with [`discover`], which asks the listed
 //! processes for the current roster. [`reconfigure`] applies an [`Edit`] to that roster.
@@ -32,13 +32,14 @@ pub use self_replacement::{Confirmation, Obstacle};
 
 /// Timeout for one reply.
 pub const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for one reply where there is a fallback, such as the members in the cluster file.
+/// Timeout for one reply in cases that have a fallback, such as using the members in the cluster
+/// file.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why member discovery or a reconfiguration failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReconfigurationError {
-    /// The edit doesn't fit the members.
+    /// The edit can't be applied to the current members.
     #[error("{0}; nothing was changed")]
     Edit(#[from] EditError),
     /// No process reports the roster.
@@ -47,7 +48,7 @@ pub enum ReconfigurationError {
          moved, put one living address into the file"
     )]
     Unknown,
-    /// The cluster file or the certificate doesn't fit what runs.
+    /// The cluster file or the certificate doesn't match the running cluster.
     #[error("{0}")]
     Mismatch(#[source] RpcError),
     /// The address is on another host, to which a cluster without TLS doesn't connect.
@@ -65,9 +66,9 @@ pub enum ReconfigurationError {
         "then only {heir} acceptors may fail, and now {now} may; nothing was changed; if you want that, say so with --survive {heir}"
     )]
     Fewer {
-        /// Failures that the cluster survives now.
+        /// The number of acceptor failures that the current roster tolerates.
         now: usize,
-        /// Failures that the next roster would survive.
+        /// The number of acceptor failures that the next roster would tolerate.
         heir: usize,
     },
     /// A new acceptor doesn't answer.
@@ -77,7 +78,7 @@ pub enum ReconfigurationError {
     NoAnswer {
         /// The new acceptor.
         acceptor: AcceptorId,
-        /// Its address.
+        /// The new acceptor's address.
         address: String,
         /// The request's error.
         error: RpcError,
@@ -90,7 +91,8 @@ pub enum ReconfigurationError {
         /// The acceptor's reason for refusing.
         why: String,
     },
-    /// Some acceptors are silent or far behind.
+    /// Some acceptors don't answer or are far behind. The fields are a description, and the
+    /// acceptors' names.
     #[error(
         "{0}, so the members are as before; start them, or go on without waiting for them: --without {1}"
     )]
@@ -119,11 +121,11 @@ pub enum ReconfigurationError {
 /// The discovered membership of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// The cluster, with these members.
+    /// The cluster file's content, updated with the discovered members.
     pub cluster: Cluster,
     /// The cluster id.
     pub id: ClusterId,
-    /// The roster in force, and the next roster if there is one.
+    /// The roster that is in effect, and the next roster if there is one.
     pub rosters: Rosters,
 }
 
@@ -138,7 +140,8 @@ pub async fn discover(file: &Cluster, timeout: Duration) -> Result<Membership, R
             return Err(ReconfigurationError::Mismatch(RpcError::Link(std::io::Error::other(why).into())));
         }
 
-        // Discovery hides refusals. A handshake shows a wrong file or certificate.
+        // Discovery doesn't report why a process has refused a connection. Repeat the handshakes to
+        // find out whether the cluster file or the certificate is wrong.
         let remaining = timeout.saturating_sub(began.elapsed());
         let handshakes = file.poller_of_members(remaining).once(|_| async { Ok(()) }).await;
         let mismatch =
@@ -156,7 +159,8 @@ pub async fn current_cluster(file: &Cluster) -> Cluster {
     current_members(&ScopedCluster::of(file)).await.0.to_cluster()
 }
 
-/// The same, with the rosters if they are found.
+/// Like `current_cluster`, but also returns the rosters. They are the default value if discovery
+/// fails.
 pub(crate) async fn current_members(file: &ScopedCluster) -> (ScopedCluster, Rosters) {
     let file = file.affiliated();
     match discover(&file, SHORT_TIMEOUT).await {
@@ -177,6 +181,7 @@ pub fn describe(Membership { id, rosters, .. }: &Membership, next: Option<u64>) 
         quorums.phase1(),
         quorums.phase2()
     );
+
     let width = now.nodes().map(|(_, address)| address.len()).max().unwrap_or(0);
     for (node, address) in now.nodes() {
         let disk = match node {
@@ -196,7 +201,7 @@ pub fn cluster_file(text: &str, cluster: &Cluster) -> Result<String, toml::de::E
     cluster_file_with(text, cluster, &Settings::parse(text).unwrap_or_default().placement)
 }
 
-/// Like [`cluster_file`], with the sites and priorities of `placement` in place of the text's.
+/// Like [`cluster_file`], but takes the sites and priorities from `placement` instead of `text`.
 pub fn cluster_file_with(
     text: &str,
     cluster: &Cluster,
@@ -216,6 +221,7 @@ pub fn cluster_file_with(
         };
         toml::Value::Array(nodes.into_iter().map(|one| toml::Value::Table(node(one))).collect())
     };
+
     let quorum = [("phase1", cluster.quorums.phase1()), ("phase2", cluster.quorums.phase2())];
     let quorum = quorum.map(|(key, size)| (key.to_string(), toml::Value::Integer(size as i64)));
     let changes = [
@@ -234,6 +240,7 @@ pub fn cluster_file_with(
             table(cluster.learners.iter().map(|(id, address)| (id.0, (*id).into(), address)).collect()),
         ),
     ];
+
     file.extend(changes.map(|(key, value)| (key.to_string(), value)));
     if file.contains_key("gateways") || !cluster.gateways.is_empty() {
         file.insert("gateways".into(), cluster.gateways.clone().into());

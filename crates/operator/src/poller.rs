@@ -1,9 +1,9 @@
-//! The status poller: sends one request to many processes concurrently, either once, until a
-//! condition holds, or continuously.
+//! Sends one request to many processes concurrently: once, until a condition holds, or
+//! continuously.
 //!
-//! Each process has its own connection and timeout, so a silent process costs one timeout however
-//! many there are. A single poll returns its replies in the order in which the processes were
-//! given. Continuous polls pass each reply on as it comes, and can follow reconfigurations.
+//! Each process has its own connection and timeout, so a poll takes one timeout no matter how many
+//! processes are silent. A single poll returns its replies in the order in which the processes were
+//! given. Continuous polls pass on each reply as it arrives, and can follow reconfigurations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -32,7 +32,7 @@ pub struct StatusPoller<'a, N = NodeId> {
     timeout: Duration,
 }
 
-/// The caller's part of [`StatusPoller::continuously`].
+/// The callbacks of [`StatusPoller::continuously`].
 pub trait PollHandler: Sync {
     /// Sends the requests of one poll to `node`, and consumes the replies.
     fn poll(
@@ -87,9 +87,10 @@ impl<'a> StatusPoller<'a> {
         join_all(self.nodes.iter().copied().map(|node| self.keep_polling(node, handler))).await;
     }
 
-    /// Like [`StatusPoller::continuously`], for processes that change. Each of `clusters` replaces
-    /// the one before, and its members for which `is_polled` is true are polled. A process that
-    /// keeps its address keeps its connection. One that leaves ends with [`RpcError::Closed`].
+    /// Like [`StatusPoller::continuously`], for a changing set of processes. Each item of
+    /// `clusters` replaces the previous one, and its members are polled if `is_polled` is true for
+    /// them. A process that keeps its address keeps its connection. For a process that leaves, the
+    /// handler gets [`RpcError::Closed`].
     pub async fn follow(
         clusters: impl Stream<Item = Cluster>,
         is_polled: impl Fn(NodeId) -> bool,
@@ -192,7 +193,7 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
     }
 
     /// Polls the status of all processes every `interval`, until `check` returns a result. Returns
-    /// `None` if a poll ends after `deadline` without one. It always polls at least once.
+    /// `None` if a poll ends after `deadline` without a result. There is always at least one poll.
     pub async fn until<U>(
         &self,
         interval: Duration,
@@ -208,8 +209,9 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
         }
     }
 
-    /// Polls the status of each process every `interval`, until `check` returns a result for one of
-    /// them. It doesn't wait for the others. Returns `None` only if there are no processes.
+    /// Polls the status of each process every `interval`, until `check` returns a result for any
+    /// process. Doesn't wait for the other processes. Returns `None` only if there are no
+    /// processes.
     pub async fn first<U>(&self, interval: Duration, check: impl Fn(N, Status) -> Option<U>) -> Option<U> {
         let check = &check;
         let polls = self.nodes.iter().map(|&node| async move {
@@ -256,9 +258,9 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
     }
 }
 
-/// Waits at most `timeout` until all `nodes` accept connections. They may have just been started,
-/// and DNS may still cache a missing name or an old address for them.
-/// `report` is called once for each process that is waited for.
+/// Waits at most `timeout` until all `nodes` accept connections. The processes may have just been
+/// started, and DNS may still cache a missing name or an old address for them. `report` is called
+/// once for each process that has to be waited for.
 pub(crate) async fn wait_until_listening(
     cluster: &ScopedCluster,
     nodes: impl IntoIterator<Item = NodeId>,

@@ -1,7 +1,7 @@
-//! Decides whether a wait makes progress.
+//! Detects progress, for timeouts that should expire only when a wait has stalled.
 //!
-//! Each thing that is awaited has a number that rises with the work. Only a new maximum counts, so
-//! neither a growing lag nor a process that keeps restarting extends a timeout.
+//! Each awaited task has a number that rises as the work advances. Only a new maximum counts as
+//! progress, so neither a growing lag nor a process that keeps restarting extends a timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,8 @@ impl<K: Ord> Progress<K> {
         Progress { highest: BTreeMap::new(), advanced_at: Instant::now() }
     }
 
-    /// Records a number, and returns whether it is progress. The first one of a measure always is.
+    /// Records a number, and returns whether it is progress. The first number of each measure
+    /// always counts as progress.
     pub(crate) fn record(&mut self, measure: K, number: u64) -> bool {
         let has_advanced = self.highest.get(&measure).is_none_or(|highest| number > *highest);
         if has_advanced {
@@ -38,7 +39,7 @@ impl<K: Ord> Progress<K> {
     }
 }
 
-/// The measures of a learner that catches up.
+/// The measures of progress for a learner that is catching up.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CatchUp {
     AppliedSlot(LearnerId),

@@ -1,6 +1,8 @@
-//! Waits until new members count for the cluster's fault tolerance.
+//! Waits, after a reconfiguration, until the new members contribute to the cluster's fault
+//! tolerance.
 //!
-//! A roster comes in force once a quorum holds the log. Its new learners may still be empty then.
+//! A roster takes effect once a quorum of its acceptors holds the log. Its new learners may still
+//! be empty at that point.
 
 use std::time::Duration;
 
@@ -16,13 +18,14 @@ use crate::waiter::Waiter;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The new members are in force, and this keeps the cluster from bearing a failure.
+/// The new roster is in effect, but the cluster doesn't have its full fault tolerance yet, for this
+/// reason.
 #[derive(Debug, thiserror::Error)]
 #[error("the new members are in force, but {0}; see `synod status`, and run this again to wait on")]
 pub struct NotRedundant(String);
 
-/// Waits until the `newcomers` have caught up, and the cluster bears a failure if its quorums allow
-/// one. It fails after `timeout` without progress.
+/// Waits until the `newcomers` have caught up, and the cluster tolerates a failure if its quorums
+/// allow one. Fails after `timeout` without progress.
 pub async fn wait_for_redundancy(
     cluster: &ScopedCluster,
     newcomers: &[NodeId],
@@ -34,18 +37,21 @@ pub async fn wait_for_redundancy(
     let mut steps = Progress::new();
     let mut transfers = Progress::new();
     loop {
-        // Waiting updates no file, and a change of the members is what makes the files stale.
+        // Ignore outdated cluster files. The reconfiguration itself has made them outdated, and
+        // waiting won't update them.
         let mut polled = poll(cluster).await;
         polled.facts.reports.values_mut().for_each(|report| report.files = None);
         let (status, ..) = polled.conclude();
 
-        // The goal stays put, since under load no learner is ever level with the leader.
+        // The target slot is fixed at the first poll that finds a leader, because under load no
+        // learner ever catches up with the leader completely.
         goal = goal.or(status.leader.as_ref().map(|leader| leader.chosen));
         let Some(obstacle) = obstacle(cluster, &status, newcomers, goal) else { return Ok(status) };
 
         waiter.explain(&obstacle.text, &mut report);
 
-        // The cluster's status has a snapshot transfer only as text.
+        // `ClusterStatus` describes a snapshot transfer only as text, so request the numbers from
+        // the learner.
         if let Awaited::Snapshot(node @ NodeId::Learner(learner)) = obstacle.awaited
             && let Ok(Status::Learner(status)) = cluster.status(node, STATUS_TIMEOUT).await
         {
@@ -70,7 +76,7 @@ enum Awaited {
     SpareLearner,
 }
 
-/// The first thing that is still missing.
+/// The first condition that isn't met yet.
 struct Obstacle {
     awaited: Awaited,
     /// The slot that the process has reached, if slots are awaited.

@@ -1,6 +1,7 @@
-//! The lines in which a task tells of its progress, each with a level.
+//! The interface through which long-running tasks, such as a restore, report their progress as
+//! lines of text with a severity level.
 
-/// How much a line matters.
+/// The severity of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     /// Progress.
@@ -10,7 +11,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// The line for a reader who sees only text.
+    /// Formats `line` for an output that has no levels: a warning gets the prefix `warning: `.
     pub(crate) fn worded(self, line: &str) -> String {
         match self {
             Level::Info => line.into(),
@@ -19,9 +20,10 @@ impl Level {
     }
 }
 
-/// Where the lines go. A closure gets each as text, with its level spelled out.
+/// A receiver of progress lines. A closure receives each line as plain text, in which a warning has
+/// the prefix `warning: `.
 pub trait Report {
-    /// Takes one line.
+    /// Receives one line.
     fn line(&mut self, level: Level, line: &str);
 }
 

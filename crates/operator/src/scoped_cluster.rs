@@ -1,8 +1,10 @@
-//! A cluster file together with the scope of its dials, which says whose answers count (S13).
+//! A cluster file together with its scope, which determines the clusters that connections may reach
+//! (S13: a request is answered by the cluster that its client intends, or not at all).
 //!
-//! Our own requests and polls are methods of this type, so none can be made without a scope.
-//! Released signatures have room only for a [`Cluster`], which carries the scope as its attachment:
-//! [`ScopedCluster::of`] reads that, and each `Cluster` that this type hands out has it.
+//! This crate's requests and polls are methods of this type, so they can't be made without a scope.
+//! The signatures of released functions accept only a [`Cluster`], so the scope travels as that
+//! cluster's attachment. [`ScopedCluster::of`] reads the attachment, and each `Cluster` that this
+//! type hands out carries it.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -12,10 +14,11 @@ use synod_link::{Affiliation, Scope, host};
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{ClientId, Cluster, NodeId, Roster, Rosters};
 
-/// Where to dial, and which cluster may answer there.
+/// The addresses of a cluster's processes, and which cluster may answer at those addresses.
 #[derive(Clone, Debug)]
 pub struct ScopedCluster {
-    /// It has `scope` attached, so that a call of a released function can't lose it.
+    /// The addresses. `scope` is attached to this value too, so that a call to a released function
+    /// can't lose the scope.
     cluster: Cluster,
     scope: Scope,
 }
@@ -29,37 +32,39 @@ impl Deref for ScopedCluster {
 }
 
 impl ScopedCluster {
-    /// The addresses of `cluster` in this scope.
+    /// Combines the addresses of `cluster` with `scope`.
     pub fn new(cluster: &Cluster, scope: Scope) -> ScopedCluster {
         ScopedCluster { cluster: scope.attached_to(cluster), scope }
     }
 
-    /// For a caller that must see whatever runs at these addresses.
+    /// The addresses of `cluster`, at which any cluster may answer.
     pub fn any(cluster: &Cluster) -> ScopedCluster {
         ScopedCluster::new(cluster, Scope::AnyCluster)
     }
 
-    /// For a `cluster` that has come through a released signature, and brings its scope along.
+    /// The addresses of `cluster`, in the scope that is attached to it. Use this for a `Cluster`
+    /// that was passed to a released function.
     pub fn of(cluster: &Cluster) -> ScopedCluster {
         ScopedCluster::new(cluster, Scope::of(cluster))
     }
 
-    /// For a released signature that takes a cluster by value.
+    /// A `Cluster` with this scope attached, for released functions that take a cluster by value.
     pub fn to_cluster(&self) -> Cluster {
         self.cluster.clone()
     }
 
-    /// Which cluster may answer.
+    /// The scope, which determines the clusters that may answer.
     pub fn scope(&self) -> &Scope {
         &self.scope
     }
 
-    /// The scope's affiliation, or else a new one that goes by this file.
+    /// The scope's affiliation. If the scope allows any cluster, returns a new affiliation that is
+    /// based on this cluster file.
     pub fn affiliation_or_new(&self) -> Arc<Affiliation> {
         Affiliation::of_or_new(&self.cluster)
     }
 
-    /// The same addresses for a caller that keeps to [one cluster](Self::affiliation_or_new).
+    /// The same addresses, in a scope that allows only [one cluster](Self::affiliation_or_new).
     #[must_use]
     pub fn affiliated(&self) -> ScopedCluster {
         ScopedCluster::new(self, Scope::Own(self.affiliation_or_new()))
@@ -77,7 +82,7 @@ impl ScopedCluster {
         self.with_cluster(&self.cluster.with_rosters(rosters, other))
     }
 
-    /// The same with `node` at this address.
+    /// A copy in which `node` has this address.
     #[must_use]
     pub fn with_node(&self, node: NodeId, address: &str) -> ScopedCluster {
         let mut new = self.clone();

@@ -1,8 +1,10 @@
-//! Formation by the servers themselves, of which several may try at once (S12).
+//! Lets servers form a cluster by themselves, without `synod admin form`. Several servers may try
+//! at once (S12: a disk that has lost votes isn't counted, and each process knows its cluster).
 //!
-//! Each takes the steps of [`plan`], so nothing happens until every acceptor has answered, and no
-//! empty one is prepared once another is open. They derive the formation's id from what they must
-//! agree on. So their attempts are one formation if they do agree, and else none can be opened.
+//! Each server takes the steps of [`plan`]. So nothing happens until every acceptor has answered,
+//! and no empty acceptor is prepared once another is open. The servers derive the formation ID from
+//! the configuration on which they must agree. If they do agree, their attempts add up to one
+//! formation. Otherwise, no acceptor can be opened.
 
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
@@ -16,22 +18,23 @@ use crate::scoped_cluster::ScopedCluster;
 pub struct UnattendedFormation {
     /// The formation's id.
     pub formation: u128,
-    /// If set, it prepares only this acceptor, and only under this id: that is its consent.
+    /// If set, the server prepares only this acceptor, and only under its own formation ID. Each
+    /// server thereby consents to the formation.
     pub only: Option<AcceptorId>,
     /// The first roster's annotation.
     pub annotation: Option<String>,
     /// Whether the cluster serves nothing until it is loaded.
     pub is_for_load: bool,
-    /// Where it comes from.
+    /// The earlier clusters from which the new cluster descends.
     pub descent: Descent,
 }
 
 impl UnattendedFormation {
-    /// Takes the next step. Returns the cluster if this step has opened its acceptors.
+    /// Takes the next step. Returns the cluster's ID if this step has opened acceptors.
     ///
     /// # Errors
-    /// As [`form`](super::form). The acceptors are asked one by one while others go on, so an error
-    /// may be gone at the next step.
+    /// As for [`form`](super::form). Other servers take their steps while the acceptors are being
+    /// queried, so an error may disappear at the next step.
     pub async fn step(
         &self,
         cluster: &ScopedCluster,
@@ -41,6 +44,7 @@ impl UnattendedFormation {
         let states =
             send_step(cluster, |_| FormStep::Query, cluster.acceptors.keys().copied().collect(), report)
                 .await?;
+
         match plan(cluster, &states, self.formation)? {
             Plan::Formed(_) => {}
             Plan::Prepare { mut formation, mut empty } => {

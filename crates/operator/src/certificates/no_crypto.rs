@@ -1,4 +1,5 @@
-//! A build without the features `aws-lc-rs` and `ring` can make no key, and so no certificate.
+//! A stand-in for `rcgen::KeyPair` in builds that have neither the `aws-lc-rs` nor the `ring`
+//! feature. Such a build can't create keys or certificates, so both constructors fail.
 
 use rcgen::{Error, PublicKeyData, SignatureAlgorithm, SigningKey};
 

@@ -1,8 +1,10 @@
-//! What has become of the `gateways` of a cluster file that is older than the roster.
+//! Updates the `gateways` list of a cluster file that is older than the current roster, for example
+//! for `synod admin members --toml`.
 //!
-//! No roster names gateways. But the file shows beside which roles each one runs, and the roster
-//! shows where those have gone. So an entry follows its roles, and nothing has to be stored.
-//! Gateways that were added later are known to the learners while they run.
+//! The roster doesn't list gateways. But the file shows which roles share a host with each gateway,
+//! and the roster shows where those roles run now. So a gateway's entry follows the roles of its
+//! host, and nothing has to be stored. Gateways that were added after the file was written are
+//! found through the learners, as long as those gateways are running.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +22,14 @@ pub(super) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// The same port on another host.
+/// Returns `address` with its host replaced by `host`.
 pub(super) fn on_host(address: &str, host: &str) -> String {
     format!("{host}{}", &address[host_of(address).len()..])
 }
 
-/// Where the gateway of an `entry` of `file` belongs among the `current` members. `None` if its
-/// roles have left, or don't show where it is.
+/// The current address of the gateway that `file` lists as `entry`, given the `current` members.
+/// Returns `None` if the roles on the gateway's host have left the cluster, or if their addresses
+/// don't determine the gateway's.
 pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option<String> {
     let host = host_of(entry);
     let roles = Vec::from_iter(file.nodes().filter(|(_, address)| host_of(address) == host));
@@ -34,7 +37,7 @@ pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option
         return Some(entry.into());
     }
 
-    // Servers that share a host take its entries in the order of their learners.
+    // If several servers share a host, the host's n-th gateway entry belongs to its n-th learner.
     let learners = Vec::from_iter(roles.iter().filter(|(node, _)| matches!(node, NodeId::Learner(_))));
     let entries = Vec::from_iter(file.gateways.iter().filter(|other| host_of(other) == host));
     let is_in_use = current.nodes().any(|(_, address)| host_of(address) == host);
@@ -47,19 +50,21 @@ pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option
         return Some(entry.into());
     }
 
-    // If the file knows the roles' new host, it also says whether that has a gateway.
+    // The entry follows its roles only to a host that the file doesn't mention. For any other host,
+    // the file already shows whether there is a gateway.
     let hosts = BTreeSet::from_iter(roles.iter().filter_map(|(node, _)| current.address(*node)).map(host_of));
     let new_host = *hosts.first()?;
     let mut known = file.nodes().map(|(_, address)| address).chain(file.gateways.iter().map(String::as_str));
     (hosts.len() == 1 && !known.any(|address| host_of(address) == new_host)).then(|| on_host(entry, new_host))
 }
 
-/// The `gateways` for a file of the `current` members. One that runs on without its roles stays,
-/// and running gateways that the file lacks are appended.
+/// Returns the `gateways` list for a cluster file of the `current` members. A gateway that keeps
+/// running without the roles of its host stays in the list. Running gateways that `file` lacks are
+/// appended.
 pub async fn current_gateways(file: &Cluster, current: &Cluster) -> Vec<String> {
     let locate = |entry: String| async move {
         match gateway_address(file, current, &entry) {
-            // The new host comes first, since one that hangs still accepts connections.
+            // Try the new address first, because an old host that hangs still accepts connections.
             Some(address) if address == entry || listens(&address).await => Some(address),
             _ if listens(&entry).await => Some(entry),
             address => address,
@@ -75,12 +80,14 @@ pub async fn current_gateways(file: &Cluster, current: &Cluster) -> Vec<String> 
     entries
 }
 
-/// The entry to add for a running gateway with these URLs, unless `entries` cover it.
+/// The entry to add for a running gateway with these URLs, unless `entries` already cover that
+/// gateway.
 fn missing_entry(file: &Cluster, current: &Cluster, entries: &[String], urls: &[String]) -> Option<String> {
     let mut addresses =
         urls.iter().filter_map(|url| url.strip_prefix("http://").or(url.strip_prefix("https://")));
 
-    // The file's own entries count too, since learners may still have the card of a replaced host.
+    // The old file's entries count too, because learners may still have the card of a gateway on a
+    // replaced host.
     let is_listed = |address: &str| {
         let spellings = [address.into(), on_host(address, "0.0.0.0"), on_host(address, "[::]")];
         entries.iter().chain(&file.gateways).any(|entry| spellings.contains(entry))
@@ -99,7 +106,7 @@ fn missing_entry(file: &Cluster, current: &Cluster, entries: &[String], urls: &[
     addresses.find(is_valid).map(String::from)
 }
 
-/// Whether anything accepts connections there.
+/// Whether any process accepts connections at `address`.
 pub(super) async fn listens(address: &str) -> bool {
     matches!(timeout(SHORT_TIMEOUT, synod_link::connect(address)).await, Ok(Ok(_)))
 }

@@ -1,7 +1,8 @@
 //! Finds out which members hold up a reconfiguration.
 //!
-//! The leader reports only the largest lag among the acceptors. Under load, that grows both for a
-//! dead acceptor and for a slow one, so the members themselves are asked.
+//! The leader reports only the largest lag among the acceptors. Under load, the lag grows both for
+//! a dead acceptor and for a slow one. To tell these cases apart, this module queries the members
+//! directly.
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -14,11 +15,11 @@ use crate::scoped_cluster::ScopedCluster;
 /// The acceptors that are furthest behind.
 pub(super) struct Laggards {
     pub(super) acceptors: Vec<AcceptorId>,
-    /// The slot up to which they hold the log. `None` if they don't answer.
+    /// The slot up to which these acceptors hold the log. `None` if they don't answer.
     pub(super) held: Option<u64>,
 }
 
-/// The laggards among the `awaited` acceptors of the roster `next`.
+/// Finds the acceptors that are furthest behind among the `awaited` acceptors of the roster `next`.
 pub(super) async fn slowest_acceptors(
     current: &ScopedCluster,
     next: &Roster,
@@ -37,15 +38,16 @@ pub(super) async fn slowest_acceptors(
     Laggards { acceptors, held }
 }
 
-/// Whether one of these learners runs. It returns with the first reply, because the leader abandons
-/// a reconfiguration that isn't requested for a while.
+/// Whether any of `learners` answers. Returns at the first reply, because the leader abandons a
+/// reconfiguration if the request for it isn't repeated for a while.
 pub(super) async fn any_answers(current: &ScopedCluster, next: &Roster, learners: &[LearnerId]) -> bool {
     let replies =
         FuturesUnordered::from_iter(learners.iter().map(|id| status_of(current, next, (*id).into())));
     replies.any(|status| std::future::ready(status.is_some())).await
 }
 
-/// Asks a member at its next address, and then at its current one: it may not have moved yet.
+/// Requests a member's status at its address in `next`. If that fails, tries the current address,
+/// because the member may not have moved yet.
 async fn status_of(current: &ScopedCluster, next: &Roster, node: NodeId) -> Option<Status> {
     let address = next.addresses.get(&node)?;
     let reply = current.with_node(node, address).status(node, STATUS_TIMEOUT).await;

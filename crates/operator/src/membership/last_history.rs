@@ -1,7 +1,8 @@
-//! Whether a removal would take the last copy of some history away while a new learner fetches it.
+//! Delays the removal of a learner that has the only copy of some history, while another learner is
+//! still backfilling that history.
 //!
-//! Only a backfill that makes progress is waited for, and only a learner that runs is held back. No
-//! key depends on the history, so whatever is unknown counts in favour of the removal.
+//! The removal waits only if the backfill is making progress and the leaving learner is running. No
+//! current key depends on the history, so in case of doubt the removal goes ahead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,17 +17,17 @@ use crate::scoped_cluster::ScopedCluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Why a removal has to wait.
+/// The two learners because of which a removal has to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastHistory {
-    /// The learner that is to leave.
+    /// The learner that has the history, and is to be removed.
     pub holder: LearnerId,
-    /// A learner that stays, and fetches the history.
+    /// A learner that stays in the cluster, and is fetching the history.
     pub fetcher: LearnerId,
 }
 
-/// Waits until the roster `next` can replace `now` without cutting a backfill short. `file` says
-/// where the present learners are. It may be cancelled anywhere.
+/// Waits until the roster `next` can replace `now` without cutting a backfill short. `file` has the
+/// addresses of the current learners. Cancel-safe.
 pub async fn wait_for_backfill(
     file: &ScopedCluster,
     now: &Roster,
@@ -37,8 +38,8 @@ pub async fn wait_for_backfill(
         return;
     }
 
-    // A dead learner must cost little time. But once there is a reason to wait, a slow reply must
-    // not end the wait.
+    // The first timeout is short, so that a dead learner costs little time. Later timeouts are
+    // longer, so that a slow reply doesn't end the wait.
     let mut limit = SHORT_TIMEOUT;
     while let Some(reason) = survey(file, now, next, limit).await {
         on_wait(reason);
@@ -47,6 +48,8 @@ pub async fn wait_for_backfill(
     }
 }
 
+/// Queries the learners of both rosters, and returns the reason to wait, if there is one. `limit`
+/// is the timeout for each learner.
 async fn survey(file: &ScopedCluster, now: &Roster, next: &Roster, limit: Duration) -> Option<LastHistory> {
     let mut places = next.addresses.clone();
     places.extend(now.addresses.clone());
@@ -67,7 +70,7 @@ async fn survey(file: &ScopedCluster, now: &Roster, next: &Roster, limit: Durati
             extents.leaving.insert(learner, extent);
         }
 
-        // Mostly the answer is clear without those that are dead.
+        // Usually the result is clear without waiting for dead learners to time out.
         if extents.kept_after() == Some(Revision::ZERO) || awaited == 0 && extents.fetcher().is_none() {
             return None;
         }
@@ -75,28 +78,30 @@ async fn survey(file: &ScopedCluster, now: &Roster, next: &Roster, limit: Durati
     extents.last_history()
 }
 
-/// `None` if the learner is silent. One of a release without backfill has no history to pass on.
+/// Requests the extent of a learner's history. Returns `None` if the learner doesn't answer. A
+/// learner whose release has no backfill counts as having no history.
 async fn extent_of(cluster: &ScopedCluster, learner: NodeId, limit: Duration) -> Option<HistoryExtent> {
     let ask = async { cluster.connect(learner, limit).await?.freshness().await };
     let freshness = timeout(limit, ask).await.ok()?.ok()?;
     Some(freshness.and_then(|freshness| freshness.history).unwrap_or(HistoryExtent::NONE))
 }
 
-/// What the learners have replied.
+/// The extents of history that the learners have reported.
 #[derive(Debug, Default)]
 struct Extents {
     staying: BTreeMap<LearnerId, HistoryExtent>,
-    /// `None` for one that is silent.
+    /// The value is `None` for a learner that doesn't answer.
     leaving: BTreeMap<LearnerId, Option<HistoryExtent>>,
 }
 
 impl Extents {
-    /// The revision after which some learner that stays has every change.
+    /// The revision after which at least one staying learner has every change.
     fn kept_after(&self) -> Option<Revision> {
         self.staying.values().map(|extent| extent.after).min()
     }
 
-    /// The learner that stays and has come furthest with its backfill.
+    /// The staying learner whose backfill has progressed furthest, among those that are still
+    /// making progress.
     fn fetcher(&self) -> Option<LearnerId> {
         let growing = self.staying.iter().filter(|(_, extent)| extent.is_growing);
         growing.min_by_key(|(_, extent)| extent.after).map(|(learner, _)| *learner)
@@ -109,7 +114,8 @@ impl Extents {
 
         let (holder, _) = self.leaving.iter().find(|(learner, extent)| match extent {
             Some(extent) => extent.after < kept_after,
-            // Its pages show that it runs, though the link from here is cut or crowded.
+            // The fetcher is receiving pages from this learner. So the learner is running, even
+            // though the link from here is partitioned or congested.
             None => furthest.source == Some(**learner) && furthest.after == kept_after,
         })?;
         Some(LastHistory { holder: *holder, fetcher })

@@ -1,8 +1,10 @@
-//! Replaces all roles of a lost host in one reconfiguration.
+//! Replaces all roles of a lost host in one reconfiguration, for
+//! `synod admin change --replace-host`.
 //!
-//! The roles keep their names, and with them their certificates, sites and priorities. Acceptors
-//! get new disks (M1), and learners fetch the state from their peers. Each step follows from the
-//! roster in force, so an interrupted replacement can be repeated.
+//! The roles keep their names, and therefore their certificates, sites and priorities. Acceptors
+//! are admitted with their new disks (M1: a member is identified by its disk), and learners fetch
+//! the state from their peers. Each step follows from the roster that is in effect, so an
+//! interrupted replacement can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -18,10 +20,11 @@ use super::{Edit, ReconfigurationError, SHORT_TIMEOUT, discover};
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
-/// Time between two looks at the new host.
+/// Time between two attempts to reach the new host.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A lost host, and the one in its place. Each is `HOST`, or `HOST:PORT` for one server of several.
+/// A lost host and the host that replaces it. Each is written as `HOST`, or as `HOST:PORT` to
+/// select one of several servers on a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostReplacement {
     old: String,
@@ -35,15 +38,15 @@ pub enum HostError {
     /// The reconfiguration has failed.
     #[error(transparent)]
     Reconfiguration(#[from] ReconfigurationError),
-    /// No member is on this host, but at these addresses.
+    /// No member runs on the given host. The fields are that host, and the members' addresses.
     #[error("no member is at {0}; nothing was changed; the members are at {1}")]
     Unknown(String, String),
-    /// The new host has a member.
+    /// The new host already has a member.
     #[error(
         "{0} has the member {1} already, and its loss would count twice; nothing was changed; name another host"
     )]
     Occupied(String, NodeId),
-    /// A role of the old host answers.
+    /// A role on the old host still answers.
     #[error(
         "{0} still runs at {1}, and would run twice; nothing was changed; stop the old host's processes first"
     )]
@@ -85,8 +88,8 @@ fn is_at(address: &str, place: &str) -> bool {
 }
 
 impl HostReplacement {
-    /// Admits the new host, or finishes that. Returns the rosters then in force, and whether
-    /// anything had to be done. The acceptors in `without` may be silent.
+    /// Admits the new host, or finishes an interrupted replacement. Returns the resulting rosters,
+    /// and whether anything had to be done. The acceptors in `without` need not answer.
     pub async fn admit(
         &self,
         file: &Cluster,
@@ -104,8 +107,10 @@ impl HostReplacement {
         if file.protection == Protection::OwnHost && !roles.values().all(|address| is_loopback(address)) {
             return Err(ReconfigurationError::OtherHost(self.new.clone()).into());
         }
+
         if !rosters.now.nodes().any(|(_, address)| is_at(address, &self.old)) {
-            // This may repeat an earlier run. While another host is silent, it is likelier a typo.
+            // No member is on the old host, so this may be the repetition of a finished run. But if
+            // an acceptor on another host doesn't answer, a mistyped host name is more likely.
             let others = rosters
                 .now
                 .disks
@@ -132,7 +137,7 @@ impl HostReplacement {
         Ok(reconfigure_and_move(file, &edit, &roles, timeout, report).await?)
     }
 
-    /// The host's roles, with their new addresses.
+    /// The roles of the lost host, with their new addresses.
     pub fn roles(&self, roster: &Roster) -> Result<BTreeMap<NodeId, String>, HostError> {
         let roles_at = |place: &str| {
             let roles = roster.nodes().filter(|(_, address)| is_at(address, place));
@@ -142,7 +147,7 @@ impl HostReplacement {
         let new = roles_at(&self.new);
 
         match new.keys().next().copied() {
-            // The address stays, or an earlier run has changed it.
+            // Either the address doesn't change, or an earlier run has already changed it.
             Some(_) if old == new || old.is_empty() => Ok(new),
             Some(node) => Err(HostError::Occupied(self.new.clone(), node)),
             None if old.is_empty() => Err(self.unknown(roster)),
@@ -161,8 +166,8 @@ impl HostReplacement {
         HostError::Unknown(self.old.clone(), Vec::from_iter(addresses).join(", "))
     }
 
-    /// Waits a moment for the new host's gateway, and says what is amiss with it. That is no error:
-    /// this machine may have no access to clients' ports.
+    /// Waits briefly for the new host's gateway, and returns a warning if something is wrong with
+    /// it. That isn't an error, because this machine may have no access to the client ports.
     pub async fn check_gateway(&self, file: &Cluster, current: &Cluster) -> Option<String> {
         let host = if has_port(&self.new) { host_of(&self.new) } else { &self.new };
         let all =
@@ -198,7 +203,7 @@ impl HostReplacement {
     }
 }
 
-/// Fails if a role answers at the address that it is to leave.
+/// Fails if a role that is about to move still answers at its old address.
 async fn refuse_survivors(
     cluster: &ScopedCluster,
     roles: &BTreeMap<NodeId, String>,

@@ -1,11 +1,12 @@
-//! Drives the reconfiguration of a running cluster. The protocol itself runs in the leader and the
-//! acceptors (M1 to M10).
+//! The operator's side of the reconfiguration of a running cluster. The protocol itself runs in the
+//! leader and the acceptors (rules M1 to M10 in `tests/README.md`).
 //!
-//! The next roster follows from an [`Edit`] and the roster in force. New acceptors first join the
-//! cluster, without being in any roster. Then the leader is asked for the next roster repeatedly,
-//! until it is in force and every process has learned it. Reconfiguration is idempotent: an
-//! interrupted run can be repeated from any host, because it compares the edit with the members
-//! that it finds.
+//! The next roster is computed from an [`Edit`] and the current roster. New acceptors first join
+//! the cluster, without being in any roster. The request for the next roster is then sent to the
+//! leader repeatedly, until that roster is in effect and every reachable acceptor has recorded it.
+//!
+//! Reconfiguration is idempotent. An interrupted run can be repeated from any host, because each
+//! run compares the edit with the members that it finds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,12 +31,12 @@ use crate::waiter::Waiter;
 
 /// Time between two requests to the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for a silent acceptor or another reconfiguration before the operator must
-/// decide.
+/// How long to wait for a silent acceptor or for another reconfiguration, before failing and
+/// leaving the decision to the operator.
 const ACCEPTOR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Applies `edit`, or finishes applying it. Returns the rosters then in force, and whether anything
-/// had to be done. `report` gets progress lines. It fails after `timeout` without progress.
+/// Applies `edit`, or finishes applying it. Returns the resulting rosters, and whether anything had
+/// to be done. `report` gets progress lines. Fails after `timeout` without progress.
 pub async fn reconfigure(
     file: &Cluster,
     edit: &Edit,
@@ -45,8 +46,9 @@ pub async fn reconfigure(
     reconfigure_and_move(&ScopedCluster::of(file), edit, &BTreeMap::new(), timeout, report).await
 }
 
-/// The same, while some members get the addresses in `moves`. Unlike the one that an edit moves,
-/// they run there already, so there may be several.
+/// Like `reconfigure`, but also gives members the new addresses in `moves`. An edit can move only
+/// one member at a time. `moves` may contain several, because those members already run at their
+/// new addresses.
 pub(super) async fn reconfigure_and_move(
     file: &ScopedCluster,
     edit: &Edit,
@@ -60,6 +62,7 @@ pub(super) async fn reconfigure_and_move(
     {
         return Err(ReconfigurationError::OtherHost(remote.address.clone()));
     }
+
     let file = &file.affiliated();
     let mut reported_number = None;
     loop {
@@ -87,10 +90,12 @@ pub(super) async fn reconfigure_and_move(
         if is_same && reported_number.is_none() {
             return Ok((membership.rosters, false));
         }
+
         let (before, after) = (now.quorums.failures_survived(), next.quorums.failures_survived());
         if after < before && edit.survive.is_none_or(|min| after < min) && !is_same {
             return Err(ReconfigurationError::Fewer { now: before, heir: after });
         }
+
         let target = if is_same { (**now).clone() } else { next };
         if reported_number != Some(target.number) {
             reported_number = Some(target.number);
@@ -112,8 +117,9 @@ pub(super) async fn reconfigure_and_move(
     }
 }
 
-/// A cluster with etcd's flags has a member list, which no edit changes. So an edit may only remove
-/// roles that aren't in the list, as an earlier release could add them.
+/// Refuses an edit that would make the roster differ from etcd's member list. A cluster in etcd
+/// mode has such a list, and edits don't update it. The only edit allowed there removes roles that
+/// aren't in the list, which an earlier release may have added.
 pub(super) fn keep_member_list(roster: &Roster, edit: &Edit) -> Result<(), edit::EditError> {
     let list: serde_json::Value = roster.annotation().and_then(|text| text.parse().ok()).unwrap_or_default();
     let Some(members) = list["members"].as_array() else { return Ok(()) };
@@ -140,8 +146,8 @@ pub(super) fn rpc_timeout(timeout: Duration) -> Duration {
     RPC_TIMEOUT.min(timeout / 3)
 }
 
-/// Refuses new members that answer with a release that is too old for the cluster version. The
-/// members would refuse their connections.
+/// Fails if a new member runs a release that is too old for the cluster version. The existing
+/// members would refuse that member's connections.
 async fn refuse_older_releases(
     current: &ScopedCluster,
     now: &Roster,
@@ -201,6 +207,7 @@ pub(super) async fn join_acceptors(
         let peer = std::iter::once(acceptor.into());
         let report_wait = |_| report(&format!("{acceptor} doesn't listen at {address} yet: waits for it"));
         wait_until_listening(&cluster, peer, timeout, report_wait).await;
+
         let rosters = Box::new(membership.rosters.in_force());
         let step = FormStep::Join { disk: DiskId(host::random()), cluster: membership.id, rosters };
         match cluster.form(acceptor, step, RPC_TIMEOUT).await {
@@ -215,9 +222,9 @@ pub(super) async fn join_acceptors(
     Ok(disks)
 }
 
-/// Asks the leader for the next roster until it is in force, and every reachable process has
-/// learned it. Returns `None` if another reconfiguration has replaced the roster on which it was
-/// based.
+/// Requests the roster `next` from the leader until that roster is in effect, and every reachable
+/// acceptor has recorded it. Returns `None` if another reconfiguration has replaced the roster on
+/// which `next` was based.
 pub(super) async fn drive_reconfiguration(
     current: &ScopedCluster,
     rosters: &Rosters,
@@ -235,11 +242,12 @@ pub(super) async fn drive_reconfiguration(
             cluster = cluster.with_node(*node, address);
         }
     }
+
     let proposers: Vec<ProposerId> = cluster.proposers.keys().copied().collect();
     let (mut next_proposer, mut hint, mut leader_seen_at) = (0, None, Instant::now());
     let mut silent: BTreeMap<ProposerId, String> = BTreeMap::new();
 
-    // As at the leader, a new disk is never exempt.
+    // As in the leader, `without` never exempts an acceptor that has a new disk.
     let is_awaited =
         |id: &AcceptorId| !edit.without.contains(id) || rosters.now.disks.get(id) != next.disks.get(id);
     let acceptors = Vec::from_iter(next.disks.keys().copied().filter(is_awaited));
@@ -291,11 +299,13 @@ pub(super) async fn drive_reconfiguration(
             }
             Err(error) => drop(silent.insert(peer, error.to_string())),
         }
+
         if leader_seen_at.elapsed() > rpc_timeout(timeout).min(SHORT_TIMEOUT) {
             wait.record(Awaited::Leader, 0, "waits for a leader");
         }
         sleep(POLL_INTERVAL).await;
     }
+
     let list: Vec<_> = silent.iter().map(|(peer, why)| format!("{peer}: {why}")).collect();
     Err(ReconfigurationError::NoLeader(timeout, list.join(", ")))
 }
@@ -305,15 +315,16 @@ pub(super) async fn drive_reconfiguration(
 enum Awaited {
     Leader,
     OtherChange,
-    /// A step at this leader. It advances when the lag falls.
+    /// A step of the reconfiguration at this leader. A falling lag counts as progress.
     Step {
         leader: ProposerId,
         silent: Vec<AcceptorId>,
         learners: Vec<LearnerId>,
         has_lag: bool,
     },
-    /// It advances with the held prefix of the slowest acceptor.
+    /// The slowest acceptor. A rise of its held prefix counts as progress.
     SlowestAcceptor,
+    /// These acceptors have yet to record the new roster.
     Notification(Vec<AcceptorId>),
 }
 
@@ -325,13 +336,14 @@ struct Wait<'a, R> {
     acceptors: Vec<AcceptorId>,
     timeout: Duration,
     progress: Progress<Awaited>,
-    /// When the members were last asked directly.
+    /// When the members were last queried directly, instead of through the leader.
     checked_at: Instant,
     report: R,
 }
 
 impl<R: FnMut(&str)> Wait<'_, R> {
-    /// Reports `message` if `number` is progress. Returns the time since the last progress.
+    /// Records `number` as the current measure of `awaited`, and reports `message` if that is
+    /// progress. Returns the time since the last progress.
     fn record(&mut self, awaited: Awaited, number: u64, message: &str) -> Duration {
         if self.progress.record(awaited, number) {
             (self.report)(message);
@@ -339,6 +351,7 @@ impl<R: FnMut(&str)> Wait<'_, R> {
         self.progress.stalled_for()
     }
 
+    /// Handles the leader's reply that the reconfiguration is in progress. Fails if it has stalled.
     async fn on_under_way(
         &mut self,
         leader: ProposerId,
@@ -359,8 +372,8 @@ impl<R: FnMut(&str)> Wait<'_, R> {
         if slots > 0 && learners.is_empty() {
             self.check_acceptors().await?;
         } else if stalled > self.timeout && !any_answers(self.current, self.next, &learners).await {
-            // A running learner has no timeout, because a checkpoint's duration grows with the
-            // state.
+            // There is no timeout while an awaited learner is running, because the duration of a
+            // checkpoint grows with the size of the state.
             return Err(ReconfigurationError::Stuck(self.timeout, message));
         }
 
@@ -368,7 +381,8 @@ impl<R: FnMut(&str)> Wait<'_, R> {
         Ok(())
     }
 
-    /// The lag doesn't fall. Fails unless the slowest acceptor still receives slots.
+    /// Called when the lag has stopped falling. Fails unless the slowest acceptor is still
+    /// receiving slots.
     async fn check_acceptors(&mut self) -> Result<(), ReconfigurationError> {
         let Laggards { acceptors, held } = slowest_acceptors(self.current, self.next, &self.acceptors).await;
         let Some(held) = held else { return Err(self.no_answer(acceptors)) };

@@ -1,8 +1,9 @@
-//! `--replace` for a server that replaces its own acceptor's disk, with nobody watching.
+//! Lets a server replace its own acceptor's disk automatically, as `synod admin change --replace`
+//! would.
 //!
-//! [`Confirmation::of_others`] makes the checks that an operator would. The request that follows is
-//! based on the confirmed roster, and the leader refuses it if another one is in force. So it never
-//! replaces any disk but the one that the caller has seen.
+//! [`Confirmation::of_others`] makes the checks that an operator would make. The request that
+//! follows is based on the confirmed roster, and the leader refuses it if another roster is in
+//! effect. So the request can only replace the disk that the caller has seen.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use super::{Membership, ReconfigurationError, discover};
 use crate::rpc::Connection;
 use crate::scoped_cluster::ScopedCluster;
 
-/// How long an attempt may make no progress. An operator's change waits longer for its turn.
+/// How long an attempt may go without progress. This is shorter than the time for which an
+/// operator's reconfiguration waits for another one to end.
 const TIMEOUT: Duration = Duration::from_millis(7_500);
 
 /// Why an acceptor can't replace its own disk.
@@ -30,31 +32,33 @@ pub enum Obstacle {
     /// A restore or a recovery may be in progress.
     #[error("another cluster answers at the address of {0}")]
     OtherCluster(AcceptorId),
-    /// Before version 6, the leader may run a release without the roll call.
+    /// The cluster version is below 6, so the leader may run a release without the roll call, which
+    /// checks that quorums answer before the vote on a roster.
     #[error("that needs cluster version 6: run `synod admin upgrade`")]
     OldVersion,
     /// The cluster has no redundancy.
     #[error("the other acceptors are too few to form a quorum")]
     TooFewMembers,
-    /// It was removed, or hasn't been added.
+    /// The acceptor was removed, or hasn't been added.
     #[error("it isn't a member")]
     NotMember,
-    /// It may be a copy of the member.
+    /// The roster has another address for the acceptor, so this server may be a copy of the real
+    /// member.
     #[error("the cluster expects it at another address, {0}")]
     OtherAddress(String),
-    /// It is a copy of the member.
+    /// The member's disk is in use, so this server is a copy of the real member.
     #[error("the member's disk is in use at {0}")]
     InUse(String),
 }
 
 impl Obstacle {
-    /// Whether waiting for the other members can't remove it.
+    /// Whether the obstacle will remain no matter how long the server waits for the other members.
     pub fn is_permanent(&self) -> bool {
         matches!(self, Self::TooFewMembers | Self::NotMember | Self::OtherAddress(_) | Self::InUse(_))
     }
 }
 
-/// A roster that a quorum has confirmed without one of its acceptors.
+/// A roster that a quorum has confirmed, not counting the acceptor that is to be replaced.
 #[derive(Debug)]
 pub struct Confirmation {
     cluster: ScopedCluster,
@@ -62,7 +66,7 @@ pub struct Confirmation {
     acceptor: AcceptorId,
 }
 
-/// What an acceptor says about itself.
+/// An acceptor's report of its own cluster, disk and cluster version.
 struct Reply {
     cluster: Option<ClusterId>,
     disk: Option<DiskId>,
@@ -70,15 +74,17 @@ struct Reply {
 }
 
 impl Confirmation {
-    /// Asks the other acceptors about `acceptor`, whose server has these `addresses`. Only the
-    /// cluster `expected` counts, or else one with the name in `file`.
+    /// Checks with the other acceptors that `acceptor`, whose server has these `addresses`, may be
+    /// replaced. Only the cluster `expected` is accepted. If that is `None`, the cluster must have
+    /// the name in `file`.
     pub async fn of_others(
         file: &ScopedCluster,
         expected: Option<ClusterId>,
         acceptor: AcceptorId,
         addresses: &[String],
     ) -> Result<Confirmation, Obstacle> {
-        // A server without data may have no cluster yet, and its own scope would wait for one.
+        // A server without data may not belong to a cluster yet, and dials in its own scope would
+        // wait until it does.
         let file = if expected.is_some() { file.clone() } else { ScopedCluster::any(file).affiliated() };
         let membership = discover(&file, rpc_timeout(TIMEOUT)).await.map_err(|_| Obstacle::NoCluster)?;
         let affiliation = file.affiliation_or_new();
@@ -97,7 +103,8 @@ impl Confirmation {
             return Err(Obstacle::OtherAddress(address.clone()));
         }
 
-        // A copy of a server has the same configuration, so only the network tells them apart.
+        // A copy of a server has the same configuration as the original. Only a request over the
+        // network shows which of the two has the member's address.
         let listed = found.cluster.with_node(acceptor.into(), address);
         let query = listed.form(acceptor, FormStep::Query, rpc_timeout(TIMEOUT));
         match synod_link::over_network(query).await {
@@ -155,11 +162,12 @@ impl Confirmation {
         self.roster().disks[&self.acceptor]
     }
 
-    /// Makes one attempt to replace that disk with the one that the acceptor has now. It also ends
-    /// without an error if another change comes first. It may be cancelled anywhere.
+    /// Makes one attempt to replace the disk in the confirmed roster with the acceptor's current
+    /// disk. Also returns `Ok` if another reconfiguration takes effect first. Cancel-safe.
     pub async fn replace(&self, mut report: impl FnMut(&str)) -> Result<(), ReconfigurationError> {
         let Confirmation { cluster, membership, acceptor } = self;
-        // The joint step waits for a quorum, so a member that is down needn't answer.
+        // The reconfiguration waits for a quorum of both rosters anyway, so there is no need to
+        // wait for every acceptor.
         let without = membership.rosters.acceptors();
         let edit = Edit { replace: vec![(*acceptor, None)], without, ..Edit::default() };
 
