@@ -1,7 +1,8 @@
 //! Backpressure: how a proposer refuses proposals, so that its queues stay bounded (I14).
 //!
-//! A refusal promises that no command of the proposal got a slot (S9). The client is answered Busy,
-//! and retries after a pause, in these cases:
+//! A refusal guarantees that no command of the proposal was assigned a slot, so a retry is safe
+//! (S9: a command takes effect at most once). In the following cases, the client gets the reply
+//! `Busy`, and retries after a pause. A *caller* is a tenant, the unit of fair scheduling.
 //!
 //! * No Phase-2 quorum of acceptors has free space (`progress.rs`).
 //! * No subscribed member learner can take more commands (`subscribers.rs`).
@@ -25,7 +26,8 @@ pub(crate) fn refuse(from: NodeId, tag: u64, reason: ProposeRefusal, effects: &m
     match from {
         NodeId::Client(client) => effects.send(client, ToClient::Refused { tag, reason }),
         NodeId::Learner(learner) => effects.send(learner, ToLearner::Refused { tag, reason }),
-        // The fair queue names the proposer itself as the sender of a split proposal's pieces.
+        // The fair queue records this proposer as the sender of the pieces of a split proposal. The
+        // client must not get a refusal, because other pieces may already have slots.
         NodeId::Proposer(_) => debug!(?reason, "drops a piece of a proposal from the fair queue"),
         NodeId::Acceptor(_) => unreachable!("proposals of {from} are misdirected"),
     }

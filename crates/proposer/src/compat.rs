@@ -1,4 +1,5 @@
-//! The names of release 15f95a26, which keep compiling. No other code of this crate uses them.
+//! Backward compatibility: aliases that keep the public names of release 15f95a26 compiling. No
+//! other code of this crate uses them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::{
     StepDownReason, Thrifty,
 };
 
-/// The released path of reconfiguration, which has no public items.
+/// The released module path of reconfiguration. The module has no public items.
 pub mod change {}
 
 /// The released path of [`LearnerReports`].

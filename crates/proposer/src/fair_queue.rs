@@ -1,12 +1,15 @@
-//! Fair scheduling of proposals, so that a noisy neighbour can't starve other callers (A8).
+//! Fair scheduling of proposals among callers (tenants), so that a noisy neighbour can't starve the
+//! others (A8: no user can take all of the cluster's time or memory).
 //!
-//! While the leader's window has space for a proposal, the proposal passes at once. Once the window
-//! is full, each flow waits in a queue of its own, and free slots are filled by deficit round
-//! robin, with a batch as the quantum. A flow that uses less than its quantum never waits here.
+//! The leader's *window* limits the slots and bytes in flight. While the window has space for a
+//! proposal, the proposal passes at once. Once the window is full, proposals wait in one queue per
+//! *flow*, which is usually one caller. Free slots are then filled by deficit round robin, with the
+//! size of a batch as the quantum. A flow that uses less than its quantum never waits here.
 //!
-//! Nothing overtakes in the log, so a backlog must not form behind the leader either. A transaction
-//! may be short and yet cost the learners much time. Learners report callers with such
-//! transactions, and each gets a [`TxnWindow`], which the next reports advance.
+//! Commands can't be reordered once they are in the log, so a backlog must not form at the learners
+//! either. A short transaction may take the learners a long time to apply. Learners therefore
+//! report the callers that send expensive transactions. Each of those callers gets a [`TxnWindow`],
+//! which limits its transactions in flight, and which later reports advance.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,7 +24,8 @@ use synod_protocol::{ClientId, NodeId, Slot, Value};
 use crate::config::Config;
 use crate::leader::phase2::WindowSpace;
 
-/// Resend rounds after which a waiting proposal or a learner's report is stale.
+/// A waiting proposal or a learner's report is stale after this many resend rounds. A resend round
+/// is one interval of the leader's retransmission timer.
 const STALE_ROUNDS: u64 = 3;
 
 /// What the fair queue does with a new proposal.
@@ -38,38 +42,42 @@ pub(crate) enum Admission {
 /// The proposals that wait for their turn.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FairQueue {
-    /// The network address of each client: the caller of its unsigned commands.
+    /// The network address of each client, which identifies the caller of its unsigned commands.
     addresses: BTreeMap<ClientId, CallerId>,
     queue: RoundRobin<Flow, Waiting>,
     txn_windows: BTreeMap<CallerId, TxnWindow>,
-    /// The number of resend rounds in which a proposal waited, or a caller had a window.
+    /// A clock that counts resend rounds. It advances only while a proposal is waiting or a caller
+    /// has a transaction window.
     resend_round: u64,
 }
 
-/// A proposal, or a piece of one.
+/// A waiting proposal, or a piece of a proposal that was split.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Waiting {
-    /// The process that is notified of a refusal. For a piece that is this proposer, not the
-    /// client: other pieces may be chosen, so no refusal may be sent (S9). The client retries the
-    /// proposal like any that was lost.
+    /// The process that is notified of a refusal. For a piece, this is the proposer itself. The
+    /// client must not get a refusal, because other pieces may be chosen (S9: a command takes
+    /// effect at most once). The client retries the proposal as if it had been lost.
     from: NodeId,
     propose: Propose,
-    /// The number of its commands.
+    /// The number of commands in `propose`.
     count: u32,
-    /// Bytes of memory that it counts as (I14). Pieces together count no more than their proposal.
+    /// The bytes that this entry counts towards the queue's memory limit (I14). The pieces of a
+    /// proposal together count no more than the whole proposal.
     bytes: u64,
     /// The resend round in which the proposal arrived.
     since: u64,
 }
 
-/// The expensive transactions of one caller that have left the queue and aren't applied yet. They
-/// may cost two quanta, and there may always be two: one is chosen while the other is applied.
+/// The expensive transactions of one caller that have left the queue and aren't applied yet.
+/// Together they may cost two of the learners' quanta, or more if round trips are long. At least
+/// two transactions are always allowed, so that one can be chosen while the other is applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct TxnWindow {
-    /// The earliest slot that each of them can have got.
+    /// For each transaction, the lowest slot that it may have been assigned.
     slots: VecDeque<Slot>,
+    /// The maximum number of transactions in the window.
     max_len: u64,
-    /// The resend round of the last report.
+    /// The resend round in which a learner last reported the caller's cost.
     since: u64,
 }
 
@@ -109,13 +117,16 @@ impl FairQueue {
         self.addresses.remove(&client);
     }
 
-    /// A learner has applied slot `applied`, and reports what a transaction of each caller costs.
+    /// Handles a learner's report: the learner has applied the slots up to `applied`, and `costs`
+    /// has the cost of one transaction of each listed caller, in bytes of work. A caller has a
+    /// window only while that cost exceeds the size of a batch.
     pub(crate) fn on_txn_costs(&mut self, applied: Slot, costs: &[(CallerId, u64)], tuning: &Tuning) {
         for &(caller, cost) in costs {
             if cost <= tuning.batch_bytes {
                 self.txn_windows.remove(&caller);
                 continue;
             }
+
             let window = self.txn_windows.entry(caller).or_default();
             window.slots.retain(|slot| *slot > applied);
             window.max_len = 2 * (quantum_bytes(tuning) / cost).max(1) * tuning.times.window_factor();
@@ -123,14 +134,15 @@ impl FairQueue {
         }
     }
 
-    /// A resend round begins. Windows without recent reports end: their learner may be gone.
+    /// Begins a resend round. Removes the transaction windows that have no recent report, because
+    /// the reporting learner may have failed.
     pub(crate) fn on_resend_round(&mut self) {
         self.resend_round += u64::from(!self.is_clear());
         self.txn_windows.retain(|_, window| window.since + STALE_ROUNDS > self.resend_round);
     }
 
-    /// Lets a new proposal of `count` commands pass, or queues it. The leader's window has this
-    /// `free` space.
+    /// Determines whether a new proposal of `count` commands passes, is queued or must be refused.
+    /// `free` is the free space in the leader's window.
     #[inline]
     pub(crate) fn admit(
         &mut self,
@@ -147,6 +159,8 @@ impl FairQueue {
         self.schedule(from, propose, count, free, tuning)
     }
 
+    /// The slow path of `admit`, for when the window is full, proposals are waiting, or some caller
+    /// has a transaction window.
     #[cold]
     fn schedule(
         &mut self,
@@ -157,11 +171,13 @@ impl FairQueue {
         tuning: &Tuning,
     ) -> Admission {
         let cost = cost(&propose.commands, count, tuning);
-        // Both queues together stay within `queue_bytes` (I14).
+
+        // This queue and the pipeline's queue together stay within `queue_bytes` (I14).
         let free_bytes = free.queue_bytes.saturating_sub(self.queued_bytes());
         if propose.commands.len() as u64 > free_bytes {
             return Admission::QueueFull;
         }
+
         let first = first_command(&propose.commands);
         let caller = match (first, from) {
             (Some(Command::Signed { actor, .. }), _) => Some(CallerId::of_actor(actor)),
@@ -169,23 +185,31 @@ impl FairQueue {
             _ => None,
         };
         let flow = Flow::new(caller.unwrap_or(CallerId::Several), from);
+
+        // A flow that hasn't used up its quantum doesn't wait.
         if cost <= self.queue.credit(flow) && !self.txn_windows.contains_key(&flow.caller()) {
             self.queue.charge(flow, cost);
             return Admission::Immediate;
         }
-        // A keepalive goes first: a caller must not lose its leases to its own backlog.
+
+        // Keepalives go to the front of their flow's queue, so that a caller doesn't lose its
+        // leases because of its own backlog.
         let is_urgent = operations(&propose.commands).all(|it| it.is_some_and(is_keepalive));
         let (since, own_bytes) =
             self.queue.backlog(flow).map_or((self.resend_round, 0), |(first, bytes)| (first.since, bytes));
-        // Clients retry what isn't answered, so a slow queue would feed itself.
+
+        // Clients retry unanswered proposals, so a queue that drains too slowly would keep growing.
         let is_stale = since + STALE_ROUNDS <= self.resend_round && !is_urgent;
-        // An empty queue takes any proposal that fits, however small `queue_bytes` is.
+
+        // A proposal counts as at least `CALL_BYTES`. That minimum is capped, so that an empty
+        // queue accepts any proposal that fits, however small `queue_bytes` is.
         let bytes = CALL_BYTES.min(tuning.queue_bytes).max(propose.commands.len() as u64);
         let waiting = Waiting { from, propose: propose.clone(), count, bytes, since: self.resend_round };
         if is_stale || bytes > free_bytes || !within_quota(own_bytes, self.queued_bytes(), tuning.queue_bytes)
         {
             return Admission::QueueFull;
         }
+
         match is_urgent {
             true => self.queue.push_front(flow, waiting, bytes),
             false => self.queue.push_back(flow, waiting, bytes),
@@ -193,8 +217,9 @@ impl FairQueue {
         Admission::Queued
     }
 
-    /// Passes to `release` the proposals whose turn it is, with their numbers of commands, until
-    /// they fill the `free` space of the leader's window. They get slots from `next_slot` on.
+    /// Dequeues proposals in fair order until they fill `free`, the free space in the leader's
+    /// window. Passes each proposal to `release`, with its sender and its number of commands. The
+    /// released proposals will get slots from `next_slot` on.
     pub(crate) fn dispatch(
         &mut self,
         mut free: WindowSpace,
@@ -203,7 +228,9 @@ impl FairQueue {
         mut release: impl FnMut(NodeId, &Propose, u32),
     ) {
         let tuning = &config.tuning;
-        // The flows of this round, and how many of them wait for a learner's report.
+
+        // The number of flows in this round, and how many of them are blocked by a full transaction
+        // window. The loop ends when all flows are blocked, or none is left.
         let (mut flows, mut blocked) = (usize::MAX, 0);
         while free.slot_bytes > 0 && free.bytes > 0 {
             let Some((flow, waiting)) = self.queue.pop() else {
@@ -213,6 +240,9 @@ impl FairQueue {
                 (flows, blocked) = (self.queue.next_round(), 0);
                 continue;
             };
+
+            // Split a proposal that exceeds a batch. A caller with a transaction window is served
+            // one command at a time, so that each transaction can be counted.
             let window = self.txn_windows.get_mut(&flow.caller());
             let max_commands = if window.is_some() { 1 } else { tuning.batch_commands };
             if let Some(pieces) = waiting.split(max_commands, tuning.batch_bytes) {
@@ -225,6 +255,8 @@ impl FairQueue {
                 }
                 continue;
             }
+
+            // A transaction needs space in its caller's transaction window.
             if let Some(window) = window
                 && matches!(operations(&waiting.propose.commands).next(), Some(Some(Operation::Txn { .. })))
             {
@@ -237,6 +269,7 @@ impl FairQueue {
                 }
                 window.slots.push_back(next_slot);
             }
+
             let cost = cost(&waiting.propose.commands, waiting.count, tuning);
             self.queue.charge(flow, cost);
             free.slot_bytes = free.slot_bytes.saturating_sub(cost.min(tuning.batch_bytes));
@@ -245,7 +278,7 @@ impl FairQueue {
         }
     }
 
-    /// Empties the queues. Returns sender and tag of everything that has waited.
+    /// Empties the queues. Returns the sender and tag of each proposal that was waiting.
     pub(crate) fn drain(&mut self) -> Vec<(NodeId, u64)> {
         self.txn_windows.clear();
         let mut drained = Vec::new();
@@ -258,7 +291,8 @@ impl FairQueue {
 }
 
 impl Waiting {
-    /// Its pieces, if it exceeds one of these limits and has several commands.
+    /// Splits the proposal into pieces, each with its number of commands. Returns `None` if the
+    /// proposal is within both limits, or has only one command.
     fn split(&self, max_commands: u64, max_bytes: u64) -> Option<Vec<(Value, u32)>> {
         let commands = &self.propose.commands;
         if self.count <= 1 || (u64::from(self.count) <= max_commands && commands.len() as u64 <= max_bytes) {
@@ -269,7 +303,9 @@ impl Waiting {
     }
 }
 
-/// The part of a batch that `count` commands fill, by their size or by their number, in bytes.
+/// How much of a batch `count` commands fill, in bytes. A batch is limited both in bytes and in
+/// commands, and the larger share counts. For example, commands that make up half of
+/// `batch_commands` cost at least half of `batch_bytes`, however short they are.
 fn cost(commands: &Value, count: u32, tuning: &Tuning) -> u64 {
     let by_number = u64::from(count).saturating_mul(tuning.batch_bytes) / tuning.batch_commands.max(1);
     by_number.max(commands.len() as u64)
@@ -279,7 +315,7 @@ fn first_command(commands: &Value) -> Option<Command<'_>> {
     command::commands(commands.bytes()).next().flatten()
 }
 
-/// The operation of each command, if that is a call.
+/// The operation of each command, or `None` for a command that isn't a `Command::Call`.
 fn operations(commands: &Value) -> impl Iterator<Item = Option<Operation<&[u8]>>> {
     command::commands(commands.bytes()).map(|command| match command?.unsigned()?.1 {
         Command::Call(call) => Some(call.operation),

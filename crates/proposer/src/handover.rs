@@ -1,18 +1,25 @@
-//! Handover: the leader passes the lead to another proposer, so that clients wait for no timeout.
-//! This follows Raft's leadership transfer (Ongaro's dissertation, section 3.10).
+//! Handover: the leader transfers leadership to another proposer, so that clients don't have to
+//! wait for an election timeout. This follows Raft's leadership transfer (Ongaro's dissertation,
+//! section 3.10). Proposers exchange *notes*, which the acceptors relay.
 //!
-//! 1. The leader *offers* the lead, and serves on. So a successor that is gone costs no pause.
-//! 2. The successor says that it is *ready*, and holds the proposals that reach it from then on.
-//! 3. The leader redirects new proposals, finishes its slots in flight, and tells the successor to
+//! 1. The leader *offers* leadership to a successor, and keeps serving. So an offer to a dead
+//!    successor causes no pause.
+//! 2. The successor replies that it is *ready*. From then on, it holds (buffers) the proposals that
+//!    reach it.
+//! 3. The leader redirects new proposals, finishes its slots in flight, and asks the successor to
 //!    *take over*.
-//! 4. The successor runs Phase 1 without a pre-vote, and then proposes what it has held.
+//! 4. The successor runs Phase 1 without a pre-vote, and then proposes the proposals that it has
+//!    held.
 //!
-//! The leader learns of the higher ballot as of any other. If it doesn't in time, it serves again.
-//! No safety rule depends on this file: it only decides when Phase 1 begins, and a proposal is
-//! either held or refused, never both (S9). [`succession`] decides when to hand over unasked.
+//! The leader learns of the successor's ballot like any other higher ballot, and steps down. If
+//! that doesn't happen in time, the leader resumes serving. No safety rule depends on this file: it
+//! only determines when Phase 1 begins, and a proposal is either held or refused, never both (S9: a
+//! command takes effect at most once). [`succession`] determines when a leader hands over without
+//! an operator's request.
 //!
-//! A leader whose links are the [`bottleneck`] can't hand over, since its offer would wait behind
-//! its values. It steps down, and leaves the election to the others.
+//! A leader whose links are the [`bottleneck`] can't hand over, because its offer would be queued
+//! behind the values that it is sending. That leader steps down instead, and the other proposers
+//! hold an election.
 
 mod bottleneck;
 mod link_probe;
@@ -35,17 +42,18 @@ pub(crate) use bottleneck::Backlog;
 use link_probe::{LinkProbe, Targets};
 use succession::{Reason, Succession};
 
-/// Every proposer measures its delay, and the leader reviews the candidates.
+/// The periodic timer, which by default fires about every 100 ms. At each tick, every proposer
+/// measures its delay, and the leader reviews the candidates: the proposers that could take over.
 pub(crate) const TICK: NamedTimer = NamedTimer::new("succession");
-/// The other side of a handover hasn't done its step.
+/// The timer that fires when the other proposer of a handover hasn't done its step in time.
 pub(crate) const TIMEOUT: NamedTimer = NamedTimer::new("handover");
 /// A candidate reports to the leader once in this many ticks.
 const REPORT_TICKS: u64 = 5;
-/// A leader that has stepped down as the bottleneck doesn't campaign for this many ticks, and for
-/// the round trips of its successor's election.
+/// A leader that has stepped down because its links were the bottleneck doesn't campaign for this
+/// many ticks, plus the round trips that its successor's election takes.
 const ABSTAIN_TICKS: u64 = 20;
 
-/// What the handover reads of the rest of the proposer.
+/// The current state of the rest of the proposer, as far as the handover needs it.
 #[derive(Clone, Debug)]
 pub(crate) struct Situation {
     pub(crate) id: ProposerId,
@@ -53,80 +61,88 @@ pub(crate) struct Situation {
     pub(crate) rosters: Rosters,
     /// The highest known ballot.
     pub(crate) ballot: Ballot,
-    /// Whether this proposer leads that ballot.
+    /// Whether this proposer is the leader of `ballot`.
     pub(crate) leads: bool,
-    /// How many acceptors it reaches; `None` if they couldn't elect it now.
+    /// The number of acceptors that this proposer reaches; `None` if they couldn't elect it now.
     pub(crate) acceptors: Option<usize>,
-    /// How many of them hear another leader.
+    /// The number of acceptors that report another proposer as the live leader.
     pub(crate) acceptors_with_leader: usize,
-    /// How many learners it reaches that could answer, and the handicap that the best one leaves.
+    /// The number of member learners that this proposer reaches and that could answer clients.
     pub(crate) learners: usize,
+    /// The handicap that results from the state of this proposer's best learner.
     pub(crate) handicap: Handicap,
     pub(crate) is_reconfiguring: bool,
     pub(crate) backlog: Backlog,
 }
 
 impl Situation {
-    /// How many acceptors and learners it reaches; `None` if it couldn't serve.
+    /// The number of acceptors and learners that this proposer reaches; `None` if it couldn't serve
+    /// clients.
     fn peers(&self) -> Option<u32> {
         self.acceptors.filter(|_| self.learners > 0).map(|acceptors| (acceptors + self.learners) as u32)
     }
 
-    /// Sends a note through every acceptor, so that none of them can delay it.
+    /// Sends a note through every acceptor, so that no single acceptor can delay the note.
     fn send(&self, to: ProposerId, note: HandoverNote, effects: &mut Out) {
         for acceptor in self.rosters.now.quorums.acceptors() {
             effects.send_control(acceptor, Control::Relay(to, note));
         }
     }
 
-    /// The proposer of the highest ballot, unless it is this one.
+    /// The proposer of the highest known ballot, if that is another proposer.
     fn other_leader(&self) -> Option<ProposerId> {
         Some(self.ballot.proposer).filter(|leader| *leader != self.id && !self.ballot.is_none())
     }
 }
 
-/// What the proposer must do after a note.
+/// What the proposer must do after a note or a tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum Action {
     None,
-    /// Refuse the queued proposals, and name this successor.
+    /// Refuse the queued proposals, and redirect their clients to this successor.
     Redirect(ProposerId),
     /// Begin Phase 1.
     Campaign,
-    /// Step down, and drop what waits to be sent.
+    /// Step down, and drop the messages that are waiting to be sent.
     Abdicate,
 }
 
+/// This proposer's step in the current handover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum Step {
     #[default]
     Idle,
-    /// The leader waits for `to` to be ready. If it isn't, the `others` are asked in their order.
+    /// The leader waits for `to` to reply that it is ready. If that fails, the leader tries the
+    /// `others` in order. `delay_ms` is the leader's delay if it hands over because it is slow, and
+    /// otherwise 0.
     Offering { to: ProposerId, others: Vec<ProposerId>, delay_ms: u64 },
-    /// The leader waits for the ballot of `to`. If it doesn't come, the `others` are asked.
+    /// The leader redirects proposals to `to`, and waits for that proposer's ballot. If the ballot
+    /// doesn't arrive, the leader tries the `others`.
     Redirecting { to: ProposerId, others: Vec<ProposerId> },
-    /// The successor holds these proposals, of so many bytes, until it leads.
+    /// The successor holds these proposals until it leads. The number is their size in bytes.
     Holding(Vec<(NodeId, Propose)>, u64),
 }
 
-/// One proposer's part in handovers, as leader and as successor.
+/// One proposer's handover state, both as leader and as successor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Handover {
     step: Step,
-    /// The operator that waits for the outcome.
+    /// The operator's client that has requested the handover, and waits for the outcome.
     requester: Option<ClientId>,
     is_stopping: bool,
     placement: Placement,
     succession: Succession,
     link_probe: LinkProbe,
-    /// The ticks for which this proposer doesn't campaign.
+    /// The remaining ticks during which this proposer doesn't campaign.
     abstain_ticks: u64,
-    /// The ballot to whose leader this candidate has reported, and the ticks since.
+    /// The ballot of the leader to which this proposer last reported as a candidate, and the ticks
+    /// since that report.
     reported: Option<(Ballot, u64)>,
 }
 
 impl Handover {
+    /// Adopts new sites and priorities. A candidate reports its priority at the next tick.
     pub(crate) fn on_placement(&mut self, placement: &Placement) {
         (self.placement, self.reported) = (placement.clone(), self.reported.map(|it| (it.0, REPORT_TICKS)));
         self.succession.on_placement();
@@ -136,14 +152,18 @@ impl Handover {
         self.succession.on_pace(pace);
     }
 
-    /// The handicap of this proposer, whose learners leave it the handicap `of_learners`.
+    /// The handicap of this proposer: the worse of `of_learners`, which results from the state of
+    /// its learners, and the handicap of narrow links.
     fn handicap(&self, of_learners: Handicap) -> Handicap {
         of_learners.max(if self.link_probe.is_narrow() { Handicap::NarrowLinks } else { Handicap::None })
     }
 
-    /// The ticks that this proposer leaves to fitter ones before it campaigns: two backoffs for
-    /// each degree of its handicap. If none is fit, one still leads, so that members can be
-    /// replaced.
+    /// The ticks that this proposer waits before it campaigns, to give fitter proposers a head
+    /// start. It waits for two election backoffs per level of its handicap. With the default
+    /// timeouts, that gives 3 ticks for narrow links, and 7 ticks without a learner.
+    ///
+    /// A handicap only delays the campaign. The cluster needs a leader even if no proposer is fit,
+    /// so that members can be replaced.
     pub(crate) fn head_start_ticks(&self, of_learners: Handicap, times: Timeouts) -> u64 {
         match self.handicap(of_learners) as u64 {
             _ if self.abstain_ticks > 0 => u64::MAX,
@@ -152,7 +172,7 @@ impl Handover {
         }
     }
 
-    /// An acceptor says that the leader's messages trickle in.
+    /// Handles an acceptor's report that the leader's messages are arriving slowly.
     pub(crate) fn on_delayed(&mut self, from: AcceptorId) {
         self.link_probe.on_delayed(from);
     }
@@ -161,7 +181,8 @@ impl Handover {
         self.link_probe.on_reply(from, number, bytes, effects);
     }
 
-    /// How soon `own` should campaign, now that the leader of the ballot `silent` is.
+    /// How early the proposer `own` should campaign when the leader of the ballot `silent` has
+    /// fallen silent. This compares its priority with those of the other remaining proposers.
     pub(crate) fn precedence(&self, own: ProposerId, silent: Ballot, rosters: &Rosters) -> Precedence {
         let priority = |id| self.placement.priority(id);
         let rivals = rosters.now.proposers().filter(|id| *id != own && *id != silent.proposer);
@@ -173,21 +194,23 @@ impl Handover {
         }
     }
 
-    /// The other proposers that reach as many members as this leader does.
+    /// The other proposers that have no handicap, and reach at least as many members as this
+    /// leader.
     pub(crate) fn standbys(&self, now: &Situation) -> impl Iterator<Item = ProposerId> {
         self.succession.reaching(now.peers().unwrap_or(0))
     }
 
-    /// All other proposers: first those that could take over, best first, then those that haven't
-    /// said so.
+    /// All other proposers, in the order in which to offer them leadership: first the known
+    /// candidates, best first, and then the proposers that haven't reported as candidates.
     fn successors(&self, now: &Situation) -> Vec<ProposerId> {
         let known = self.succession.ranking(now.times);
         let unknown = now.rosters.now.proposers().filter(|id| *id != now.id && !known.contains(id));
         known.iter().copied().chain(unknown).collect()
     }
 
-    /// Sets the timer of the next tick. Its length is random, because a fixed one could keep step
-    /// with a CPU quota, and never be late.
+    /// Sets the timer of the next tick. The interval is random, because a fixed interval could fall
+    /// in step with the period of a CPU quota. The timer would then never be late, and the
+    /// throttling would go unnoticed.
     pub(crate) fn set_tick(times: Timeouts, effects: &mut Out) {
         effects.set_named_timer(
             TICK,
@@ -195,26 +218,33 @@ impl Handover {
         );
     }
 
+    /// Runs one tick. A proposer that doesn't lead reports to the leader. The leader checks whether
+    /// it should hand over.
     pub(crate) fn on_tick(&mut self, now: &Situation, effects: &mut Out) -> Action {
         Handover::set_tick(now.times, effects);
         self.succession.measure(now.backlog.bytes, now.times);
         self.abstain_ticks = self.abstain_ticks.saturating_sub(1);
+
         if !now.leads {
             self.probe_links(now, effects);
             self.report(now, effects);
             return Action::None;
         }
+
         self.link_probe.cancel();
         let handicap = self.handicap(now.handicap);
         let own = self.succession.fitness(self.placement.priority(now.id), now.peers().unwrap_or(0));
         let Some((to, reason)) = self.succession.review(handicap, own, now.backlog, now.times) else {
             return Action::None;
         };
-        // A reconfiguration that this leader can't finish must not keep the lead here.
+
+        // A handover usually waits for a reconfiguration to end. An urgent handover doesn't,
+        // because this leader may be unable to finish the reconfiguration.
         let is_urgent = matches!(reason, Reason::Handicap(_) | Reason::Bottleneck(_));
         if self.step != Step::Idle || (now.is_reconfiguring && !is_urgent) {
             return Action::None;
         }
+
         self.succession.on_gave_way(reason);
         match reason {
             Reason::Handicap(_) => warn!(%to, ?handicap, "can't serve well: gives way to a fitter proposer"),
@@ -228,21 +258,25 @@ impl Handover {
                 return Action::Abdicate;
             }
         }
+
         self.offer(vec![to], if reason == Reason::Slow { own.delay_ms } else { 0 }, now, effects);
         Action::None
     }
 
-    /// Measures this proposer's links if that is due, and tells the leader the result.
+    /// Measures this proposer's bandwidth if a measurement is due, and sends the result to the
+    /// leader.
     fn probe_links(&mut self, now: &Situation, effects: &mut Out) {
         if now.acceptors.is_none() {
             return self.link_probe.cancel();
         }
+
         let quorums = &now.rosters.now.quorums;
         let targets = Targets {
             all: quorums.acceptors().collect(),
             with_leader: now.acceptors_with_leader,
             quorum: quorums.phase2(),
         };
+
         let tick_ms = now.times.succession_tick_ms();
         let distance_ticks = 2 * link_probe::ROUND_TRIPS * self.succession.usual_ms() / tick_ms;
         if let Some(bytes_per_s) = self.link_probe.on_tick(&targets, tick_ms, distance_ticks, effects)
@@ -252,7 +286,9 @@ impl Handover {
         }
     }
 
-    /// Tells the leader whether this proposer could take over: on a change, and now and then.
+    /// Reports to the leader whether this proposer could take over. A report is sent when that
+    /// answer or the leader's ballot changes, and a candidate repeats it every `REPORT_TICKS`
+    /// ticks.
     fn report(&mut self, now: &Situation, effects: &mut Out) {
         let Some(leader) = now.other_leader() else { return };
         match (now.peers().filter(|_| !self.is_stopping), self.reported.take()) {
@@ -273,7 +309,8 @@ impl Handover {
         }
     }
 
-    /// An operator wants `to` to lead, or else the best other proposer.
+    /// Handles an operator's request to transfer leadership to `to`, or to the best other proposer
+    /// if `to` is `None`.
     pub(crate) fn on_request(
         &mut self,
         from: ClientId,
@@ -289,7 +326,7 @@ impl Handover {
             MoveReply::Moved(now.id)
         } else {
             let mut all = self.successors(now);
-            // A proposer with a greater handicap would only give the lead back.
+            // A proposer with a greater handicap would soon hand leadership back.
             let handicap = self.handicap(now.handicap);
             all.retain(|id| to.is_none_or(|to| to == *id) && self.succession.handicap_of(*id) <= handicap);
             self.requester = Some(from);
@@ -298,19 +335,22 @@ impl Handover {
         effects.send_control(from, Control::LeaderMoved(reply));
     }
 
-    /// The process is about to stop: a leader hands over first, and a candidate withdraws.
+    /// Prepares for the process to stop: a leader hands over first, and a candidate withdraws.
     pub(crate) fn on_stop(&mut self, now: &Situation, effects: &mut Out) {
         self.is_stopping = true;
         if !now.leads {
             self.refuse_held(now.other_leader(), effects);
             return self.report(now, effects);
         }
-        // A new leader hasn't heard from the candidates yet.
+
+        // A new leader may not have received the candidates' reports yet, so it tries all
+        // proposers.
         let successors = if self.succession.is_new_leader() {
             self.successors(now)
         } else {
             self.succession.ranking(now.times)
         };
+
         match &mut self.step {
             Step::Offering { to, others, .. } | Step::Redirecting { to, others } => {
                 *others = successors.into_iter().filter(|id| id != to).collect();
@@ -333,7 +373,7 @@ impl Handover {
         }
     }
 
-    /// Offers the lead to the first of `successors`, or gives up if there is none.
+    /// Offers leadership to the first of `successors`. Ends the handover if the list is empty.
     fn offer(&mut self, mut successors: Vec<ProposerId>, delay_ms: u64, now: &Situation, effects: &mut Out) {
         if successors.is_empty() {
             return self.finish(MoveReply::NoSuccessor, effects);
@@ -345,17 +385,19 @@ impl Handover {
     }
 
     fn await_successor(&self, to: ProposerId, now: &Situation, effects: &mut Out) {
-        // Its note and its Prepare each wait for the disks.
+        // The successor's note and its Prepare may each be delayed by the acceptors' slow disks.
         let timeout_ms = now.times.patience_ms() + now.times.disk_delay_ms() + 2 * self.distance_ms(to, now);
         effects.set_named_timer(TIMEOUT, Delay::exactly(timeout_ms));
     }
 
-    /// The usual round trip of a candidate to its quorum, as far as it is credible.
+    /// A candidate's usual round trip to a quorum. The reported value is capped, because it may be
+    /// implausibly large.
     fn distance_ms(&self, candidate: ProposerId, now: &Situation) -> u64 {
         self.succession.round_trip_ms(candidate).min(10 * now.times.patience_ms())
     }
 
-    /// The successor has refused, or is silent. The leader serves again, and asks the next one.
+    /// Handles a successor that has refused or timed out. The leader resumes serving, and offers
+    /// leadership to the next successor.
     fn on_successor_failed(&mut self, now: &Situation, effects: &mut Out) {
         let (to, others, delay_ms) = match std::mem::take(&mut self.step) {
             Step::Offering { to, others, delay_ms } => (to, others, delay_ms),
@@ -367,6 +409,7 @@ impl Handover {
         self.offer(others, delay_ms, now, effects);
     }
 
+    /// Ends the handover, and reports the outcome to the operator who requested it, if any.
     fn finish(&mut self, outcome: MoveReply, effects: &mut Out) {
         self.step = Step::Idle;
         if let Some(requester) = self.requester.take() {
@@ -374,7 +417,7 @@ impl Handover {
         }
     }
 
-    /// The acceptor `via` has relayed a note.
+    /// Handles a note from the proposer `from`, which the acceptor `via` has relayed.
     pub(crate) fn on_note(
         &mut self,
         (from, via): (ProposerId, AcceptorId),
@@ -383,10 +426,12 @@ impl Handover {
         effects: &mut Out,
     ) -> Action {
         let is_successor = self.successor() == Some(from);
-        // A note about any other ballot is stale, or a copy of one that has taken effect.
+        // A note about any other ballot is stale, or is a duplicate of a note that has already
+        // taken effect.
         let is_from_leader = |ballot: Ballot| ballot == now.ballot && now.other_leader() == Some(from);
         let can_lead = now.peers().is_some() && !self.is_stopping;
         let is_candidate = now.leads && now.rosters.now.contains(from);
+
         match (note, &mut self.step) {
             (HandoverNote::Candidate(fitness), _) if is_candidate => {
                 self.succession.on_candidate(from, Handicap::None, fitness);
@@ -429,6 +474,7 @@ impl Handover {
         Action::None
     }
 
+    /// Starts to hold proposals as the successor, and restarts the timeout that ends the holding.
     fn hold(&mut self, now: &Situation, effects: &mut Out) {
         if self.step == Step::Idle {
             self.step = Step::Holding(Vec::new(), 0);
@@ -436,19 +482,20 @@ impl Handover {
         effects.set_named_timer(TIMEOUT, Delay::exactly(now.times.patience_ms()));
     }
 
-    /// [`TIMEOUT`] has fired. Nobody cancels it, so the handover may be over.
+    /// Handles [`TIMEOUT`]. That timer is never cancelled, so the handover may already be over.
     pub(crate) fn on_timeout(&mut self, now: &Situation, effects: &mut Out) {
         self.refuse_held(now.other_leader(), effects);
         self.on_successor_failed(now, effects);
     }
 
-    /// Whether a handover is under way, so that proposals must pass [`Handover::intercept`].
+    /// Whether a handover is in progress, so that proposals must pass [`Handover::intercept`].
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
         !matches!(self.step, Step::Idle)
     }
 
-    /// Redirects or holds a proposal, if the step calls for that. False if it did neither.
+    /// Redirects or holds a proposal, if the current step requires that. Returns false if the
+    /// caller must handle the proposal as usual.
     #[cold]
     pub(crate) fn intercept(
         &mut self,
@@ -464,7 +511,7 @@ impl Handover {
             Step::Holding(held, bytes)
                 if *bytes + (propose.commands.len() as u64) < config.tuning.queue_bytes =>
             {
-                // An empty proposal takes memory too (I14).
+                // Even an empty proposal takes memory, which must stay bounded (I14).
                 *bytes += (propose.commands.len() + size_of::<(NodeId, Propose)>()) as u64;
                 held.push((from, propose.clone()));
             }
@@ -473,7 +520,7 @@ impl Handover {
         true
     }
 
-    /// Ends the holding of proposals, and returns them.
+    /// Stops holding proposals, and returns the proposals that were held.
     pub(crate) fn take_held(&mut self) -> Vec<(NodeId, Propose)> {
         let Step::Holding(held, _) = &mut self.step else { return Vec::new() };
         let held = std::mem::take(held);
@@ -487,7 +534,8 @@ impl Handover {
         }
     }
 
-    /// The proposer has given up its ballot, and presumes that `leader` leads.
+    /// Ends any handover after this proposer has given up its ballot. `leader` is the presumed new
+    /// leader.
     pub(crate) fn on_step_down(&mut self, leader: Option<ProposerId>, effects: &mut Out) {
         self.refuse_held(leader, effects);
         self.succession.on_step_down();

@@ -1,4 +1,6 @@
-//! The way of a proposal into the leader's pipeline: past backpressure, and through the fair queue.
+//! Admission of proposals into the leader's pipeline. A proposal is refused (backpressure), waits
+//! in the fair queue, or enters the pipeline at once. Lease expiries that could overtake a renewal
+//! are removed on the way.
 
 mod write_stall;
 
@@ -15,7 +17,8 @@ use crate::renewals::DelayedRenewals;
 use crate::timer::Out;
 use write_stall::WriteStall;
 
-/// The proposals that aren't in the pipeline yet.
+/// The proposals that aren't in the pipeline yet, and the state that protects delayed lease
+/// renewals.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Intake {
     pub(crate) fair_queue: FairQueue,
@@ -32,7 +35,7 @@ impl Intake {
         }
     }
 
-    /// Queues a proposal's commands for a slot, or says why not.
+    /// Queues a proposal's commands for a slot, or returns the reason for refusing the proposal.
     #[inline]
     pub(crate) fn enqueue(
         &mut self,
@@ -42,6 +45,9 @@ impl Intake {
         tuning: &Tuning,
     ) -> Result<(), ProposeRefusal> {
         let mut count = command::count(&propose.commands).ok_or(ProposeRefusal::Malformed)?;
+
+        // Learners propose the expiries of leases. Remove the expiries that could overtake a
+        // renewal which is queued, or is about to be retried (D24).
         let mut propose = propose;
         let rest;
         let is_from_learner = matches!(from, NodeId::Learner(_));
@@ -69,7 +75,8 @@ impl Intake {
         queued.inspect_err(|_| self.renewals.on_refused(&propose.commands))
     }
 
-    /// Passes on the proposals that the fair queue releases. A full cluster refuses them.
+    /// Moves the proposals that the fair queue releases into the pipeline. If `is_full` is true,
+    /// the cluster has no space for more commands, and those proposals are refused instead.
     #[cold]
     pub(crate) fn dispatch(
         &mut self,

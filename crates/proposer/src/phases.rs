@@ -1,4 +1,5 @@
-//! The three phases of a proposer, and what depends on the phase alone.
+//! The three phases of a proposer: the pre-vote, Phase 1 of Paxos, and leading. This file has the
+//! requests and queries whose handling depends only on the current phase.
 
 use std::sync::Arc;
 
@@ -23,14 +24,16 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// A reader waits for `slot`, on which some acceptor voted under an earlier leader.
+    /// Handles `Settle`: a read is waiting for `slot`, on which some acceptor voted under an
+    /// earlier leader. A leader fills the log with no-ops up to that slot.
     pub(crate) fn on_settle(&mut self, slot: Slot, config: &Config) {
         if let Phase::Leading(leader) = self {
             leader.pipeline.settle(slot, &config.tuning);
         }
     }
 
-    /// An acceptor needs to drop the slots up to `last`, because their segments are corrupt.
+    /// Handles an acceptor's request to truncate the log up to `last`. The acceptor needs to drop
+    /// those slots, because their journal segments are corrupt.
     pub(crate) fn on_ask_truncation(&mut self, from: AcceptorId, last: Slot) {
         if let Phase::Leading(leader) = self {
             leader.healing.on_corruption(from, last);
@@ -38,7 +41,7 @@ impl Phase {
         }
     }
 
-    /// An operator asks for a reconfiguration.
+    /// Handles an operator's request for a reconfiguration.
     pub(crate) fn on_reconfig_request(
         &mut self,
         wanted: ReconfigRequest,
@@ -55,8 +58,8 @@ impl Phase {
         }
     }
 
-    /// The rosters in which this phase counts quorums. A pre-vote has none of its own, and uses the
-    /// `known` ones.
+    /// The rosters in which this phase counts quorums. A pre-vote has no rosters of its own, and
+    /// uses `known`.
     pub(crate) fn rosters<'a>(&'a self, known: &'a Rosters) -> &'a Rosters {
         match self {
             Phase::PreVote(_) => known,
@@ -65,7 +68,7 @@ impl Phase {
         }
     }
 
-    /// One more roster to whose members this phase needs connections.
+    /// An additional roster, next or previous, to whose members this phase needs connections.
     #[inline]
     pub(crate) fn extra_roster<'a>(
         &'a self,
@@ -74,15 +77,17 @@ impl Phase {
     ) -> Option<&'a Arc<Roster>> {
         match self {
             Phase::Leading(leader) => leader.extra_roster(),
-            // The connections to a next roster stay open, because promises will name it again.
-            // A far member may take longer to dial than a ballot waits for it.
+            // Keep the connections to a next roster open, because the next campaign's promises will
+            // report that roster again. Connecting to a distant member may take longer than Phase 1
+            // waits for its promise.
             Phase::PreVote(_) | Phase::Preparing(_) => {
                 election.unfinished_roster(&known.now).or(known.heir.as_ref().map(|(_, next)| next))
             }
         }
     }
 
-    /// Whether a timer only repeats routine work in this phase.
+    /// Whether a timer only repeats routine work in this phase, so that the event loop may shift it
+    /// to coincide with other timers.
     #[inline]
     pub(crate) fn is_routine(&self, timer: Timer) -> bool {
         match (self, timer) {
@@ -95,7 +100,7 @@ impl Phase {
         }
     }
 
-    /// The proposer's status, with so many bytes in its fair queue.
+    /// The proposer's status. `waiting_bytes` is the size of the proposals in its fair queue.
     pub(crate) fn status(
         &self,
         subscribers: &Subscribers,
@@ -127,7 +132,7 @@ impl Phase {
         }
     }
 
-    /// What a handover needs to know of a proposer in this phase.
+    /// Collects the state of the proposer that the handover needs.
     pub(crate) fn situation(
         &self,
         known: &Rosters,
@@ -142,9 +147,11 @@ impl Phase {
         };
         let acceptors_with_leader =
             if let Phase::PreVote(pre_vote) = self { pre_vote.acceptors_with_leader() } else { 0 };
+
         let rosters = self.rosters(known).clone();
         let learners = subscribers.handicaps(&rosters.now).filter(|it| *it < Handicap::NoLearner).count();
         let handicap = subscribers.handicap(&rosters.now);
+
         Situation {
             id: config.id,
             times: config.tuning.times,
@@ -173,7 +180,7 @@ fn backlog(leader: &Leader) -> Backlog {
     }
 }
 
-/// Whether the acceptors or the learners can take no more commands.
+/// Whether the acceptors or the learners have no space for more commands.
 #[inline(always)]
 pub(crate) fn is_full(leader: &Leader, subscribers: &Subscribers) -> bool {
     !leader.has_free_space() || subscribers.are_full(leader.rosters())

@@ -5,10 +5,11 @@
 //! Upholds M1 (a record belongs to one disk, and counts only in a roster that names this disk) and
 //! S12 (replies from a disk that was rolled back are ignored).
 //!
-//! A slot needs the votes of a Phase-2 quorum, so the free space of a quorum is what counts: an
-//! acceptor with a full disk is treated like one that is down. Learners are sent that figure, so
-//! that they write checkpoints in time. Then the floor rises, and acceptors drop the slots below it
-//! (S11). If the space runs out all the same, clients are answered Busy (I14).
+//! A slot needs the votes of a Phase-2 quorum, so the leader tracks the free space of a quorum, and
+//! treats an acceptor with a full disk like an acceptor that is down. The leader sends this amount
+//! to the learners, so that they write checkpoints in time. The checkpoints let the floor rise, and
+//! acceptors then drop the slots below the floor (S11). If the space runs out anyway, clients get
+//! the reply `Busy` (I14: queues stay bounded).
 
 use std::collections::BTreeMap;
 
@@ -27,16 +28,19 @@ struct Progress {
     position: u64,
     /// The highest held prefix reported for this disk.
     held: Slot,
-    /// The version of the newest rosters that this disk has recorded. `None` from a disconnect
-    /// until the next reply: a removed acceptor stops, and the leader must not wait for it.
+    /// The version of the newest rosters that this disk has recorded. It is `None` from a
+    /// disconnect until the next reply, because a removed acceptor stops, and the leader must not
+    /// wait for it.
     roster_version: Option<RosterVersion>,
-    /// Bytes of votes for which the disk has space, by the latest reply. 0 if the disk is full.
+    /// The disk's free space for votes, in bytes, according to the latest reply. 0 if the disk is
+    /// full.
     free_bytes: u64,
     /// Whether the acceptor has replied in the current period of the quorum check.
     replied_this_period: bool,
-    /// Whether it replied in the period before.
+    /// Whether the acceptor replied in the previous period.
     replied_last_period: bool,
-    /// The periods for which its silence may still be a slow sync or a long way.
+    /// The remaining periods in which the acceptor counts as present although it is silent, because
+    /// a slow sync or a long round trip may explain the silence.
     grace_periods: u64,
 }
 
@@ -46,7 +50,7 @@ impl Progress {
     }
 }
 
-/// What became of a reply.
+/// The outcome of recording a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Update {
     /// The acceptor's record was updated.
@@ -61,13 +65,15 @@ pub(crate) enum Update {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ProgressTracker {
     acceptors: BTreeMap<AcceptorId, Progress>,
-    /// Whether the last period had no replies. In the first period that is always so, and acceptors
-    /// may not have had time to reply.
+    /// Whether this is the first period of the quorum check, in which acceptors may not have had
+    /// time to reply. A period that follows a period without any reply also counts as a first
+    /// period.
     is_first_period: bool,
     /// Bytes of votes for which a whole Phase-2 quorum has space, as of the last reply or check.
     quorum_free_bytes: u64,
-    /// The disks' positions when Phase 1 ended. A disk below its position was rolled back (S12).
-    /// Later positions prove nothing, because replies may overtake each other.
+    /// The disks' positions when Phase 1 ended. A disk that reports a lower position was rolled
+    /// back (S12). Positions that are reported later can't prove a rollback, because replies may
+    /// overtake each other.
     phase1_positions: DiskPositions,
     /// The disks' highest positions, which heartbeats pass on to the acceptors.
     latest_positions: DiskPositions,
@@ -76,7 +82,8 @@ pub(crate) struct ProgressTracker {
 }
 
 impl ProgressTracker {
-    /// A tracker without any reply. Until acceptors report, their space counts as unlimited.
+    /// A tracker that has recorded no reply yet. Until acceptors report their free space, it counts
+    /// as unlimited.
     pub(crate) fn new(positions: DiskPositions) -> ProgressTracker {
         ProgressTracker {
             acceptors: BTreeMap::new(),
@@ -93,6 +100,7 @@ impl ProgressTracker {
         if self.phase1_positions.rolled_back_from(accepted.disk).is_some() {
             return Update::RolledBack;
         }
+
         let reported = Progress {
             disk: accepted.disk.id,
             position: accepted.disk.position,
@@ -103,6 +111,7 @@ impl ProgressTracker {
             replied_last_period: false,
             grace_periods: 0,
         };
+
         let progress = self.acceptors.entry(from).or_insert(reported);
         let old = *progress;
         *progress = Progress { replied_last_period: old.replied_last_period, ..reported };
@@ -113,6 +122,7 @@ impl ProgressTracker {
             progress.position = old.position.max(reported.position);
             progress.roster_version = old.roster_version.max(reported.roster_version);
         }
+
         self.refresh_free_space(rosters);
         if is_same_disk { Update::Recorded } else { Update::DiskReplaced }
     }
@@ -123,7 +133,8 @@ impl ProgressTracker {
         }
     }
 
-    /// Panics unless the records fit the roster in force.
+    /// Panics if a record contradicts `in_force`, the roster that is in effect, or the state of the
+    /// quorum check.
     pub(crate) fn assert_invariants(&self, in_force: &Roster) {
         for (acceptor, progress) in &self.acceptors {
             assert!(
@@ -140,7 +151,7 @@ impl ProgressTracker {
 
     // Disks.
 
-    /// Whether the acceptor replies with this very disk.
+    /// Whether the acceptor's latest reply came from this disk.
     pub(crate) fn has_disk(&self, (acceptor, disk): Voter) -> bool {
         self.acceptors.get(&acceptor).is_some_and(|progress| progress.disk == disk)
     }
@@ -150,9 +161,11 @@ impl ProgressTracker {
         self.acceptors.get(&acceptor).is_some_and(|progress| roster.is_member((acceptor, progress.disk)))
     }
 
-    /// Records the position of a disk. Returns all positions if this one has advanced.
+    /// Records the position of a disk. If that position has advanced, returns the positions of all
+    /// disks.
     pub(crate) fn record_position(&mut self, disk: DiskPosition) -> Option<&DiskPositions> {
-        // A disk that was rolled back is below its latest position too, so it changes nothing.
+        // A disk that was rolled back reports less than its latest position, so its report changes
+        // nothing.
         self.latest_positions.record(disk).then_some(&self.latest_positions)
     }
 
@@ -164,15 +177,17 @@ impl ProgressTracker {
         &self.latest_positions
     }
 
-    /// A promise of this ballot has come after Phase 1. Its positions are from before this ballot,
-    /// so they are as good a proof of a rollback as those of the other promises.
+    /// Records the disk positions in a promise of this ballot that arrived after Phase 1 had ended.
+    /// Those positions predate this ballot, so they prove a rollback just as the positions in the
+    /// other promises do.
     pub(crate) fn on_late_promise(&mut self, positions: &DiskPositions) {
         self.phase1_positions.merge(positions);
         self.latest_positions.merge(positions);
     }
 
-    /// An acceptor that holds slots above `last_opened`, with its held prefix. It is reported once.
-    /// Phase 1 finds every chosen slot, unless its quorum has forgotten votes (S12).
+    /// Returns an acceptor whose held prefix is above `last_opened`, together with that prefix, at
+    /// most once per ballot. Such an acceptor indicates lost writes: Phase 1 finds every chosen
+    /// slot, unless the disks of its quorum were rolled back (S12).
     pub(crate) fn take_acceptor_ahead(&mut self, last_opened: Slot) -> Option<(AcceptorId, Slot)> {
         let ahead = self.held_prefixes().find(|(_, held)| *held > last_opened)?;
         (!std::mem::replace(&mut self.has_reported_ahead, true)).then_some(ahead)
@@ -223,7 +238,7 @@ impl ProgressTracker {
         self.acceptors.get(&acceptor)?.roster_version
     }
 
-    /// The connected disks whose recorded rosters pass `test`.
+    /// The disks of the connected acceptors whose recorded roster version passes `test`.
     pub(crate) fn with_rosters(&self, test: impl Fn(RosterVersion) -> bool) -> impl Iterator<Item = Voter> {
         let passing =
             self.acceptors.iter().filter(move |(_, progress)| progress.roster_version.is_some_and(&test));
@@ -232,7 +247,8 @@ impl ProgressTracker {
 
     // Liveness.
 
-    /// The acceptor is reading a transfer, behind which heartbeats wait. That counts as a reply.
+    /// Counts the progress of a transfer as a reply from the acceptor, because heartbeats are
+    /// queued behind the transfer.
     pub(crate) fn on_transfer(&mut self, acceptor: AcceptorId) {
         if let Some(progress) = self.acceptors.get_mut(&acceptor) {
             progress.replied_this_period = true;
@@ -249,8 +265,9 @@ impl ProgressTracker {
         self.acceptors.get(&acceptor).is_some_and(Progress::is_active)
     }
 
-    /// Whether the acceptor is active, or only as silent as the slowest one usually is. Periods
-    /// follow the quorum, so an acceptor with a slow disk misses most of them.
+    /// Whether the acceptor is active, or has been silent no longer than is normal for the slowest
+    /// acceptor. The length of a period depends on the speed of a quorum, so an acceptor with a
+    /// slow disk misses most periods.
     pub(crate) fn is_present(&self, acceptor: AcceptorId) -> bool {
         self.acceptors.get(&acceptor).is_some_and(|it| it.is_active() || it.grace_periods > 0)
     }
@@ -263,7 +280,7 @@ impl ProgressTracker {
         self.is_first_period
     }
 
-    /// Gives all acceptors a first period again.
+    /// Makes the next period a first period again, in which acceptors have time to reply.
     pub(crate) fn restart_periods(&mut self) {
         self.is_first_period = true;
         self.acceptors.values_mut().for_each(|progress| progress.replied_last_period = false);
@@ -271,6 +288,7 @@ impl ProgressTracker {
 
     /// Ends a period of the quorum check. Returns the disks that replied in it.
     pub(crate) fn end_period(&mut self, times: Timeouts) -> Vec<Voter> {
+        // The election timeout allows for the slowest acceptor, and a period only for a quorum.
         let grace_periods = (times.election_timeout_ms / times.step_down_ms.max(1)).saturating_sub(1);
 
         let mut voters = Vec::new();
@@ -285,6 +303,7 @@ impl ProgressTracker {
                 voters.push((*acceptor, progress.disk));
             }
         }
+
         self.is_first_period = voters.is_empty();
         voters
     }
@@ -300,7 +319,8 @@ impl ProgressTracker {
     }
 
     /// The free space of a Phase-2 quorum of `roster`. An acceptor counts as full if it replies
-    /// with another disk (M1), and after the first period if it is inactive.
+    /// with a disk that the roster doesn't name (M1). After the first period, an inactive acceptor
+    /// counts as full too.
     fn free_bytes_in(&self, roster: &Roster) -> u64 {
         let free_bytes = roster.disks.iter().map(|(acceptor, disk)| match self.acceptors.get(acceptor) {
             Some(progress) if progress.disk != *disk => 0,
@@ -311,7 +331,7 @@ impl ProgressTracker {
         quorum_value(free_bytes, roster.disks.len(), roster.quorums.phase2())
     }
 
-    /// About how many bytes of new values a Phase-2 quorum has space for.
+    /// The approximate bytes of new values for which a Phase-2 quorum has space.
     pub(crate) fn quorum_free_bytes(&self) -> u64 {
         self.quorum_free_bytes
     }
@@ -327,7 +347,8 @@ impl ProgressTracker {
     }
 }
 
-/// The highest value that at least `quorum` of these `count` values reach.
+/// The highest value that at least `quorum` of these `count` values reach. For example, with a
+/// quorum of 2, the result for 3, 9 and 5 is 5.
 fn quorum_value<T: Copy + Default + Ord>(values: impl Iterator<Item = T>, count: usize, quorum: usize) -> T {
     // This runs for every reply, so clusters of usual sizes sort on the stack.
     let (mut stack, mut heap) = ([T::default(); 7], Vec::new());

@@ -1,8 +1,10 @@
-//! The proposer's part of [quiescence](synod_protocol::transport#quiescence).
+//! The proposer's part of [quiescence](synod_protocol::transport#quiescence), which reduces routine
+//! messages while nothing changes.
 //!
-//! While all acceptors hear another leader, a proposer probes seldom, because they report changes
-//! by themselves. Likewise, a learner that has the whole log subscribes seldom, so the leader keeps
-//! its latest subscription, and answers that again when it has news.
+//! While all acceptors report that another leader is alive, a proposer probes them rarely, because
+//! they report changes without being asked. Likewise, a learner that has the whole log repeats its
+//! subscription rarely. So the leader stores that learner's latest subscription, and answers it
+//! again when there is something new to report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,25 +19,27 @@ use crate::leader::Leader;
 use crate::subscribers::Subscribers;
 use crate::timer::{Out, Timer};
 
-/// A quiescent proposer probes once in this many intervals. A reply shows that its acceptor is in
-/// reach for about 20 of them.
+/// A quiescent proposer probes once in this many intervals of `probe_ms`. That is often enough,
+/// because an acceptor counts as reachable for about 20 intervals after its reply.
 const PROBE_INTERVALS: u64 = 10;
 
+/// How often the proposer probes the acceptors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Probing {
     #[default]
     Often,
-    /// An acceptor has called the leader delayed since the last probe. Link probes count such
-    /// reports at each tick, so the next probe must follow soon.
+    /// An acceptor has reported the leader as delayed since the last probe. Link probes count these
+    /// reports at each tick, so the next probe must follow at the normal interval.
     Delayed,
     Seldom,
 }
 
+/// A proposer's quiescence state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Quiescence {
-    /// The peers whose connections allow it.
+    /// The peers whose connections allow quiescence.
     allowed: BTreeSet<NodeId>,
-    /// The latest subscriptions of the learners among them.
+    /// The latest subscription of each learner in `allowed`.
     subscriptions: BTreeMap<LearnerId, Subscribe>,
     probing: Probing,
 }
@@ -51,6 +55,8 @@ impl Quiescence {
         }
     }
 
+    /// Whether probes may be rare: all acceptors allow quiescence and report the same other leader,
+    /// no reconfiguration is pending, and a quorum has fast disks.
     fn is_calm(&self, pre_vote: &PreVote, rosters: &Rosters, config: &Config) -> bool {
         !self.allowed.is_empty()
             && rosters.heir.is_none()
@@ -59,7 +65,7 @@ impl Quiescence {
             && pre_vote.unanimous_leader(&rosters.now).is_some_and(|leader| leader != config.id)
     }
 
-    /// A probe was sent. Postpones the next one if the leader is healthy.
+    /// Called after a probe was sent. Postpones the next probe if the cluster is calm.
     pub(crate) fn on_probe(
         &mut self,
         pre_vote: &PreVote,
@@ -75,7 +81,7 @@ impl Quiescence {
         }
     }
 
-    /// Brings a postponed probe forward if the leader isn't healthy any more.
+    /// Brings a postponed probe forward if the cluster isn't calm any more.
     pub(crate) fn review(
         &mut self,
         pre_vote: &PreVote,
@@ -89,7 +95,7 @@ impl Quiescence {
         }
     }
 
-    /// An acceptor says that the leader's messages trickle in.
+    /// Handles an acceptor's report that the leader's messages are arriving slowly.
     pub(crate) fn on_delayed(&mut self, tuning: &Tuning, effects: &mut Out) {
         if self.probing == Probing::Seldom {
             effects.set_timer(Timer::Probe, Delay::exactly(tuning.times.probe_ms));
@@ -103,8 +109,8 @@ impl Quiescence {
         }
     }
 
-    /// Sends learners that have the whole log what a heartbeat lacks: newer rosters, and the
-    /// request for a checkpoint.
+    /// Sends newer rosters and checkpoint requests to the quiescent learners that have the whole
+    /// log. Heartbeats don't carry this information, and those learners rarely subscribe.
     pub(crate) fn send_news(
         &self,
         leader: &Leader,

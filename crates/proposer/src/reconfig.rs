@@ -1,32 +1,39 @@
-//! Reconfiguration, on the leader's side: how the next roster replaces the roster in force.
+//! The leader's side of a reconfiguration (membership change): how the next roster replaces the
+//! current roster. The ids M2 to M10 name the reconfiguration rules in `tests/README.md` that each
+//! step implements.
 //!
-//! 1. [`Step::CatchUp`] (M3). The next roster's acceptors are healed like any others. Their votes
-//!    don't count in the next roster yet.
-//! 2. [`Step::Joint`] (M4). When they have caught up, the leader records the last slot that it has
-//!    opened, the *barrier*. From here on, a slot is chosen once a quorum of each roster has voted.
-//! 3. [`Step::Vote`] (M2). Once a Phase-2 quorum of the next roster holds every slot up to the
-//!    barrier, the acceptors of the roster in force are asked to vote for the next roster. A
-//!    Phase-2 quorum of them, at this ballot, puts it in force. If the learners change, this step
-//!    also waits until enough of the next roster's learners have synced up to the barrier (M9).
-//!    Last of all, a quorum of each roster must answer a [`RollCall`].
-//! 4. [`Step::Announce`] (M10). Members are sent the new roster at once, learners too: if this
-//!    leader is lost, other processes find the new acceptors through the learners. A removed
-//!    acceptor stops when it gets the new roster, so it is sent that only once a Phase-2 quorum of
-//!    the new roster has recorded it. Until then, a new leader may know only the old roster, and
-//!    need the removed acceptors' promises.
+//! 1. [`Step::CatchUp`] (M3). The leader heals the next roster's acceptors like any other
+//!    acceptors. Their votes don't count in the next roster yet.
+//! 2. [`Step::Joint`] (M4). When those acceptors have caught up, the leader records the last slot
+//!    that it has opened, the *barrier*. From then on, a slot is chosen once a quorum of each
+//!    roster has voted.
+//! 3. [`Step::Vote`] (M2). The leader asks the acceptors of the current roster to vote for the next
+//!    roster. That roster takes effect once a Phase-2 quorum of them has voted in this ballot. The
+//!    step begins when a Phase-2 quorum of the next roster holds every slot up to the barrier. If
+//!    the learners change, enough of the next roster's learners must also have synced up to the
+//!    barrier (M9). Finally, a quorum of each roster must answer a [`RollCall`].
+//! 4. [`Step::Announce`] (M10). The leader sends the new roster to its members at once. This
+//!    includes the learners, because if this leader fails, other processes find the new acceptors
+//!    through the learners. A removed acceptor stops when it receives the new roster, so it is sent
+//!    that roster only after a Phase-2 quorum of the new roster has recorded it. Until then, a new
+//!    leader may know only the old roster, and need the removed acceptors' promises.
 //!
-//! Before step 3 the leader can abort, and no acceptor has recorded anything. After it there is no
-//! way back: a new leader finds the next roster in its Phase 1 and resumes at step 2, with a
-//! barrier that covers every slot it found (M6). Clients are served all the time, and no ballot is
-//! given up.
+//! Before step 3 the leader can abort, because no acceptor has recorded anything. Once step 3 has
+//! begun, the change is irrevocable: a new leader finds the next roster in its Phase 1, and resumes
+//! at step 2 with a barrier that covers every slot that it found (M6). Clients are served
+//! throughout, and the leader keeps its ballot.
 //!
 //! Step 2 counts quorums like Raft's joint consensus (Ongaro and Ousterhout, 2014), but there are
-//! three differences. Rosters aren't log entries: acceptors vote for the next roster in a register
-//! beside the log, under the same promise. The joint step is only the leader's own state, so one
-//! round of votes suffices where Raft commits two entries. And a Paxos log may have gaps, so a vote
-//! doesn't imply the slots before it: the barrier makes sure that the next roster holds them.
+//! three differences:
 //!
-//! This file is a pure state machine. The leader sends the messages that a transition calls for.
+//! - Rosters aren't log entries. Acceptors vote for the next roster in a register that is separate
+//!   from the log, but is covered by the same promise.
+//! - The joint step exists only in the leader's memory, so one round of votes suffices where Raft
+//!   commits two entries.
+//! - A Paxos log may have gaps, so a vote in one slot doesn't imply that the acceptor has the
+//!   earlier slots. The barrier ensures that the next roster holds them.
+//!
+//! This file is a pure state machine. The leader sends the messages that each transition requires.
 
 mod roll_call;
 
@@ -42,10 +49,11 @@ use crate::progress::ProgressTracker;
 use crate::truncation::reports::LearnerReports;
 use roll_call::RollCall;
 
-/// After this many times `patience_ms`, the leader stops announcing a new roster to the acceptors
-/// of the old one.
+/// The timeout of step 4, as a multiple of `patience_ms`. The leader then stops announcing the new
+/// roster to the acceptors of the old roster.
 const ANNOUNCE_TIMEOUTS: u64 = 5;
-/// After this many, it leaves the joint step if the next roster's acceptors don't keep up.
+/// The timeout of step 2, as a multiple of `patience_ms`. The leader returns to step 1 if the next
+/// roster's acceptors don't keep up for this long.
 const JOINT_TIMEOUTS: u64 = 2;
 
 /// The goal of a reconfiguration.
@@ -53,16 +61,16 @@ const JOINT_TIMEOUTS: u64 = 2;
 struct Target {
     /// The next roster.
     roster: Arc<Roster>,
-    /// Its acceptors that need not have caught up before the joint step.
+    /// The acceptors of the next roster that needn't catch up before the joint step.
     exempt: BTreeSet<AcceptorId>,
     /// Milliseconds since the operator last requested this roster.
     unrequested_ms: u64,
 }
 
-/// The steps of a reconfiguration. The head of this file explains them.
+/// The steps of a reconfiguration. The comment at the top of this file explains them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Step {
-    /// No reconfiguration is under way.
+    /// No reconfiguration is in progress.
     Idle,
     /// Step 1: the next roster's acceptors catch up.
     CatchUp { target: Target },
@@ -71,18 +79,20 @@ enum Step {
         target: Target,
         /// The next roster must hold every slot up to here before step 3.
         barrier: Slot,
-        /// Whether Phase 1 found votes for the next roster. Then there is no way back (M6).
+        /// Whether Phase 1 found votes for the next roster. The leader must then finish the change
+        /// (M6).
         is_inherited: bool,
-        /// Milliseconds since this step, or its roll call, began.
+        /// Milliseconds since this step or its roll call began, or since the next roster was last
+        /// seen to keep up.
         waited_ms: u64,
-        /// It begins when nothing else is missing for step 3.
+        /// The roll call, which begins when all other conditions for step 3 are met.
         roll_call: Option<RollCall>,
     },
     /// Step 3: acceptors vote for the next roster. A slot still needs a quorum of both rosters.
     Vote { target: Target, barrier: Slot },
-    /// Step 4: the new roster is in force, and some connected acceptor hasn't recorded it.
+    /// Step 4: the new roster is in effect, but some connected acceptor hasn't recorded it.
     Announce {
-        /// The roster that was in force before. The leader stays connected to its acceptors.
+        /// The roster that was in effect before. The leader stays connected to its acceptors.
         previous: Arc<Roster>,
         /// Milliseconds since this step began.
         waited_ms: u64,
@@ -124,7 +134,7 @@ impl Step {
 /// A move from one step to another, on which the leader must act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transition {
-    /// Step 1 has begun: the leader talks to more acceptors.
+    /// Step 1 has begun: the leader must also send to the next roster's acceptors.
     Started,
     /// Step 2 has begun: the slots in flight need the next roster's votes too.
     EnteredJoint,
@@ -132,15 +142,15 @@ pub(crate) enum Transition {
     RollCallOpened,
     /// Step 3 has begun: the acceptors must be asked for their votes.
     VoteOpened,
-    /// Step 4 has begun: votes count in the new roster alone.
+    /// Step 4 has begun: the new roster is in effect, and votes count only in that roster.
     InForce,
-    /// Step 4 is over: the leader stops talking to the removed acceptors.
+    /// Step 4 is over: the leader stops sending to the removed acceptors.
     Finished,
-    /// The leader has aborted, or gone back to step 1: votes count in the old roster alone.
+    /// The leader has aborted, or returned to step 1: votes count only in the old roster.
     Reverted,
 }
 
-/// What a reconfiguration reads of the rest of the leader.
+/// The state of the rest of the leader, as far as a reconfiguration needs it.
 #[derive(Clone, Copy)]
 pub(crate) struct ReconfigInput<'a> {
     pub(crate) progress: &'a ProgressTracker,
@@ -155,29 +165,33 @@ pub(crate) struct ReconfigInput<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Reconfiguration {
     ballot: Ballot,
-    /// The roster in force, and in steps 2 and 3 the next roster.
+    /// The current roster, and in steps 2 and 3 also the next roster.
     rosters: Rosters,
     step: Step,
-    /// Whether the new roster is withheld from removed acceptors until a quorum has recorded it
-    /// (M10). This can outlast step 4.
+    /// Whether the new roster is being withheld from removed acceptors until a quorum has recorded
+    /// it (M10). This may still be true after step 4 has ended.
     is_removal_pending: bool,
-    /// The chosen prefix with which this leadership began. No acceptor has caught up without it.
+    /// The chosen prefix when this leadership began. An acceptor counts as caught up only if it
+    /// holds at least this prefix.
     initial_prefix: Slot,
     /// The number of roll calls since the last vote was opened.
     roll_calls: u64,
-    /// The slot that the next roster must hold to be seen keeping up again in step 2.
+    /// In step 2, the slot that a quorum of the next roster must hold before the step's timeout is
+    /// restarted again.
     next_mark: Slot,
 }
 
 impl Reconfiguration {
-    /// Takes over the rosters that Phase 1 found, with the chosen prefix and the last slot found.
-    /// If acceptors have voted for a next roster, this ballot proposes that roster again (M6).
+    /// Starts with the results of Phase 1: the rosters, the chosen prefix, and the last slot that
+    /// was found. If acceptors have voted for a next roster, this ballot proposes that roster again
+    /// (M6).
     pub(crate) fn new(ballot: Ballot, found: Rosters, chosen: Slot, last_found: Slot) -> Reconfiguration {
         let step = found.heir.as_ref().map_or(Step::Idle, |(_, next)| {
             let exempt = next.quorums.acceptors().collect();
             let target = Target { roster: Arc::clone(next), exempt, unrequested_ms: 0 };
             Step::Joint { target, barrier: last_found, is_inherited: true, waited_ms: 0, roll_call: None }
         });
+
         let rosters = Rosters { heir: found.heir.map(|(_, next)| (ballot, next)), ..found };
         Reconfiguration {
             ballot,
@@ -202,7 +216,8 @@ impl Reconfiguration {
         self.step.target().map(|target| &target.roster)
     }
 
-    /// The roster whose members must be reached besides those in force: the next or the previous.
+    /// The roster whose members the leader must reach in addition to the current members: the next
+    /// roster in steps 1 to 3, and the previous roster in step 4.
     #[inline]
     pub(crate) fn extra_roster(&self) -> Option<&Arc<Roster>> {
         match &self.step {
@@ -211,7 +226,7 @@ impl Reconfiguration {
         }
     }
 
-    /// All acceptors that the leader talks to: members, future members and former members.
+    /// All acceptors to which the leader sends: members, future members and former members.
     pub(crate) fn acceptors(&self) -> BTreeSet<AcceptorId> {
         let extra = self.extra_roster().into_iter().flat_map(|roster| roster.quorums.acceptors());
         self.rosters.acceptors().into_iter().chain(extra).collect()
@@ -226,7 +241,7 @@ impl Reconfiguration {
         !next.learners().eq(self.rosters.now.learners())
     }
 
-    /// Panics unless the rosters fit the step.
+    /// Panics if the rosters are inconsistent with the step or the ballot.
     pub(crate) fn assert_invariants(&self) {
         let counted = self.rosters.heir.as_ref().map(|(ballot, next)| (*ballot, next));
         let joint = self.step.joint().map(|(next, _)| (self.ballot, next));
@@ -234,7 +249,8 @@ impl Reconfiguration {
         assert!(self.rosters.since <= self.ballot, "M7: the roster is newer than the ballot: {self:?}");
     }
 
-    /// Moves to `step`, and counts votes as that step demands. Every transition ends here.
+    /// Moves to `step`, and updates the rosters in which votes count. Every transition goes through
+    /// this function.
     fn enter(&mut self, step: Step) {
         assert!(
             !self.step.is_irrevocable() || matches!(step, Step::Vote { .. } | Step::Announce { .. }),
@@ -244,7 +260,8 @@ impl Reconfiguration {
         self.step = step;
     }
 
-    /// Answers an operator's request, which is repeated until the reconfiguration is done.
+    /// Answers an operator's request, and starts the reconfiguration if it is new. The operator
+    /// repeats the request until the reconfiguration is done.
     pub(crate) fn on_request(
         &mut self,
         request: ReconfigRequest,
@@ -256,6 +273,7 @@ impl Reconfiguration {
         if let Some(fault) = request.heir.validation_error() {
             return (ReconfigReply::Refused { why: format!("these members can't work: {fault}") }, None);
         }
+
         let transition = match self.step.target_mut() {
             Some(target) if *target.roster == request.heir => {
                 (target.unrequested_ms, target.exempt) = (0, request.without);
@@ -273,6 +291,7 @@ impl Reconfiguration {
             }
             None => Some(self.start(request.heir, request.without)),
         };
+
         let target = self.step.target().expect("the reconfiguration has begun");
         let (silent, slots) = self.lag(target, input);
         let learners = match self.step.joint() {
@@ -288,12 +307,13 @@ impl Reconfiguration {
         Transition::Started
     }
 
-    /// The next roster's acceptors that haven't replied, and the most slots that another one lacks.
+    /// Returns the next roster's acceptors that haven't replied from the expected disk, and the
+    /// largest number of slots that any of the others lacks. Exempt acceptors are ignored.
     fn lag(&self, target: &Target, input: ReconfigInput<'_>) -> (Vec<AcceptorId>, u64) {
         let expected = input.expected_prefix.max(self.initial_prefix);
         let (mut silent, mut slots) = (Vec::new(), 0);
         for (&acceptor, &disk) in &target.roster.disks {
-            // A new disk is never exempt: the request may name a disk that doesn't exist.
+            // A new disk is never exempt, because the request may name a disk that doesn't exist.
             if target.exempt.contains(&acceptor) && self.rosters.now.is_member((acceptor, disk)) {
                 continue;
             }
@@ -306,7 +326,7 @@ impl Reconfiguration {
         (silent, slots)
     }
 
-    /// Leaves step 1, 2 or 3 for the following one, if the condition for that holds.
+    /// Advances from step 1, 2 or 3 to the following step, if the conditions for that step are met.
     pub(crate) fn advance(&mut self, input: ReconfigInput<'_>) -> Option<Transition> {
         let ballot = self.ballot;
         match &self.step {
@@ -315,6 +335,7 @@ impl Reconfiguration {
                 if self.lag(target, input) != (Vec::new(), 0) {
                     return None;
                 }
+
                 let barrier = input.last_opened;
                 info!(%ballot, number = target.roster.number, %barrier, "counts votes in old and new members");
                 self.enter(Step::Joint {
@@ -334,7 +355,7 @@ impl Reconfiguration {
                     return None;
                 }
 
-                // An inherited vote has begun already, so waiting would save nothing.
+                // An inherited vote has already begun, so a roll call couldn't prevent anything.
                 match roll_call {
                     None if !is_inherited => return Some(self.open_roll_call(target.clone(), barrier)),
                     Some(call) if !call.has_quorum(&self.rosters) => return None,
@@ -352,6 +373,7 @@ impl Reconfiguration {
                 if !self.rosters.now.is_phase2(&voters) {
                     return None;
                 }
+
                 info!(%ballot, number = target.roster.number, "new members are in force");
                 let previous = std::mem::replace(&mut self.rosters.now, Arc::clone(&target.roster));
                 self.rosters.since = ballot;
@@ -376,8 +398,8 @@ impl Reconfiguration {
         roll_call.as_mut()
     }
 
-    /// The rosters to send to `acceptor`, if it has recorded only older ones. In step 3 they
-    /// include the next roster, which asks for a vote.
+    /// The rosters to send to `acceptor`, or `None` if it is disconnected or has already recorded
+    /// them. In step 3 they include the next roster, which serves as the request for a vote.
     pub(crate) fn rosters_for(&self, acceptor: AcceptorId, progress: &ProgressTracker) -> Option<Rosters> {
         let is_vote = matches!(self.step, Step::Vote { .. });
         let rosters = if is_vote { self.rosters.clone() } else { self.rosters.in_force() };
@@ -387,7 +409,8 @@ impl Reconfiguration {
             .then_some(rosters)
     }
 
-    /// The acceptors that may be sent rosters. Removed ones must wait for a quorum (M10).
+    /// The acceptors that may be sent rosters. Removed acceptors are left out until a quorum has
+    /// recorded the new roster (M10).
     pub(crate) fn recipients(&self, progress: &ProgressTracker) -> BTreeSet<AcceptorId> {
         let mut acceptors = self.acceptors();
         if !self.is_recorded_by_quorum(progress) {
@@ -396,7 +419,8 @@ impl Reconfiguration {
         acceptors
     }
 
-    /// Returns the removed acceptors, once, as soon as they may learn of their removal (M10).
+    /// Returns the removed acceptors as soon as a quorum has recorded the new roster, so that they
+    /// may learn of their removal (M10). Returns `None` before that moment, and on all later calls.
     pub(crate) fn release_removed(&mut self, progress: &ProgressTracker) -> Option<Vec<AcceptorId>> {
         if !self.is_removal_pending || !self.is_recorded_by_quorum(progress) {
             return None;
@@ -409,22 +433,23 @@ impl Reconfiguration {
         self.acceptors().into_iter().filter(|acceptor| self.may_be_removed(*acceptor, progress)).collect()
     }
 
-    /// Whether this acceptor may stop when it learns of the roster in force (M10).
+    /// Whether this acceptor might stop when it learns of the current roster (M10): its disk isn't
+    /// a member, and it has recorded only an older roster.
     fn may_be_removed(&self, acceptor: AcceptorId, progress: &ProgressTracker) -> bool {
         let in_force = &self.rosters.now;
         !progress.is_member(acceptor, in_force)
             && progress.roster_version(acceptor).is_some_and(|(number, _)| number < in_force.number)
     }
 
-    /// Whether a Phase-2 quorum of the roster in force has recorded that roster. Then every Phase-1
-    /// quorum of the roster reports it.
+    /// Whether a Phase-2 quorum of the current roster has recorded that roster. Every Phase-1
+    /// quorum of the roster then reports it.
     fn is_recorded_by_quorum(&self, progress: &ProgressTracker) -> bool {
         let in_force = &self.rosters.now;
         let recorders: Vec<Voter> = progress.with_rosters(|(number, _)| number >= in_force.number).collect();
         in_force.is_phase2(&recorders)
     }
 
-    /// The connected acceptors that haven't recorded the roster in force.
+    /// The connected acceptors that haven't recorded the current roster.
     fn unaware_acceptors(&self, progress: &ProgressTracker) -> impl Iterator<Item = AcceptorId> {
         progress.with_rosters(|(number, _)| number < self.rosters.now.number).map(|(acceptor, _)| acceptor)
     }
@@ -439,9 +464,10 @@ impl Reconfiguration {
         Some(Transition::Finished)
     }
 
-    /// An acceptor may have voted for a next roster that no leader has found since. Quorum reads
-    /// would wait for that roster's acceptors. So the leader supersedes the orphaned vote with a
-    /// reconfiguration to the same members, under the next number.
+    /// Starts a reconfiguration if an acceptor has an orphaned vote: a vote for a next roster that
+    /// no later leader has found. Quorum reads would keep waiting for that roster's acceptors. So
+    /// the leader supersedes the vote with a reconfiguration to the current members, under the next
+    /// roster number.
     pub(crate) fn supersede_orphaned_vote(&mut self, progress: &ProgressTracker) -> Option<Transition> {
         let in_force = &self.rosters.now;
         progress.with_rosters(|(number, vote)| number == in_force.number && !vote.is_none()).next()?;
@@ -450,8 +476,9 @@ impl Reconfiguration {
         Some(self.start(next, exempt))
     }
 
-    /// Gives step 2 more time while it holds up no write. Learners' checkpoints may take long, and
-    /// each new beginning would ask for newer ones.
+    /// Restarts the timeout of step 2 as long as the next roster keeps up, and so delays no write.
+    /// The learners' checkpoints may take a long time. If the step timed out and began again, its
+    /// new barrier would require even newer checkpoints.
     pub(crate) fn check_progress(&mut self, progress: &ProgressTracker, last_opened: Slot) {
         if let Step::Joint { target, barrier, waited_ms, roll_call: None, .. } = &mut self.step
             && progress.held_by_quorum(&target.roster) >= self.next_mark.max(*barrier)
@@ -461,9 +488,13 @@ impl Reconfiguration {
         }
     }
 
-    /// Runs the timeouts, once for each quorum check. Steps 1 and 2 end if the operator has stopped
-    /// requesting the roster, and step 2 if the next roster doesn't keep up; neither is possible
-    /// once acceptors may have voted. Step 4 ends if some acceptor never records the new roster.
+    /// Advances the timeouts. This is called once for each quorum check.
+    ///
+    /// - Steps 1 and 2 are aborted if the operator has stopped requesting the roster.
+    /// - Step 2 returns to step 1 if the next roster doesn't keep up.
+    /// - Step 4 ends even if some acceptor never records the new roster.
+    ///
+    /// The first two timeouts don't apply once acceptors may have voted for the next roster.
     pub(crate) fn tick(&mut self, elapsed_ms: u64, times: Timeouts) -> Option<Transition> {
         if let Step::Joint { waited_ms, .. } | Step::Announce { waited_ms, .. } = &mut self.step {
             *waited_ms += elapsed_ms;
@@ -471,6 +502,7 @@ impl Reconfiguration {
         if let Some(target) = self.step.target_mut() {
             target.unrequested_ms += elapsed_ms;
         }
+
         let ballot = self.ballot;
         let patience_ms = times.patience_ms().min(times.step_down_ms);
         let (step, transition) = match &self.step {
@@ -494,6 +526,7 @@ impl Reconfiguration {
             | Step::Vote { .. }
             | Step::Announce { .. } => return None,
         };
+
         self.enter(step);
         Some(transition)
     }

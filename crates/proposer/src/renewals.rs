@@ -1,8 +1,10 @@
-//! Renewals that have reached the leader, and have no place in the log yet (D24).
+//! Tracks lease renewals that have reached the leader but aren't in the log yet, so that their
+//! leases don't expire (D24: a lease doesn't expire while a renewal is waiting at the leader).
 //!
-//! The expiry of a lease does nothing if a renewal precedes it in the log. But learners propose it,
-//! and so it would overtake a renewal that waits in its caller's queue, or was refused as busy.
-//! The leader drops such an expiry. Learners repeat it with each tick, and other leases end in
+//! The expiry of a lease has no effect if a renewal precedes it in the log. But expiries are
+//! proposed by learners, and so could overtake a renewal that is waiting in its tenant's fair
+//! queue, or that was refused as busy. The leader therefore drops the expiries of those leases.
+//! Learners propose an expiry again at each tick, so nothing is lost. Other leases still expire on
 //! time.
 
 use std::collections::BTreeMap;
@@ -10,18 +12,21 @@ use std::collections::BTreeMap;
 use synod_protocol::command::{self, BatchBuilder, Command, Operation, decode_lease_ids};
 use synod_protocol::{LeaseId, Value};
 
-/// The resend rounds that a refused caller has to try again.
+/// The number of resend rounds (intervals of the leader's retransmission timer) that a client has
+/// to retry a refused renewal.
 const RETRY_ROUNDS: u8 = 10;
-/// The rounds that remain once a renewal gets through. Some do, because it may be a duplicate.
+/// The wait for a retry is cut to this many rounds when a renewal enters the pipeline. The wait
+/// doesn't end at once, because that renewal may be a duplicate.
 const ROUNDS_AFTER_RETRY: u8 = 2;
-/// The most leases that are remembered (I14).
+/// The maximum number of leases that are tracked, which bounds the memory (I14).
 const MAX_LEASES: usize = 1 << 18;
 
+/// The delayed renewals of one lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Delayed {
-    /// The renewals in the fair queue.
+    /// The number of renewals in the fair queue.
     queued: u32,
-    /// The resend rounds that are left to the last refused one.
+    /// The resend rounds that remain for a retry of the last refused renewal.
     rounds: u8,
 }
 
@@ -35,20 +40,21 @@ impl DelayedRenewals {
         self.0.is_empty()
     }
 
-    /// These commands wait in the fair queue.
+    /// Records that these commands are waiting in the fair queue.
     pub(crate) fn on_queued(&mut self, commands: &Value) {
         self.update(commands, |delayed| delayed.queued += 1);
     }
 
-    /// These commands have left it.
+    /// Records that these commands have left the fair queue.
     pub(crate) fn on_released(&mut self, commands: &Value) {
         if !self.is_empty() {
             self.update(commands, |delayed| delayed.queued = delayed.queued.saturating_sub(1));
         }
     }
 
-    /// These commands enter the pipeline. A renewal among them shortens the wait for a retry, which
-    /// on slow disks would keep an abandoned lease alive for a minute (I27).
+    /// Records that these commands enter the pipeline. A renewal among them shortens the wait for a
+    /// retry. On slow disks, the full wait would keep an abandoned lease alive for a minute (I27: a
+    /// lease lives only as long as it is renewed).
     #[inline]
     pub(crate) fn on_admitted(&mut self, commands: &Value) {
         if !self.is_empty() {
@@ -56,7 +62,7 @@ impl DelayedRenewals {
         }
     }
 
-    /// These commands were refused as busy.
+    /// Records that these commands were refused as busy.
     pub(crate) fn on_refused(&mut self, commands: &Value) {
         self.update(commands, |delayed| delayed.rounds = RETRY_ROUNDS);
     }
@@ -68,7 +74,8 @@ impl DelayedRenewals {
         });
     }
 
-    /// These commands without the expiries that must wait, if they have any.
+    /// Returns `commands` without the expiries of leases that have delayed renewals, or without any
+    /// expiries if `drops_all` is true. Returns `None` if there is nothing to remove.
     #[cold]
     pub(crate) fn without_expiries(&self, commands: &Value, drops_all: bool) -> Option<Value> {
         let all = || command::commands(commands.bytes()).map_while(|command| command);
@@ -80,6 +87,7 @@ impl DelayedRenewals {
         Some(rest.finish().0)
     }
 
+    /// Applies `change` to the entry of each lease that these commands renew.
     #[cold]
     fn update(&mut self, commands: &Value, change: impl Fn(&mut Delayed)) {
         for (_, command) in command::commands(commands.bytes()).map_while(|it| it?.unsigned()) {

@@ -1,12 +1,15 @@
-//! Suspension: a leader that has stepped down for lack of a quorum keeps its ballot aside.
+//! Suspension: a leader that steps down for lack of a quorum keeps its state, so that it can resume
+//! the same ballot if the quorum answers again.
 //!
-//! It can't tell a partition from acceptors that all wait for their disks. So it acts as in a
-//! partition: it stops its heartbeats, and refuses proposals. If the acceptors answer a rival, that
-//! one does better, and is elected. If they were only slow, they answer this proposer as soon as
-//! any other, and it resumes before a rival's backoff has ended.
+//! The leader can't distinguish a network partition from acceptors that are all waiting for slow
+//! disks. So it acts as in a partition: it stops its heartbeats, and refuses proposals. If there is
+//! a partition and the acceptors can answer a rival proposer, the rival is elected. If the
+//! acceptors were only slow, they answer this proposer as early as any rival, and this proposer
+//! resumes before a rival's backoff has ended.
 //!
-//! To the acceptors, a leader that resumes is one that was paused, so no safety rule depends on
-//! this file. Its slots keep their values (S1).
+//! To the acceptors, a leader that resumes looks like a leader whose process was paused, so no
+//! safety rule depends on this file. The slots in flight keep their values (S1: one value per slot
+//! and ballot).
 
 use std::collections::BTreeSet;
 
@@ -15,18 +18,19 @@ use synod_protocol::{AcceptorId, Ballot, Rosters, Voter};
 
 use crate::leader::Leader;
 
-/// A leadership that waits for its quorum.
+/// A suspended leader that is waiting for its quorum to answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Suspension {
     leader: Box<Leader>,
-    /// The disks that have answered since.
+    /// The disks that have answered since the suspension began.
     present: BTreeSet<Voter>,
-    /// Their replies to the Accepts from before.
+    /// The replies to earlier Accepts that have arrived during the suspension.
     votes: Vec<(AcceptorId, Accepted)>,
 }
 
 impl Suspension {
-    /// `None` while votes count in two rosters, since the pre-vote asks only one.
+    /// Suspends `leader`. Returns `None` if votes count in two rosters, because the pre-vote, which
+    /// detects the quorum's return, probes only one roster.
     pub(crate) fn of(leader: Box<Leader>) -> Option<Suspension> {
         let is_joint = leader.rosters().heir.is_some();
         (!is_joint).then(|| Suspension { leader, present: BTreeSet::new(), votes: Vec::new() })
@@ -40,18 +44,19 @@ impl Suspension {
         self.leader.on_transfer(acceptor, is_under_way);
     }
 
-    /// Whether another ballot or roster has followed.
+    /// Whether there is a higher ballot or a different roster version, so that the leader can't
+    /// resume.
     pub(crate) fn is_overtaken(&self, highest: Ballot, known: &Rosters) -> bool {
         highest > self.leader.ballot || known.version() != self.leader.rosters().version()
     }
 
-    /// A disk has answered. Returns whether a quorum has.
+    /// Records that a disk has answered. Returns whether a Phase-2 quorum has answered.
     pub(crate) fn record_presence(&mut self, voter: Voter) -> bool {
         self.present.insert(voter);
         self.leader.rosters().now.is_phase2(&self.present)
     }
 
-    /// The leader, and the replies that it has yet to count.
+    /// Ends the suspension. Returns the leader, and the replies that it has yet to count.
     pub(crate) fn end(self) -> (Box<Leader>, Vec<(AcceptorId, Accepted)>) {
         (self.leader, self.votes)
     }

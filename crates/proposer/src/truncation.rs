@@ -1,16 +1,22 @@
 //! Log truncation (compaction): the leader raises the *floor*, the first slot that acceptors must
-//! keep, and sends it with every Accept. Upholds S8, S11 and M9.
+//! keep, and sends it with every Accept. Acknowledged writes must survive the loss of disks (S8),
+//! so a slot is dropped only after enough learners have synced it (S11). During a reconfiguration,
+//! that must be true in both rosters (M9).
 //!
-//! A slot stays until every learner has synced it, so that any one learner's disk is enough for a
-//! recovery. But dead learners must not keep the log for ever. So once enough learners have synced
-//! a slot ([`reports`]), its grace period begins ([`grace`]). The period ends when the log has
-//! grown by a budget: `pin_bytes`, or the space that acceptors have left. Halfway through, learners
-//! that haven't synced the slot are asked for a checkpoint. A learner is left behind only while
-//! enough others are connected: the disconnected ones may have lost their disks, and then it has
-//! the last copy.
+//! Acceptors normally keep a slot until every learner has synced it, so that any one learner's disk
+//! is enough for a recovery. But a dead learner must not block truncation forever. So once enough
+//! learners have synced a slot ([`reports`]), the slot's grace period begins ([`grace`]). The
+//! period ends when the log has grown by a budget: `pin_bytes`, or the acceptors' free space if
+//! that is less. Halfway through the period, the learners that haven't synced the slot are asked
+//! for a checkpoint.
 //!
-//! A floor that was announced once stays valid: the slots below it are chosen, and enough learners
-//! have synced them. So the leader also adopts the floors that acceptors report ([`floor`]).
+//! A learner is left behind only if enough of the learners that have synced the slot are connected.
+//! Disconnected learners may have lost their disks, and the lagging learner would then have the
+//! last copy of the data.
+//!
+//! Once a floor has been announced, it stays valid: the slots below it are chosen, and enough
+//! learners have synced them. So the leader also adopts the floors that acceptors report
+//! ([`floor`]).
 
 mod floor;
 mod grace;
@@ -25,7 +31,7 @@ use floor::Floor;
 use grace::GracePeriods;
 use reports::LearnerReports;
 
-/// What log truncation reads of the rest of the leader.
+/// The state of the rest of the leader, as far as log truncation needs it.
 #[derive(Clone, Copy)]
 pub(crate) struct TruncationInput<'a> {
     pub(crate) rosters: &'a Rosters,
@@ -37,18 +43,20 @@ pub(crate) struct TruncationInput<'a> {
 }
 
 impl TruncationInput<'_> {
-    /// The member learners, those of the next roster included.
+    /// The member learners, including the learners of the next roster.
     fn learners(&self) -> impl Iterator<Item = LearnerId> {
         self.rosters.all().flat_map(|roster| roster.learners())
     }
 
-    /// Bytes by which the log may grow during a slot's grace period. A disconnected learner must
-    /// not fill any acceptor's disk. A learner that is only behind must not stop the cluster.
+    /// The bytes by which the log may grow during a slot's grace period. This is at most
+    /// `pin_bytes`. Waiting for a disconnected learner must not fill any acceptor's disk, so the
+    /// fullest acceptor then sets the limit. Waiting for a learner that is only behind must not
+    /// stop the cluster, so a quorum's free space then sets the limit.
     fn grace_bytes(&self) -> u64 {
         let is_disconnected = self.learners().any(|id| !self.subscribers.has(id));
         let min_bytes = self.progress.min_free_bytes();
-        // A quorum has less than the minimum only if acceptors are inactive. Dropping slots
-        // wouldn't help then.
+        // A quorum has less space than the fullest active acceptor only if some acceptors are
+        // inactive. Dropping slots wouldn't help in that case.
         let quorum_bytes = min_bytes.max(self.progress.quorum_free_bytes());
         self.tuning.pin_bytes.min(if is_disconnected { min_bytes } else { quorum_bytes })
     }
@@ -59,8 +67,9 @@ impl TruncationInput<'_> {
 pub(crate) struct Truncation {
     floor: Floor,
     grace: GracePeriods,
-    /// Learners are asked to checkpoint the slots up to here at once, because a corrupt journal is
-    /// waiting to drop them. Their grace period still holds (I11).
+    /// Learners are asked to checkpoint the slots up to this one at once, because an acceptor needs
+    /// to drop them from its corrupt journal. The slots' grace period still applies (I11: no slot
+    /// is discarded too early).
     urgent: Slot,
 }
 
@@ -87,6 +96,8 @@ impl Truncation {
         self.floor.record(reported, chosen);
     }
 
+    /// Requests checkpoints of the slots up to `last` without waiting for half of their grace
+    /// period.
     pub(crate) fn hurry(&mut self, last: Slot) {
         self.urgent = self.urgent.max(last);
     }
@@ -112,9 +123,13 @@ impl Truncation {
     ) {
         let TruncationInput { rosters, subscribers, tuning, chosen, .. } = input;
         let allowed = reports.max_floor(self.floor(), chosen, rosters);
+
         let mut floor = allowed;
         if allowed > self.floor() {
             self.grace.begin(allowed.previous().min(streamed));
+
+            // A slot may be dropped if all learners have synced it. It may also be dropped if its
+            // grace period has ended, and enough connected learners of each roster have synced it.
             let synced_by_all = input.learners().map(|id| reports.synced_of(id)).min().unwrap_or_default();
             let synced_by_connected =
                 rosters.all().map(|roster| reports.synced_among(roster, |id| subscribers.has(id)));
@@ -122,12 +137,15 @@ impl Truncation {
             let abandoned = synced_by_connected.fold(expired, Slot::min);
             floor = allowed.min(synced_by_all.max(abandoned).next());
         }
+
         self.floor.raise(floor, chosen);
         self.grace.drop_below(self.floor.slot());
     }
 
-    /// Whether a learner should write a checkpoint at once: it has applied the slots below `next`,
-    /// but its disk lacks some that acceptors have dropped or will drop soon.
+    /// Whether a learner should write a checkpoint at once. The learner has received the slots
+    /// below `next`, and has synced the slots up to `synced`. A checkpoint is needed if the
+    /// learner's disk lacks slots that acceptors have dropped or will drop soon, and the learner
+    /// has received all of those slots.
     pub(crate) fn needs_checkpoint(&self, synced: Slot, next: Slot, input: TruncationInput<'_>) -> bool {
         let half_expired = self.grace.last_older_than(input.grace_bytes() / 2, input.chosen, input.tuning);
         let half_expired = half_expired.max(self.urgent);
@@ -135,7 +153,7 @@ impl Truncation {
         synced < needed && needed < next
     }
 
-    /// Panics if a slot that isn't chosen is dropped, or is about to be.
+    /// Panics if a slot that isn't chosen is below the floor or in its grace period.
     pub(crate) fn assert_invariants(&self, chosen: Slot) {
         let floor = &self.floor;
         assert!(floor.slot() <= chosen.next(), "S11: {floor:?}, but chosen up to {chosen}");

@@ -1,10 +1,14 @@
-//! The pre-vote: before it uses a ballot, a proposer probes the acceptors for a silent leader. This
-//! has the purpose of Raft's PreVote (Ongaro's dissertation, 2014), and serves liveness (I15).
+//! The pre-vote: before a proposer starts a ballot, it probes the acceptors to find out whether the
+//! leader is silent. This has the same purpose as Raft's PreVote (Ongaro's dissertation, 2014). It
+//! serves liveness (I15: once the faults end, commands are chosen and the leader stays the same).
 //!
 //! The quorum that a leader needs is also the failure detector: a proposer campaigns only when a
-//! Phase-1 quorum of acceptors says that the leader is silent. So a proposer that can't reach a
-//! quorum disturbs nobody. Acceptors say whether the leader is silent, not for how long: they have
-//! a timer and no clock.
+//! Phase-1 quorum of acceptors reports that the leader is silent. So a proposer that can't reach a
+//! quorum can't depose a working leader. Acceptors report only whether the leader is silent, not
+//! for how long, because they have a timer but no clock.
+//!
+//! A *tick* in this file is a tick of the handover's periodic timer, which by default fires about
+//! every 100 ms.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +19,19 @@ use synod_protocol::{AcceptorId, Ballot, DiskId, ProposerId, Roster, Rosters, Vo
 
 use crate::timer::{Out, Timer};
 
-/// After this many ticks of the succession, a reply doesn't show that its acceptor is in reach.
+/// An acceptor counts as reachable for this many ticks after its reply, plus the ticks that slow
+/// disks add.
 const MAX_REPLY_AGE: u64 = 10;
 
-/// Which part of the backoff a proposer draws from, so that the one with the highest priority
-/// usually campaigns first.
+/// Selects the part of the backoff range from which a proposer draws its random delay, so that the
+/// proposer with the highest priority usually campaigns first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Precedence {
+    /// The first eighth of the range.
     First,
+    /// The whole range.
     Equal,
+    /// The second half of the range.
     Last,
 }
 
@@ -33,29 +41,29 @@ pub struct PreVote {
     /// The number of the probe, unique in this incarnation. The probe is sent repeatedly under this
     /// number, so that a slow reply still counts. Replies to other probes are stale.
     pub probe: u64,
-    /// Each acceptor's latest reply: its disk, the ballot promised, and whether that ballot's
-    /// leader is silent.
+    /// Each acceptor's latest reply: the acceptor's disk, the ballot that it has promised, and
+    /// whether that ballot's leader is silent.
     replies: BTreeMap<AcceptorId, (DiskId, Ballot, bool)>,
-    /// For each of those replies, the ticks of the succession since it came.
+    /// The age of each entry in `replies`, in ticks.
     ages: BTreeMap<AcceptorId, u64>,
     /// The ticks that slow disks add to the time between two replies.
     disk_ticks: u64,
-    /// The ticks for which this proposer could have campaigned.
+    /// The number of consecutive ticks at which `may_campaign` was true.
     silent_ticks: u64,
     /// The stage of the pre-vote.
     pub resolve: PreVoteStage,
 }
 
-/// The stages from a silent leader to Phase 1. A random backoff comes first, so that not all
-/// proposers campaign at once. One more probe follows, since another proposer may have campaigned
-/// meanwhile.
+/// The stages between detecting a silent leader and starting Phase 1. A random backoff comes first,
+/// so that not all proposers campaign at once. One more probe follows, because another proposer may
+/// have campaigned during the backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PreVoteStage {
-    /// No quorum calls the leader silent.
+    /// No quorum reports the leader as silent.
     Watching,
-    /// The random backoff is running, with this maximum in milliseconds.
+    /// The random backoff is running. The value is the upper limit of its range, in milliseconds.
     Waiting(u64),
-    /// The backoff is over. If a quorum calls the leader silent once more, Phase 1 begins.
+    /// The backoff is over. If a quorum reports the leader as silent once more, Phase 1 begins.
     Confirming,
 }
 
@@ -73,7 +81,7 @@ impl PreVote {
         }
     }
 
-    /// Begins another probe, for which earlier replies don't count.
+    /// Begins a probe with a new number, and discards the replies to the previous probe.
     pub fn next_probe(&mut self) {
         self.probe += 1;
         self.replies.clear();
@@ -86,8 +94,8 @@ impl PreVote {
         self.ages.insert(from, 0);
     }
 
-    /// A connection to an acceptor has opened or closed. If it has closed, the acceptor's last
-    /// reply may be outdated.
+    /// Handles the opening or closing of a connection to an acceptor. When the connection closes,
+    /// the acceptor's last reply is discarded, because it may become outdated.
     pub fn on_link(&mut self, acceptor: AcceptorId, up: bool) {
         if !up {
             self.replies.remove(&acceptor);
@@ -95,9 +103,9 @@ impl PreVote {
         }
     }
 
-    /// Whether enough acceptors answered the probe: a Phase-1 quorum that calls the leader silent,
-    /// and a Phase-2 quorum in all. A proposer that reaches only the smaller of the two quorums
-    /// would depose leaders and then choose nothing.
+    /// Whether enough acceptors have answered the probe. A Phase-1 quorum must report the leader as
+    /// silent, and a Phase-2 quorum must have replied at all. Otherwise a proposer that reaches
+    /// only the smaller of the two quorums would depose leaders, and then get nothing chosen.
     pub fn may_campaign(&self, rosters: &Rosters) -> bool {
         let voters = |all: bool| -> Vec<Voter> {
             let counted = self.replies.iter().filter(|(_, (_, _, silent))| all || *silent);
@@ -106,20 +114,21 @@ impl PreVote {
         rosters.is_phase1(&voters(false)) && rosters.is_phase2(&voters(true))
     }
 
-    /// One tick of the succession has passed.
+    /// Ages the replies by one tick, and counts how long this proposer has been able to campaign.
     pub(crate) fn on_tick(&mut self, rosters: &Rosters, times: Timeouts) {
         self.disk_ticks = times.disk_delay_ms() / times.succession_tick_ms().max(1);
         self.ages.values_mut().for_each(|age| *age += 1);
         self.silent_ticks = if self.may_campaign(rosters) { self.silent_ticks + 1 } else { 0 };
     }
 
-    /// Whether fitter proposers have had their head start of so many ticks.
+    /// Whether this proposer has waited `ticks` ticks since it became able to campaign. The wait
+    /// gives fitter proposers a head start. It doesn't apply once the backoff has begun.
     pub(crate) fn has_waited(&self, ticks: u64) -> bool {
         self.resolve != PreVoteStage::Watching || self.silent_ticks >= ticks
     }
 
-    /// How many acceptors have replied lately, if they are enough to elect this proposer and to
-    /// choose values.
+    /// The number of acceptors that have replied recently. `None` if they are too few to elect this
+    /// proposer and to choose values.
     pub(crate) fn acceptors_in_reach(&self, rosters: &Rosters) -> Option<usize> {
         let recent = self
             .replies
@@ -130,18 +139,18 @@ impl PreVote {
         is_enough.then_some(voters.len())
     }
 
-    /// How many acceptors have said lately that they hear a leader.
+    /// The number of acceptors that have recently reported a live leader.
     pub(crate) fn acceptors_with_leader(&self) -> usize {
         let hearing = self.replies.iter().filter(|(_, (.., silent))| !silent);
         hearing.filter(|(acceptor, _)| self.ages[*acceptor] <= MAX_REPLY_AGE + self.disk_ticks).count()
     }
 
-    /// The highest ballot whose leader some acceptor hears.
+    /// The highest ballot whose leader some acceptor reports as alive.
     pub fn live_leader(&self) -> Option<Ballot> {
         self.replies.values().filter(|(.., silent)| !silent).map(|(_, ballot, _)| *ballot).max()
     }
 
-    /// The ballot of the live leader, if a Phase-2 quorum hears it.
+    /// The ballot of the live leader, if a Phase-2 quorum reports that leader as alive.
     pub(crate) fn leader_with_quorum(&self, rosters: &Rosters) -> Option<Ballot> {
         let ballot = self.live_leader().filter(|ballot| !ballot.is_none())?;
         let hearing = self.replies.iter().filter(|(_, (_, promised, silent))| *promised == ballot && !silent);
@@ -149,7 +158,7 @@ impl PreVote {
         rosters.is_phase2(&followers).then_some(ballot)
     }
 
-    /// The leader, if every acceptor hears it and this proposer isn't about to campaign.
+    /// The leader, if every acceptor reports it as alive and this proposer isn't about to campaign.
     pub(crate) fn unanimous_leader(&self, roster: &Roster) -> Option<ProposerId> {
         let ballot = self.live_leader()?;
         let hears_it =
@@ -167,7 +176,8 @@ impl PreVote {
         effects.set_timer(Timer::Probe, Delay::exactly(times.probe_ms));
     }
 
-    /// A quorum calls the leader silent. True if that confirms an earlier probe, so Phase 1 begins.
+    /// Called when a quorum reports the leader as silent. Starts the backoff if it hasn't begun.
+    /// Returns true if the report answers the confirming probe, in which case Phase 1 must begin.
     pub(crate) fn on_leader_silent(
         &mut self,
         times: Timeouts,
@@ -190,19 +200,22 @@ impl PreVote {
         effects.set_timer(Timer::Stand, delay);
     }
 
-    /// Cancels the backoff if the leader was heard again, and restarts it if it is too long.
+    /// Cancels the backoff if this proposer may not campaign any more, for example because the
+    /// leader is alive again. Restarts the backoff if its range has shrunk.
     pub(crate) fn review_backoff(&mut self, rosters: &Rosters, times: Timeouts, effects: &mut Out) {
         let PreVoteStage::Waiting(max_ms) = self.resolve else { return };
         if !self.may_campaign(rosters) {
             self.resolve = PreVoteStage::Watching;
             effects.cancel_timer(Timer::Stand);
         } else if times.election_jitter_ms < max_ms {
-            // An acceptor seemed far away, but was only paused.
+            // The range was derived from round trips that were too long: an acceptor seemed far
+            // away, but was only paused.
             self.start_backoff(times.election_jitter_ms, Precedence::Equal, effects);
         }
     }
 
-    /// The backoff is over, or the confirming probe has timed out. True if that probe must be sent.
+    /// Handles the end of the backoff, or the timeout of the confirming probe. Returns true if the
+    /// backoff has ended, so that the caller must send the confirming probe.
     pub(crate) fn on_campaign_timer(&mut self, times: Timeouts, effects: &mut Out) -> bool {
         match self.resolve {
             PreVoteStage::Waiting(_) => {

@@ -1,10 +1,15 @@
-//! Link probes: how a proposer that doesn't lead measures its bandwidth to a quorum.
+//! Link probes: how a proposer that isn't the leader measures its bandwidth to a quorum of
+//! acceptors.
 //!
-//! An idle link looks the same however narrow it is. So the proposer sends each acceptor padding,
-//! and twice as much after each reply, as in TCP's slow start. That ends after half a megabyte or
-//! about half a second, so a narrow link carries little of it. It is done only when somebody needs
-//! the result: while acceptors say that the leader's messages trickle in, and after this proposer
-//! has given way as the [bottleneck](super::bottleneck), until its links are wider again.
+//! The bandwidth of an idle link can't be observed. So the proposer sends each acceptor a message
+//! of padding, and doubles the size after each reply, as in TCP's slow start. A probe ends after
+//! half a megabyte or about half a second, so it puts little load on a slow link.
+//!
+//! A proposer probes only when the result is needed:
+//!
+//! - while acceptors report that the leader's messages are arriving slowly, and
+//! - after this proposer has stepped down because its links were the
+//!   [bottleneck](super::bottleneck), until its bandwidth has recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,53 +20,66 @@ use tracing::info;
 use super::bottleneck::CALM_TICKS;
 use crate::timer::Out;
 
-/// The padding of the first message, and of the last.
+/// The size of the padding in a probe's first message.
 const FIRST_BYTES: u64 = 4 << 10;
+/// The size of the padding in a probe's last message.
 const LAST_BYTES: u64 = 256 << 10;
-/// What an acceptor gets in all.
+/// The total padding that a complete probe sends to one acceptor.
 const ALL_BYTES: u64 = 2 * LAST_BYTES - FIRST_BYTES;
-/// A probe ends after this many ticks, beside those that its round trips take.
+/// A probe ends after this many ticks, plus the ticks that its round trips take.
 const MAX_TICKS: u64 = 5;
-/// The messages of a probe, each of which takes a round trip.
+/// The number of messages that a complete probe sends to one acceptor. Each takes a round trip.
 pub(super) const ROUND_TRIPS: u64 = (LAST_BYTES / FIRST_BYTES).ilog2() as u64 + 1;
-/// The ticks with a delayed leader before the first probe, so that one large value causes none.
+/// The leader must be delayed for this many ticks before the first probe, so that a single large
+/// value doesn't cause a probe.
 const DELAYED_TICKS: u64 = 12;
-/// The ticks between two probes. They double up to so many times, while probes fill the link.
+/// The ticks between two probes.
 const PAUSE_TICKS: u64 = 50;
+/// The pause doubles with each further probe that times out, because such a probe saturates the
+/// link. This is the maximum number of doublings.
 const MAX_DOUBLINGS: u32 = 3;
-/// Links that were the bottleneck count as mended once they carry this many times as much.
+/// Links that were the bottleneck count as recovered once their bandwidth has grown by this factor,
+/// or a probe completes.
 const RECOVERY: u64 = 4;
 
+/// A probe in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Running {
+    /// The ticks since the probe began.
     ticks: u64,
     /// The bytes that each acceptor has confirmed.
     confirmed: BTreeMap<AcceptorId, u64>,
 }
 
+/// Schedules and runs one proposer's link probes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LinkProbe {
     /// The number of the latest probe.
     number: u64,
     running: Option<Running>,
-    /// The acceptors that have called the leader delayed since the last tick.
+    /// The acceptors that have reported the leader as delayed since the last tick.
     delayed: BTreeSet<AcceptorId>,
-    /// The ticks in which every quorum had such an acceptor, and those since the last of them.
+    /// The number of ticks in which the leader had no quorum without a delayed acceptor. It is
+    /// reset after `CALM_TICKS` consecutive ticks without such a delay.
     delayed_ticks: u64,
+    /// The ticks since the leader was last delayed, up to `CALM_TICKS`.
     calm_ticks: u64,
     /// The ticks until the next probe may begin.
     pause_ticks: u64,
+    /// How often the pause after an incomplete probe has doubled.
     doublings: u32,
-    /// The bytes a second with which this proposer was the bottleneck, until its links are mended.
+    /// The bandwidth at which this proposer stepped down as the bottleneck, in bytes per second. It
+    /// is cleared when the links have recovered.
     narrow_bytes_per_s: Option<u64>,
 }
 
-/// The acceptors, as a link probe needs them.
+/// The acceptors to which a link probe is sent.
 #[derive(Clone, Debug)]
 pub(super) struct Targets {
     pub(super) all: Vec<AcceptorId>,
-    /// How many of them say that they hear the leader, and how many a write needs.
+    /// The number of acceptors that report a live leader.
     pub(super) with_leader: usize,
+    /// The size of a Phase-2 quorum.
     pub(super) quorum: usize,
 }
 
@@ -70,12 +88,13 @@ fn send(to: AcceptorId, number: u64, bytes: u64, effects: &mut Out) {
 }
 
 impl LinkProbe {
-    /// Whether this proposer has given way as the bottleneck, and its links are no wider yet.
+    /// Whether this proposer has stepped down as the bottleneck, and its bandwidth hasn't
+    /// recovered.
     pub(super) fn is_narrow(&self) -> bool {
         self.narrow_bytes_per_s.is_some()
     }
 
-    /// This proposer gives way, since its links carry no more than `bytes_per_s`.
+    /// Records that this proposer steps down because its bandwidth is at most `bytes_per_s`.
     pub(super) fn on_bottleneck(&mut self, bytes_per_s: u64) {
         let narrow_bytes_per_s = Some(bytes_per_s);
         *self = LinkProbe {
@@ -86,7 +105,7 @@ impl LinkProbe {
         };
     }
 
-    /// This proposer leads, and so measures nothing.
+    /// Abandons the probe in progress, because this proposer leads or doesn't reach a quorum.
     pub(super) fn cancel(&mut self) {
         self.running = None;
     }
@@ -95,10 +114,13 @@ impl LinkProbe {
         self.delayed.insert(from);
     }
 
+    /// Records an acceptor's confirmation of `bytes` of padding, and sends it the next message.
     pub(super) fn on_reply(&mut self, from: AcceptorId, number: u64, bytes: u64, effects: &mut Out) {
         let Some(running) = self.running.as_mut().filter(|_| number == self.number) else { return };
         let confirmed = running.confirmed.entry(from).or_default();
-        // Any other length is that of a repeated reply.
+
+        // The sizes double, so each message is `FIRST_BYTES` larger than all earlier ones together.
+        // A reply with any other size is a duplicate.
         if bytes == *confirmed + FIRST_BYTES {
             *confirmed += bytes;
             if bytes < LAST_BYTES {
@@ -107,8 +129,9 @@ impl LinkProbe {
         }
     }
 
-    /// One tick of `tick_ms`. The usual round trips of a probe take `distance_ticks`. Returns the
-    /// bytes a second to a quorum, if a probe has ended.
+    /// Runs one tick of `tick_ms`, which may start or end a probe. `distance_ticks` is the time
+    /// allowed for the probe's round trips. If a probe has ended, returns the bandwidth to a
+    /// quorum, in bytes per second.
     pub(super) fn on_tick(
         &mut self,
         targets: &Targets,
@@ -118,6 +141,7 @@ impl LinkProbe {
     ) -> Option<u64> {
         let is_wanted = self.count_delay(targets) || self.is_narrow();
         self.pause_ticks = self.pause_ticks.saturating_sub(1);
+
         let Some(running) = &mut self.running else {
             if is_wanted && self.pause_ticks == 0 {
                 self.number += 1;
@@ -126,6 +150,8 @@ impl LinkProbe {
             }
             return None;
         };
+
+        // The result is the amount that a whole quorum has confirmed.
         running.ticks += 1;
         let mut confirmed = Vec::from_iter(running.confirmed.values().copied());
         confirmed.sort_unstable();
@@ -134,10 +160,12 @@ impl LinkProbe {
         if !is_complete && running.ticks < MAX_TICKS + distance_ticks {
             return None;
         }
+
         let bytes_per_s = bytes * 1_000 / (running.ticks * tick_ms);
         self.running = None;
         self.pause_ticks = PAUSE_TICKS << if is_complete { 0 } else { self.doublings };
         self.doublings = if is_complete { 0 } else { MAX_DOUBLINGS.min(self.doublings + 1) };
+
         if self.narrow_bytes_per_s.take_if(|narrow| is_complete || bytes_per_s > RECOVERY * *narrow).is_some()
         {
             info!(bytes_per_s, "its links are wide enough to lead again");
@@ -145,10 +173,14 @@ impl LinkProbe {
         Some(bytes_per_s)
     }
 
-    /// Returns whether the leader is delayed, and has been for a while.
+    /// Counts this tick's reports of delay. Returns whether the leader is delayed in this tick, and
+    /// has been for at least `DELAYED_TICKS` ticks.
     fn count_delay(&mut self, targets: &Targets) -> bool {
         let delayed = std::mem::take(&mut self.delayed).len();
+
+        // The leader is delayed if the acceptors that hear it without delay aren't a quorum.
         let is_delayed = delayed > 0 && targets.with_leader < targets.quorum + delayed;
+
         self.calm_ticks = if is_delayed { 0 } else { CALM_TICKS.min(self.calm_ticks + 1) };
         self.delayed_ticks =
             if self.calm_ticks < CALM_TICKS { self.delayed_ticks + u64::from(is_delayed) } else { 0 };

@@ -1,19 +1,25 @@
-//! Succession: which proposer should lead, and when the leader hands over by itself.
+//! Succession: which proposer should lead, and when the leader hands over without being asked.
 //!
-//! Proposers are ranked by their [`Handicap`] first: a leader gives way to a candidate with a
-//! lesser one, and never to one with a greater. Every proposer also measures its *delay*: what a
-//! write would take beyond the usual, because its timers fire late or its round trips have grown.
-//! Those that could lead report both to the leader. Among equal handicaps, it gives way to a
-//! candidate that has been far quicker for a while, that has far wider links while its own are the
-//! [bottleneck](super::bottleneck), or that has a higher priority and has been healthy for a while.
-//! Three rules keep leaders from flapping:
+//! Proposers are ranked first by their [`Handicap`]: a leader hands over to a proposer with a
+//! smaller handicap, and never to one with a greater handicap. Every proposer also measures its
+//! *delay*: the extra time that a write would take because the proposer's timers fire late, or its
+//! round trips have grown. The proposers that could lead, called *candidates*, report their
+//! handicap and delay to the leader. If the handicaps are equal, the leader yields to a candidate
+//! in three cases:
 //!
-//! * Delays are compared with each other, so a load that slows all proposers moves nothing.
-//! * If the successor of a slow leader is slow from the start, the work was the cause. It then
-//!   keeps the lead, unless it becomes twice as slow.
-//! * Each handover doubles the wait for the next one with the same reason, as in BGP's route flap
-//!   damping (RFC 2439). The leader keeps that count, since a candidate that crashes would forget
-//!   it.
+//! * The candidate has been far faster for a while.
+//! * The candidate has far more bandwidth, and the leader's links are the
+//!   [bottleneck](super::bottleneck).
+//! * The candidate has a higher priority, and has been healthy for a while.
+//!
+//! Three rules keep leadership from flapping:
+//!
+//! * Delays are compared with each other, so a load that slows all proposers causes no handover.
+//! * If the successor of a slow leader is slow from the start, the workload was the cause. The
+//!   successor then keeps leading, unless it becomes twice as slow as its predecessor.
+//! * Each handover doubles the wait before the next handover for the same reason, as in BGP's route
+//!   flap damping (RFC 2439). The proposer that hands over keeps this count, because a candidate
+//!   that crashes would forget it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,57 +30,63 @@ use synod_protocol::{Fitness, Handicap, Pace, ProposerId};
 use super::bottleneck::{Backlog, Bottleneck};
 
 // Times are counted in ticks, which last 100 ms with the default election timeout.
-/// The delay is the mean over this many ticks.
+/// A proposer's delay is the mean over this many ticks.
 const WINDOW_TICKS: usize = 10;
 /// A candidate that hasn't reported for this long is forgotten.
 const EXPIRY_TICKS: u64 = 15;
-/// How long a candidate must have been far quicker than the leader.
+/// How long a candidate must have been far faster than the leader before the leader hands over.
 const SLOW_TICKS: u64 = 20;
-/// How long a candidate with a higher priority must have been healthy.
+/// How long a candidate with a higher priority must have been healthy before the leader hands over.
 const HEALTHY_TICKS: u64 = 50;
 /// How long the candidates may need to report to a new leader, or to report a new priority.
 const NEWS_TICKS: u64 = 10;
-/// How long the successor of a slow leader must be quick before a higher priority counts again.
+/// How long the successor of a slow leader must be fast before it hands over to a proposer with a
+/// higher priority again.
 const RELIEF_TICKS: u64 = 100;
-/// The waits double up to this many times.
+/// The wait before a handover doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 7;
-/// The waits halve after this long without a handover, or after eight times the longer wait.
+/// The minimum time without a handover after which a doubled wait is halved again.
 const CALM_TICKS: u64 = 600;
-/// With more bytes in flight, the leader's own messages may fill a narrow link, and lengthen its
-/// round trips.
+/// If the leader has more bytes than this in flight, its own messages may fill a low-bandwidth
+/// link, and lengthen its round trips.
 const BULK_BYTES: u64 = 16 << 10;
 
-/// Differences of delay below this are noise: 30 ms with the default election timeout.
+/// The difference between two delays below which it counts as noise. This is 30 ms with the default
+/// election timeout.
 fn margin_ms(times: Timeouts) -> u64 {
     (3 * times.probe_ms / 5).max(10)
 }
 
+/// The leader's record of a proposer that could take over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Candidate {
     handicap: Handicap,
     fitness: Fitness,
-    /// Ticks for which its handicap has been less than the leader's.
+    /// Consecutive ticks in which the candidate's handicap was smaller than the leader's.
     fitter_ticks: u64,
-    /// Ticks since its last report.
+    /// Ticks since the candidate's last report.
     silent_ticks: u64,
-    /// Ticks for which it has been about as quick and as well connected as the leader.
+    /// Consecutive ticks in which the candidate was about as fast and as well connected as the
+    /// leader.
     healthy_ticks: u64,
-    /// Ticks for which it has been far quicker than the leader.
+    /// Consecutive ticks in which the candidate was far faster than the leader.
     quicker_ticks: u64,
 }
 
-/// Why the leader hands over by itself.
+/// Why the leader hands over without being asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
-    /// The leader has this handicap, and the candidate a lesser one.
+    /// The leader has this handicap, and the candidate has a smaller one.
     Handicap(Handicap),
+    /// The leader is far slower than the candidate.
     Slow,
-    /// The leader's links carry no more than so many bytes a second.
+    /// The leader's links are the bottleneck. They carry at most this many bytes per second.
     Bottleneck(u64),
+    /// The candidate has a higher priority.
     Priority,
 }
 
-/// How often the wait before a handover has doubled.
+/// Flap damping: how often the wait before a handover has doubled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Damping {
     doublings: u32,
@@ -85,6 +97,9 @@ struct Damping {
 impl Damping {
     fn on_tick(&mut self) {
         self.calm_ticks += 1;
+
+        // A longer wait also takes longer to halve: 600 ticks after one doubling, 800 after two,
+        // and 1,600 after three.
         if self.calm_ticks >= CALM_TICKS.max((8 * HEALTHY_TICKS) << self.doublings.saturating_sub(1)) {
             *self = Damping { doublings: self.doublings.saturating_sub(1), calm_ticks: 0 };
         }
@@ -95,29 +110,35 @@ impl Damping {
     }
 }
 
-/// A proposer's own delay, and as leader its view of the candidates.
+/// Measures a proposer's own delay. While the proposer leads, this also tracks the candidates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Succession {
     pace: Pace,
     /// The delay at each of the latest ticks, in milliseconds.
     delays: VecDeque<u64>,
-    /// For the latest [`HEALTHY_TICKS`]: by how much round trips were longer than usual, or `None`
-    /// if more than [`BULK_BYTES`] were in flight.
+    /// For each of the latest [`HEALTHY_TICKS`] ticks, by how many milliseconds round trips were
+    /// longer than usual. An entry is `None` if more than [`BULK_BYTES`] were in flight.
     network_delays: VecDeque<Option<u64>>,
-    /// The greatest recent delay by slow disks, and the ticks for which it still counts.
+    /// The greatest recent delay that slow disks have caused.
     disk_ms: u64,
+    /// The remaining ticks for which `disk_ms` is remembered.
     disk_ticks: u64,
     bottleneck: Bottleneck,
     candidates: BTreeMap<ProposerId, Candidate>,
-    /// The delay with which the previous leader gave way; 0 once this one has proved quicker.
+    /// The delay of the previous leader, if that leader handed over because it was slow. Otherwise
+    /// 0. It is reset to 0 once this leader has proved to be faster.
     inherited_delay_ms: u64,
-    /// Rises while this leader has less than half that delay, and falls faster otherwise.
+    /// Rises by 1 in each tick in which this leader has less than half of the inherited delay, and
+    /// falls by 4 in every other tick.
     relief_ticks: u64,
-    /// Whether it has been that quick for [`SLOW_TICKS`], so that a later delay has another cause.
+    /// Whether `relief_ticks` has reached [`SLOW_TICKS`]. This leader has then handled the same
+    /// workload faster than its predecessor, so a later delay has another cause.
     was_quick: bool,
     /// Ticks as leader, up to [`NEWS_TICKS`].
     led_ticks: u64,
+    /// The damping of handovers for a handicap, for slowness or for a bottleneck.
     slow_damping: Damping,
+    /// The damping of handovers to a proposer with a higher priority.
     priority_damping: Damping,
 }
 
@@ -126,9 +147,10 @@ impl Succession {
         self.pace = pace;
     }
 
-    /// Takes the measurements of one tick.
+    /// Measures this proposer's delay in one tick, and advances the flap damping.
     pub(super) fn measure(&mut self, in_flight_bytes: u64, times: Timeouts) {
-        // A restarted acceptor passes for quick until its first sync, though its pings are slow.
+        // Remember a disk delay for a while. A restarted acceptor's disk seems fast until its first
+        // sync, although its replies to pings are slow.
         self.disk_ticks = self.disk_ticks.saturating_sub(1);
         if times.disk_delay_ms() >= self.disk_ms || self.disk_ticks == 0 {
             self.disk_ms = times.disk_delay_ms();
@@ -136,12 +158,17 @@ impl Succession {
         }
 
         let network_ms = times.round_trip_ms.saturating_sub(with_jitter(self.pace.usual_round_trip_ms));
-        // Slow disks would delay any other leader as much, however pings happen to meet the syncs.
+        // Slow disks would delay any other leader just as much, so they don't count, even if this
+        // proposer's pings happen to wait for more syncs.
         let network_ms = network_ms.saturating_sub(self.disk_ms);
+
         self.network_delays.push_front((in_flight_bytes <= BULK_BYTES).then_some(network_ms));
         self.network_delays.truncate(HEALTHY_TICKS as usize);
         let bulk_ticks = self.network_delays.iter().filter(|delay| delay.is_none()).count() as u64;
-        // A queue of its own bytes drains in the pauses between them. What stays has another cause.
+
+        // The leader's own bulk data lengthens its round trips, but that queue drains between
+        // bursts. Only the delay that remains between the bursts has another cause. If at least
+        // half of the ticks had bulk data, the network delay is ignored.
         let network_ms = match bulk_ticks {
             0 => network_ms,
             _ if 2 * bulk_ticks < self.network_delays.len() as u64 => {
@@ -149,17 +176,20 @@ impl Succession {
             }
             _ => 0,
         };
+
         if self.delays.len() == WINDOW_TICKS {
             self.delays.pop_front();
         }
         // A write waits for the leader twice: as a proposal, and as votes.
         self.delays.push_back(2 * self.pace.lag_ms + network_ms);
+
         self.slow_damping.on_tick();
         self.priority_damping.on_tick();
     }
 
-    /// An operator has changed the placement. That is no flap, so it needn't wait for earlier ones.
-    /// But the candidates' reports may still have their old priorities.
+    /// Handles an operator's change of sites or priorities. The resulting handover isn't flapping,
+    /// so the damping is reset. The handover still waits for `NEWS_TICKS`, because the candidates'
+    /// last reports may contain their old priorities.
     pub(super) fn on_placement(&mut self) {
         self.priority_damping = Damping::default();
         for candidate in self.candidates.values_mut() {
@@ -167,18 +197,18 @@ impl Succession {
         }
     }
 
-    /// Whether this leader may not have heard from all candidates yet.
+    /// Whether this leader is so new that some candidates may not have reported to it yet.
     pub(super) fn is_new_leader(&self) -> bool {
         self.led_ticks < NEWS_TICKS
     }
 
-    /// The candidates without a handicap that reach at least so many peers.
+    /// The candidates that have no handicap, and reach at least `peers` acceptors and learners.
     pub(super) fn reaching(&self, peers: u32) -> impl Iterator<Item = ProposerId> {
         let is_fit = move |it: &Candidate| it.handicap == Handicap::None && it.fitness.peers >= peers;
         self.candidates.iter().filter(move |(_, it)| is_fit(it)).map(|(id, _)| *id)
     }
 
-    /// The fitness of this proposer, which has this priority and reaches so many peers.
+    /// The fitness of this proposer, given its priority and the number of peers that it reaches.
     pub(super) fn fitness(&self, priority: u32, peers: u32) -> Fitness {
         let mut fitness = Fitness::default();
         (fitness.priority, fitness.peers, fitness.usual_ms) =
@@ -201,7 +231,7 @@ impl Succession {
         self.bottleneck.on_bandwidth(from, bytes_per_s);
     }
 
-    /// The handicap that a candidate has reported; none if it is unknown.
+    /// The handicap that a candidate has reported, or `Handicap::None` if the candidate is unknown.
     pub(super) fn handicap_of(&self, candidate: ProposerId) -> Handicap {
         self.candidates.get(&candidate).map_or(Handicap::None, |candidate| candidate.handicap)
     }
@@ -210,7 +240,7 @@ impl Succession {
         self.candidates.remove(&candidate);
     }
 
-    /// This proposer takes over from a leader that had this delay.
+    /// Records the delay of the leader from which this proposer takes over. 0 clears the record.
     pub(super) fn inherit(&mut self, delay_ms: u64) {
         (self.inherited_delay_ms, self.relief_ticks, self.was_quick) = (delay_ms, 0, false);
     }
@@ -222,13 +252,14 @@ impl Succession {
         self.inherit(0);
     }
 
-    /// The usual round trip of a candidate; 0 if it is unknown.
+    /// A candidate's usual round trip to a quorum; 0 if the candidate is unknown.
     pub(super) fn round_trip_ms(&self, candidate: ProposerId) -> u64 {
         self.candidates.get(&candidate).map_or(0, |candidate| candidate.fitness.usual_ms)
     }
 
-    /// The candidates, best first: by handicap, then those that aren't slow, by priority, and by
-    /// speed.
+    /// The candidates, best first. They are ordered by these criteria: a smaller handicap, not
+    /// being far slower than the fastest candidate, a higher priority, more reachable peers, and a
+    /// shorter time per write.
     pub(super) fn ranking(&self, times: Timeouts) -> Vec<ProposerId> {
         let least_ms = self.candidates.values().map(|it| it.fitness.delay_ms).min().unwrap_or(0);
         let mut ranking: Vec<_> = self.candidates.iter().map(|(id, it)| (*id, it.fitness)).collect();
@@ -239,8 +270,8 @@ impl Succession {
         ranking.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// One tick of the leader, which has this handicap and the fitness `own`. Returns the successor
-    /// if it should give way.
+    /// Runs one tick of the leader, whose handicap is `handicap` and whose fitness is `own`. If the
+    /// leader should hand over, returns the successor and the reason.
     pub(super) fn review(
         &mut self,
         handicap: Handicap,
@@ -254,13 +285,19 @@ impl Succession {
             if is_relieved { self.relief_ticks + 1 } else { self.relief_ticks.saturating_sub(4) };
         self.was_quick |= self.relief_ticks >= SLOW_TICKS;
         self.led_ticks = NEWS_TICKS.min(self.led_ticks + 1);
-        // A starved leader has fewer ticks. The cap keeps one long pause from counting as many.
+
+        // A leader that is starved of CPU runs fewer ticks, so a late tick counts as up to three.
+        // The cap keeps a single long pause from counting as many ticks.
         let elapsed_ticks = 1
             + ((self.pace.lag_ms + times.succession_tick_ms() / 2) / times.succession_tick_ms().max(1))
                 .min(2);
+
         if self.relief_ticks >= RELIEF_TICKS {
             self.inherit(0);
         }
+
+        // Forget the candidates that have stopped reporting, and compare the others with this
+        // leader.
         let disk_ticks = times.disk_delay_ms() / times.succession_tick_ms().max(1);
         self.candidates.retain(|_, candidate| candidate.silent_ticks < EXPIRY_TICKS + disk_ticks);
         for candidate in self.candidates.values_mut() {
@@ -277,12 +314,17 @@ impl Succession {
             candidate.quicker_ticks = if is_quicker { candidate.quicker_ticks + elapsed_ticks } else { 0 };
             candidate.healthy_ticks = if is_healthy { candidate.healthy_ticks + 1 } else { 0 };
         }
+
         let slow_ticks = SLOW_TICKS << self.slow_damping.doublings;
-        // A leader that answers nobody loses nothing if the lead flaps.
+        // A leader without a learner answers no client, so flapping would cost nothing, and the
+        // wait is short.
         let unfit_ticks = if handicap == Handicap::NoLearner { NEWS_TICKS } else { slow_ticks };
+
         let overdue_ms = times.step_down_ms.min(times.patience_ms()) + 4 * own.usual_ms;
         let overdue_ticks = overdue_ms.div_ceil(times.succession_tick_ms()) as usize;
         let carried = self.bottleneck.measure(backlog, times.succession_tick_ms(), overdue_ticks, slow_ticks);
+
+        // Pick the best candidate for which there is a reason to hand over.
         let ranking = self.ranking(times).into_iter();
         ranking.filter(|id| self.handicap_of(*id) <= handicap).find_map(|id| {
             let Candidate { fitness, fitter_ticks, healthy_ticks, quicker_ticks, .. } = self.candidates[&id];
@@ -300,7 +342,7 @@ impl Succession {
         })
     }
 
-    /// The leader has followed the advice of [`Succession::review`].
+    /// Updates the flap damping after the leader has acted on the result of [`Succession::review`].
     pub(super) fn on_gave_way(&mut self, reason: Reason) {
         match reason {
             Reason::Handicap(Handicap::NoLearner) => {}
@@ -310,19 +352,20 @@ impl Succession {
     }
 }
 
-/// Whether a delay exceeds three times the other by the margin.
+/// Whether `delay_ms` is more than three times `other_ms`, plus the margin for noise.
 fn is_far_slower(delay_ms: u64, other_ms: u64, times: Timeouts) -> bool {
     delay_ms > other_ms.saturating_mul(3).saturating_add(margin_ms(times))
 }
 
-/// The longest round trip that counts as no delay. The usual one is the shortest, so jitter comes
-/// on top of it.
+/// The longest round trip that doesn't count as delayed. `usual_ms` is the shortest round trip that
+/// was measured, so half of it is added for jitter.
 fn with_jitter(usual_ms: u64) -> u64 {
     usual_ms.saturating_add(usual_ms / 2)
 }
 
-/// How long a write may take at this proposer. Its delay leaves the jitter out, so without that a
-/// distant proposer would seem quicker than it is (I27).
+/// How long a write may take at a proposer with this fitness. The reported delay excludes jitter,
+/// so the jitter is added here. Otherwise a distant proposer would seem faster than it is, and
+/// cause a useless handover (I27).
 fn total_ms(fitness: &Fitness) -> u64 {
     with_jitter(fitness.usual_ms).saturating_add(fitness.delay_ms)
 }

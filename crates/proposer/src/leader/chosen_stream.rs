@@ -1,8 +1,9 @@
-//! The chosen stream: how far the leader has sent the chosen values to the learners.
+//! The chosen stream: tracks which chosen values the leader has sent to the learners.
 //!
-//! The stream has two cursors. Learners that clients wait for get each value at once. Late learners
-//! get many values in one message, after at most `thrifty_ms` ([`crate::subscribers`] says why).
-//! Both cursors move over the chosen prefix in slot order, and never beyond it (S6, S7).
+//! The stream has two cursors. Learners with waiting clients get each value at once. The other
+//! learners, called *late* learners, get many values in one message, after at most `thrifty_ms`
+//! ([`crate::subscribers`] explains why). Both cursors advance in slot order, and never pass the
+//! chosen prefix, because learners must apply only chosen values, in order (S6, S7).
 
 use synod_protocol::Slot;
 use synod_protocol::message::{Chosen, ToLearner};
@@ -32,14 +33,15 @@ impl ChosenStream {
         self.sent_at_once
     }
 
-    /// The last slot behind both cursors. The stream needs no value up to here any more.
+    /// The last slot that both cursors have passed. The stream doesn't need the values up to this
+    /// slot any more.
     pub(super) fn sent_to_all(&self) -> Slot {
         self.sent_late
     }
 
-    /// Moves the first cursor to the end of the chosen prefix. Returns the first newly chosen slot,
-    /// if there is one: the caller must [`publish`](ChosenStream::publish) the values from there
-    /// on.
+    /// Moves `sent_at_once` to the end of the chosen prefix. Returns the first newly chosen slot,
+    /// if there is one. The caller must then [`publish`](ChosenStream::publish) the values from
+    /// that slot on.
     pub(super) fn advance(&mut self, chosen: Slot) -> Option<Slot> {
         let first = self.sent_at_once.next();
         self.sent_at_once = chosen;
@@ -52,6 +54,7 @@ impl ChosenStream {
         let bytes: u64 = chosen.values.iter().map(|value| value.len() as u64).sum();
         self.late_bytes += bytes;
         subscribers.withhold(bytes);
+
         // The last learner gets the message itself, which saves a copy.
         let mut learners = subscribers.at_once();
         let Some(mut learner) = learners.next() else { return };
@@ -62,15 +65,15 @@ impl ChosenStream {
         effects.send(learner, ToLearner::Chosen(chosen));
     }
 
-    /// Whether the late cursor should follow without waiting for the flush timer.
+    /// Whether the late learners' batch should be sent without waiting for the flush timer.
     pub(super) fn is_late_batch_due(&self, subscribers: &Subscribers, tuning: &Tuning) -> bool {
         tuning.thrifty_ms == 0
             || self.late_bytes >= tuning.thrifty_flush_bytes()
             || subscribers.late().next().is_none()
     }
 
-    /// Moves the late cursor up to the first one. Returns the first slot that the late learners
-    /// lack, if there is one: the caller must send them the values from there on.
+    /// Moves `sent_late` up to `sent_at_once`. Returns the first slot that the late learners lack,
+    /// if there is one. The caller must then send them the values from that slot on.
     pub(super) fn take_late_batch(&mut self) -> Option<Slot> {
         let first = self.sent_late.next();
         (self.sent_late, self.late_bytes) = (self.sent_at_once, 0);

@@ -1,12 +1,17 @@
 //! Healing (follower catch-up): the leader brings acceptors that missed slots up to its chosen
 //! prefix, with ordinary Accepts in its own ballot.
 //!
-//! A chosen value is always a safe value, so healing needs no rule of its own. Values come from the
-//! leader's memory or are fetched from another acceptor's held prefix. There is a rate limit (I14):
-//! one batch per acceptor is in flight at a time, at most `heal_bytes` each `heal_ms`. If no active
-//! acceptor holds a chosen value, the leader must run Phase 1 again: [`Healing::missing_ticks`]
-//! says for how long that has been so. On a narrow link, [`flow`] decides what is sent instead.
-//! This is a pure state machine.
+//! A chosen value is always safe to propose, so healing needs no safety rule of its own. The values
+//! come from the leader's memory, or are fetched from a *holder*: another acceptor whose held
+//! prefix includes the slot.
+//!
+//! Healing runs in ticks of `heal_ms`, and is rate-limited to keep queues bounded (I14). Each
+//! acceptor has one batch in flight at a time, and is sent at most `heal_bytes` per tick. While a
+//! transfer on a low-bandwidth link is in progress, [`flow`] determines what is sent instead.
+//!
+//! If no active acceptor holds a needed value, the leader must run Phase 1 again.
+//! [`Healing::missing_ticks`] returns for how long the value has been missing. This file is a pure
+//! state machine.
 
 mod flow;
 mod unreadable;
@@ -21,57 +26,60 @@ use unreadable::Unreadable;
 
 /// The timeout of a batch doubles with each retry, up to this many times.
 const MAX_DOUBLINGS: u32 = 3;
-/// Timeouts are this many times as long while a transfer is under way. They still end, because the
-/// transfer may be of other messages.
+/// Timeouts are multiplied by this factor while a transfer is in progress. They aren't suspended
+/// altogether, because the transfer may consist of other messages.
 const TRANSFER_FACTOR: u64 = 256;
-/// Bytes that a slot costs beside its value.
+/// The bytes that a slot counts towards a batch in addition to its value.
 const SLOT_OVERHEAD_BYTES: u64 = 64;
 
 /// The held prefixes of the leader's acceptors, and the messages in flight that extend them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Healing {
-    /// The held prefix that each acceptor has reported in this ballot. This repeats the progress
-    /// tracker's figure, because `Healing` is a public type that works on its own.
+    /// The held prefix that each acceptor has reported in this ballot. This duplicates the progress
+    /// tracker's value, because `Healing` is a public type that must work on its own.
     held: BTreeMap<AcceptorId, Slot>,
-    /// The last batch sent to an acceptor to heal it, and how often its timeout has doubled.
+    /// The last healing batch that was sent to each acceptor, and how often its timeout has
+    /// doubled.
     in_flight: BTreeMap<AcceptorId, (Batch, u32)>,
-    /// The acceptors to or from which a transfer is under way.
+    /// The flow control of each acceptor to or from which a transfer is in progress.
     flows: BTreeMap<AcceptorId, Flow>,
     /// Values fetched from an acceptor's held prefix, for slots that the leader has evicted.
     fetched: BTreeMap<Slot, Value>,
-    /// The unanswered Fetch: its first slot, the acceptor that was asked, and the tick.
+    /// The unanswered Fetch: its first slot, the acceptor to which it was sent, and the tick at
+    /// which it was sent.
     pending_fetch: Option<(Slot, AcceptorId, u64)>,
-    /// The chosen prefixes announced at the last two ticks, oldest first. Acceptors may not have
-    /// replied to the newer one.
+    /// The announced prefix at each of the last two ticks, oldest first. Acceptors may not have had
+    /// time to reply to the newer one.
     announced: [Slot; 2],
     /// The tick since which no active acceptor holds a needed slot.
     missing_since: Option<u64>,
     unreadable: Unreadable,
+    /// The number of ticks so far.
     tick: u64,
 }
 
-/// What healing asks the leader to do.
+/// An action that the leader must carry out for healing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HealingAction {
     /// Send these slots to the acceptor.
     Send(AcceptorId, Vec<(Slot, Value)>),
-    /// Fetch these slots, first to last, from the acceptor.
+    /// Fetch a range of slots from the acceptor. The two slots are the first and the last.
     Fetch(AcceptorId, Slot, Slot),
 }
 
-/// Where healing takes chosen values from, and how many bytes at once.
+/// The leader's state and limits, as far as one tick of healing needs them.
 #[derive(Clone, Copy)]
 pub struct HealingInput<'a> {
-    /// Chosen values that the leader still has in memory.
+    /// Looks up a chosen value that the leader still has in memory.
     pub retained: &'a dyn Fn(Slot) -> Option<Value>,
     /// The announced prefix: the chosen prefix that has been sent to all acceptors.
     pub stated: Slot,
-    /// The leader's floor. Nobody needs slots below it: an acceptor that is sent the floor counts
-    /// them as held.
+    /// The leader's floor. No acceptor needs the slots below it, because an acceptor that receives
+    /// the floor counts those slots as held.
     pub floor: Slot,
-    /// Acceptors whose disks are full: they can't be healed.
+    /// The acceptors whose disks are full, and that therefore can't be healed.
     pub full: &'a [AcceptorId],
-    /// Bytes of values for one acceptor in one tick.
+    /// The maximum bytes of values to send to one acceptor in one tick.
     pub bytes: u64,
     /// The timeout, in ticks, after which an unanswered Accept or Fetch is sent again.
     pub patience_ticks: u64,
@@ -92,7 +100,7 @@ impl Healing {
         }
     }
 
-    /// A transfer to or from `acceptor` has made progress, or has ended.
+    /// Records that a transfer to or from `acceptor` has made progress, or has ended.
     pub(super) fn on_transfer(&mut self, acceptor: AcceptorId, is_under_way: bool) {
         if is_under_way {
             let batch = self.in_flight.get(&acceptor).map(|(batch, _)| *batch);
@@ -102,7 +110,7 @@ impl Healing {
         }
     }
 
-    /// Whether a transfer to or from `acceptor` is under way.
+    /// Whether a transfer to or from `acceptor` is in progress.
     pub(super) fn has_transfer(&self, acceptor: AcceptorId) -> bool {
         self.flows.contains_key(&acceptor)
     }
@@ -117,19 +125,21 @@ impl Healing {
         self.held.iter().map(|(acceptor, held)| (*acceptor, *held))
     }
 
-    /// The prefix that every acceptor should hold: the one announced two ticks ago.
+    /// The prefix that every acceptor should hold by now: the prefix that was announced two ticks
+    /// ago.
     pub fn expected_prefix(&self) -> Slot {
         self.announced[0]
     }
 
-    /// An acceptor replies with another disk, so the old disk's held prefix doesn't count.
+    /// Forgets an acceptor's held prefix and its messages in flight. Call this when the acceptor
+    /// replies with a different disk, because the old disk's progress doesn't count.
     pub fn reset(&mut self, acceptor: AcceptorId) {
         self.held.remove(&acceptor);
         self.on_disconnect(acceptor);
     }
 
-    /// An acceptor's connection has closed. Messages to it may be lost, so none counts as in
-    /// flight.
+    /// Forgets the messages in flight to an acceptor whose connection has closed, because they may
+    /// be lost.
     pub fn on_disconnect(&mut self, acceptor: AcceptorId) {
         self.in_flight.remove(&acceptor);
         self.flows.remove(&acceptor);
@@ -139,26 +149,29 @@ impl Healing {
         }
     }
 
-    /// Takes fetched values in, if they are awaited. They are chosen (S6), so the late reply of a
-    /// holder that was asked earlier counts too.
+    /// Stores fetched values, if they begin at the slot of the pending Fetch. A late reply from a
+    /// holder that was tried earlier is accepted too, because a chosen value (S6) is the same at
+    /// every holder.
     pub fn on_fetched(&mut self, from: AcceptorId, fetched: Fetched) {
         let is_useful =
             |source| source == from || self.held_of(from) >= fetched.first && !fetched.values.is_empty();
         if self.pending_fetch.is_none_or(|(first, source, _)| first != fetched.first || !is_useful(source)) {
             return;
         }
+
         self.pending_fetch = None;
         let slots = (fetched.first.0..).map(Slot);
         self.fetched.extend(slots.zip(fetched.values));
     }
 
-    /// One tick: what to do for each acceptor in `reachable` that lacks slots announced two ticks
-    /// ago.
+    /// Runs one tick. Returns the messages for healing each acceptor in `reachable` that lacks
+    /// slots which were announced two ticks ago.
     pub fn tick(&mut self, reachable: &[AcceptorId], input: HealingInput<'_>) -> Vec<HealingAction> {
         self.tick += 1;
         self.unreadable.begin_tick();
         let expected = self.announced[0];
         self.announced = [self.announced[1], input.stated];
+
         let (mut actions, mut first_missing) = (Vec::new(), None::<Slot>);
         let mut min_held = Slot(u64::MAX);
         for acceptor in reachable.iter().filter(|acceptor| !input.full.contains(acceptor)) {
@@ -168,6 +181,7 @@ impl Healing {
                 continue;
             }
             min_held = min_held.min(held);
+
             let Some((SlotRange { first, last }, bytes)) = self.next_batch(*acceptor, held, expected, input)
             else {
                 continue;
@@ -182,8 +196,10 @@ impl Healing {
                 None => first_missing = Some(first_missing.map_or(first, |slot| slot.min(first))),
             }
         }
+
         // Forget fetched values that no acceptor needs any more.
         self.fetched = self.fetched.split_off(&min_held.plus(1));
+
         match first_missing {
             Some(slot) => actions.extend(self.fetch(slot, reachable, input)),
             None => self.missing_since = None,
@@ -191,7 +207,8 @@ impl Healing {
         actions
     }
 
-    /// The slots from which the acceptor's next batch is taken, and its size, if one is due.
+    /// If a batch for the acceptor is due, returns the range of slots from which to fill the batch,
+    /// and its size limit in bytes.
     fn next_batch(
         &mut self,
         acceptor: AcceptorId,
@@ -203,12 +220,15 @@ impl Healing {
             flow.on_tick(held, self.tick, input.patience_ticks.saturating_mul(TRANSFER_FACTOR));
             return flow.next_batch(held, expected, input.bytes);
         }
+
         let waiting = self.in_flight.get(&acceptor).is_some_and(|(batch, doublings)| {
             held < batch.last && self.tick < batch.tick + (input.patience_ticks << doublings)
         });
         SlotRange::new(held.next(), expected).filter(|_| !waiting).map(|slots| (slots, input.bytes))
     }
 
+    /// Records a batch that begins at `first`. If it repeats slots of the previous batch, its
+    /// timeout doubles.
     fn on_sent(&mut self, acceptor: AcceptorId, first: Slot, batch: Batch) {
         let repeated = self.in_flight.get(&acceptor).filter(|(before, _)| first <= before.last);
         let doublings = repeated.map_or(0, |(_, doublings)| (doublings + 1).min(MAX_DOUBLINGS));
@@ -218,6 +238,8 @@ impl Healing {
         }
     }
 
+    /// Collects consecutive values from `first` up to at most `last`. Stops at the first value that
+    /// isn't in memory, or once the values have reached the size limit.
     fn run(&self, first: Slot, last: Slot, input: HealingInput<'_>) -> Vec<(Slot, Value)> {
         let (mut run, mut bytes, mut slot) = (Vec::new(), 0, first);
         while slot <= last && bytes < input.bytes {
@@ -231,6 +253,8 @@ impl Healing {
         run
     }
 
+    /// Returns a Fetch for the values from `slot` on, unless no reachable acceptor holds that slot,
+    /// or an earlier Fetch for it is still within its timeout.
     fn fetch(
         &mut self,
         slot: Slot,
@@ -246,7 +270,9 @@ impl Healing {
             self.missing_since.get_or_insert(self.tick);
             return None;
         }
+
         self.missing_since = None;
+
         let timeout_ticks = |source| {
             input.patience_ticks.saturating_mul(if self.has_transfer(source) { TRANSFER_FACTOR } else { 1 })
         };
@@ -258,6 +284,8 @@ impl Healing {
             None => None,
         };
 
+        // The previous Fetch for this slot has timed out, which may mean that the holder's copy is
+        // corrupt.
         if let Some((first, source, _)) = self.pending_fetch
             && first == slot
         {
@@ -265,14 +293,14 @@ impl Healing {
             self.unreadable.on_needed(slot, &holders);
         }
 
-        // Ask the holders round-robin: next comes the one after the holder that didn't reply.
+        // Try the holders round-robin, beginning after the holder that didn't reply.
         let next = holders.iter().copied().find(|holder| tried.is_none_or(|tried| *holder > tried));
         let source = next.unwrap_or(holders[0]);
         self.pending_fetch = Some((slot, source, self.tick));
         Some(HealingAction::Fetch(source, slot, input.stated))
     }
 
-    /// An acceptor reports that some of its votes up to `last` may be corrupt.
+    /// Records an acceptor's report that some of its votes up to slot `last` may be corrupt.
     pub(crate) fn on_corruption(&mut self, acceptor: AcceptorId, last: Slot) {
         self.unreadable.on_corruption(acceptor, last);
     }
@@ -282,7 +310,7 @@ impl Healing {
         self.unreadable.failed_holders()
     }
 
-    /// Ticks for which a needed slot has been held by no reachable acceptor.
+    /// The number of ticks for which no reachable acceptor has held a needed slot.
     pub fn missing_ticks(&self) -> u64 {
         self.missing_since.map_or(0, |since| self.tick - since)
     }

@@ -1,11 +1,12 @@
 //! The quorum check, like `CheckQuorum` in etcd-io/raft. A leader steps down when no Phase-2 quorum
-//! of acceptors has replied for a whole period. Such a leader can serve no client, so another
-//! proposer should take over (I15). A user of [`crate::Leader`] that has no handovers may also let
-//! it step down after several periods without a learner.
+//! of acceptors has replied for a whole period. Such a leader can't serve any client, so another
+//! proposer should take over (I15: liveness). Code that uses [`crate::Leader`] without handovers
+//! can also make the leader step down after several periods without a learner.
 //!
-//! The first period lasts an election timeout, and each later one `step_down_ms`. The progress
-//! tracker records which acceptors have replied. A long period has several checks, because those
-//! are also the clock of a reconfiguration.
+//! The first period lasts an election timeout, and each later period lasts `step_down_ms`. The
+//! progress tracker records which acceptors have replied. A long period is divided into several
+//! *checks* (expiries of the timer), because the checks also drive the timeouts of a
+//! reconfiguration.
 
 use synod_protocol::role::Delay;
 use synod_protocol::transport::timeouts::Timeouts;
@@ -13,7 +14,7 @@ use synod_protocol::transport::timeouts::Timeouts;
 use crate::progress::ProgressTracker;
 use crate::timer::{Out, Timer};
 
-/// Consecutive checks without a learner after which a leader steps down.
+/// A leader steps down after this many consecutive periods that end without a learner.
 const MAX_CHECKS_WITHOUT_LEARNER: u64 = 5;
 
 /// Why a leader should step down.
@@ -28,23 +29,24 @@ pub enum StepDownReason {
 /// The quorum check of one ballot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct QuorumCheck {
-    /// Consecutive checks at which no member learner was subscribed.
+    /// The number of consecutive periods at whose end no member learner was subscribed.
     checks_without_learner: u64,
-    /// The length of the current period, in milliseconds. 0 before the first.
+    /// The length of the current period, in milliseconds. It is 0 until the first period starts.
     period_ms: u64,
-    /// The checks before the one that ends it.
+    /// The checks that remain in this period after the check whose timer is running.
     checks_left: u64,
 }
 
 impl QuorumCheck {
-    /// Starts a period, at whose end [`Timer::Check`] fires.
+    /// Starts a period, and sets [`Timer::Check`] for its first check.
     pub(super) fn start_period(&mut self, progress: &ProgressTracker, times: Timeouts, effects: &mut Out) {
         self.period_ms = period_ms(progress, times);
         self.checks_left = Timeouts::checks_in(self.period_ms);
         self.continue_period(effects);
     }
 
-    /// Sets the timer of the period's next check. False if it has none left.
+    /// Sets the timer for the period's next check. Returns false if no check is left, which means
+    /// that the period has ended.
     pub(super) fn continue_period(&mut self, effects: &mut Out) -> bool {
         let Some(left) = self.checks_left.checked_sub(1) else { return false };
         self.checks_left = left;
@@ -57,15 +59,15 @@ impl QuorumCheck {
         self.period_ms.div_ceil(Timeouts::checks_in(self.period_ms))
     }
 
-    /// Starts the first period. Restarts the current one if its timer was set while the network
-    /// seemed far slower.
+    /// Starts the first period, if it hasn't begun. Restarts the current period if it is more than
+    /// twice as long as it should be, because it began while the network seemed far slower.
     pub(super) fn on_heartbeat(&mut self, progress: &ProgressTracker, times: Timeouts, effects: &mut Out) {
         if self.period_ms == 0 || self.period_ms > 2 * period_ms(progress, times) {
             self.start_period(progress, times, effects);
         }
     }
 
-    /// Judges the period that has ended.
+    /// Evaluates the period that has ended. Returns an error if the leader should step down.
     pub(super) fn check(&mut self, has_quorum: bool, has_learner: bool) -> Result<(), StepDownReason> {
         if !has_quorum {
             return Err(StepDownReason::NoQuorum);

@@ -1,13 +1,15 @@
-//! Thrifty Accepts: new slots go to one Phase-2 quorum at once. The other acceptors, the spares,
-//! get them a little later, many in one message.
+//! Thrifty Accepts: the leader sends new slots to one Phase-2 quorum at once. The other acceptors,
+//! called *spares*, get the slots a little later, many in one message.
 //!
-//! A vote costs an acceptor a wake-up and a synced write, however small the value. A slot is chosen
-//! once a quorum has voted on it, so the spares needn't pay for each slot. (The word "thrifty" is
-//! from Moraru et al., "There Is More Consensus in Egalitarian Parliaments", 2013.) Every slot
-//! still goes to every acceptor, chosen or not. If an acceptor hangs, slots wait for `thrifty_ms`;
-//! then a spare replaces it. An acceptor whose connection closes is replaced at once. This file
-//! decides only when an Accept is sent; no safety rule depends on it. It is a pure state machine
-//! that returns what to send.
+//! A vote costs an acceptor a wake-up and a synced write, however small the value is. A slot is
+//! chosen once a quorum has voted on it, so the spares can avoid that cost for most slots. (The
+//! word "thrifty" is from Moraru et al., "There Is More Consensus in Egalitarian Parliaments",
+//! 2013.) Every slot is still sent to every acceptor, whether or not it is chosen by then.
+//!
+//! If an acceptor of the quorum hangs, slots are delayed by `thrifty_ms` until a spare replaces
+//! that acceptor. An acceptor whose connection closes is replaced at once. This file determines
+//! only when an Accept is sent, so no safety rule depends on it. It is a pure state machine that
+//! returns what to send.
 
 use std::collections::BTreeMap;
 
@@ -15,37 +17,41 @@ use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
 use synod_protocol::{AcceptorId, Rosters, Slot};
 
-/// Which acceptors are asked at once, and what the spares haven't been sent.
+/// Tracks which acceptors are sent new slots at once, and which entries are deferred for the
+/// spares.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Thrifty {
-    /// All acceptors; those that are asked at once come first.
+    /// All acceptors: first the quorum, then the other members, and then the acceptors that aren't
+    /// members.
     order: Vec<AcceptorId>,
-    /// How many acceptors are asked at once.
+    /// The number of acceptors that are sent new slots at once.
     quorum_size: usize,
-    /// How many acceptors are eligible for the quorum. The others aren't members.
+    /// The number of members in `order`. Only members are eligible for the quorum.
     member_count: usize,
-    /// How each acceptor keeps up; empty if there are no spares.
+    /// How well each acceptor keeps up. Empty if there are no spares.
     lags: BTreeMap<AcceptorId, Lag>,
-    /// The highest slot opened.
+    /// The highest slot that has been proposed.
     opened: Slot,
+    /// The entries that the spares haven't been sent yet.
     deferred: Vec<Entry>,
     deferred_bytes: u64,
-    /// Rounds since the expected slots were last updated.
+    /// The rounds of `thrifty_ms` since `Lag::expected` was last updated.
     rounds: u64,
     /// The chosen prefix that was sent with the latest entries.
     announced: Slot,
 }
 
-/// How an acceptor keeps up.
+/// How well one acceptor keeps up with the slots that it is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Lag {
-    /// The highest slot sent to it two rounds ago: by now it should have voted.
+    /// The slot on which the acceptor should have voted by now. This is usually the previous value
+    /// of `sent`.
     expected: Slot,
-    /// The highest slot sent to it before this round.
+    /// The highest slot that had been proposed when `next_round` last updated this record.
     sent: Slot,
-    /// The highest slot that it has voted on.
+    /// The highest slot that the acceptor has voted on.
     voted: Slot,
-    /// Its connection has closed, and isn't up again.
+    /// Whether the acceptor's connection has closed, and hasn't been reopened.
     is_disconnected: bool,
 }
 
@@ -55,20 +61,20 @@ impl Lag {
     }
 }
 
-/// Entries for the spares.
+/// The deferred entries, which are due to be sent to the spares.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deferred {
-    /// The acceptors to send them to.
+    /// The acceptors to send the entries to.
     pub spares: Vec<AcceptorId>,
-    /// The entries that they lack.
+    /// The entries that the spares lack.
     pub entries: Vec<Entry>,
     /// The announced prefix: the chosen prefix that all acceptors know once the entries are sent.
     pub told: Slot,
 }
 
 impl Thrifty {
-    /// The state before any slot is sent. While votes count in two rosters, all members are asked
-    /// at once. `acceptors` has the members, and any future or former members.
+    /// The state before any slot is sent. `acceptors` lists the members, and any future or former
+    /// members. While votes count in two rosters, new slots are sent to all members at once.
     pub fn new(
         rosters: &Rosters,
         acceptors: impl IntoIterator<Item = AcceptorId>,
@@ -78,9 +84,11 @@ impl Thrifty {
         let others = acceptors.into_iter().filter(|acceptor| !members.contains(acceptor));
         let member_count = members.len();
         let order: Vec<_> = members.iter().copied().chain(others).collect();
+
         let all_at_once = tuning.thrifty_ms == 0 || rosters.heir.is_some();
         let quorum_size = if all_at_once { member_count } else { rosters.now.quorums.phase2() };
         let ranked = order.iter().filter(|_| quorum_size < order.len());
+
         Thrifty {
             lags: ranked.map(|acceptor| (*acceptor, Lag::default())).collect(),
             order,
@@ -94,7 +102,8 @@ impl Thrifty {
         }
     }
 
-    /// Keeps new entries for the spares, with the chosen prefix that is sent with them.
+    /// Stores new entries for the spares. `chosen` is the chosen prefix that is sent with the
+    /// entries.
     pub fn defer(&mut self, entries: &[Entry], chosen: Slot) {
         if self.quorum_size < self.order.len() {
             self.announced = chosen;
@@ -109,7 +118,7 @@ impl Thrifty {
         &self.order[..self.quorum_size]
     }
 
-    /// Whether the spares lack anything.
+    /// Whether any entries are waiting to be sent to the spares.
     pub fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
@@ -119,26 +128,27 @@ impl Thrifty {
         self.deferred_bytes >= tuning.thrifty_flush_bytes()
     }
 
-    /// An acceptor has voted on a slot.
+    /// Records that an acceptor has voted on a slot.
     pub fn record_vote(&mut self, from: AcceptorId, slot: Slot) {
         if let Some(lag) = self.lags.get_mut(&from) {
             lag.voted = lag.voted.max(slot);
         }
     }
 
-    /// The connection to an acceptor has come up, or closed.
+    /// Records that the connection to an acceptor has opened or closed.
     pub fn on_link(&mut self, acceptor: AcceptorId, up: bool) {
         if let Some(lag) = self.lags.get_mut(&acceptor) {
             lag.is_disconnected = !up;
         }
     }
 
-    /// Marks the acceptors of the quorum as lagging that a spare has overtaken, although it is sent
-    /// each slot later. Rounds miss them if slots are so rare that they catch up in between.
-    /// Returns whether there is one.
+    /// Marks an acceptor of the quorum as lagging if a spare has voted on a later slot, although
+    /// spares are sent each slot later. `next_round` misses such a slow acceptor if slots are so
+    /// rare that the acceptor catches up between them. Returns whether any acceptor was marked.
     pub(crate) fn mark_overtaken(&mut self) -> bool {
         let spares = self.order[self.quorum_size..self.member_count].iter();
         let ahead = spares.filter_map(|spare| Some(self.lags.get(spare)?.voted)).max().unwrap_or_default();
+
         let mut is_any = false;
         for acceptor in &self.order[..self.quorum_size] {
             if let Some(lag) = self.lags.get_mut(acceptor).filter(|lag| lag.voted < ahead) {
@@ -163,12 +173,14 @@ impl Thrifty {
                 self.order[spare..self.member_count].rotate_left(1);
             }
         }
+
         self.deferred_bytes = 0;
         Deferred { spares, entries: std::mem::take(&mut self.deferred), told: self.announced }
     }
 
-    /// `thrifty_ms` have passed since the last round. Once a round trip's time has passed, an
-    /// acceptor is lagging if it hasn't voted on what it was sent before.
+    /// Ends a round of `thrifty_ms`. Whenever the rounds add up to more than a round trip, this
+    /// raises the slot on which each acceptor is expected to have voted. An acceptor counts as
+    /// lagging until it has voted on that slot.
     pub fn next_round(&mut self, tuning: &Tuning) {
         self.rounds += 1;
         if self.rounds * tuning.thrifty_ms <= tuning.times.round_trip_ms {

@@ -1,11 +1,13 @@
-//! The roll call before the vote for a next roster: one round trip to a quorum of both rosters.
+//! The roll call of a reconfiguration. Before acceptors vote for the next roster, the leader checks
+//! with one round trip that a quorum of both rosters is reachable.
 //!
 //! After the first vote, every leader needs a quorum of both rosters until the vote is complete
-//! (M5). A leader notices a lost quorum only after an election timeout, and a vote that it began
-//! meanwhile could never be completed. The roll call shortens that window to a round trip, as
-//! Raft's pre-vote does for an election. Safety doesn't depend on it.
+//! (M5). A leader notices the loss of a quorum only after an election timeout. If it began a vote
+//! during that time, the vote could never be completed. The roll call shortens this window to a
+//! round trip, as Raft's pre-vote does for an election. Safety doesn't depend on the roll call.
 //!
-//! It uses the pre-vote's probe, whose reply repeats its number. So no earlier reply counts.
+//! The roll call uses the pre-vote's `Probe` message. A reply repeats the probe's number, so
+//! replies to earlier probes don't count.
 
 use synod_protocol::{AcceptorId, Rosters, Voter};
 
@@ -27,7 +29,7 @@ impl RollCall {
         self.probe
     }
 
-    /// Returns whether the reply is news.
+    /// Records a reply. Returns true if it answers this roll call, and isn't a duplicate.
     pub(crate) fn record_reply(&mut self, voter: Voter, probe: u64) -> bool {
         let is_news = probe == self.probe && !self.present.contains(&voter);
         if is_news {

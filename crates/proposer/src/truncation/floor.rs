@@ -1,20 +1,23 @@
-//! The leader's floor, and the floors that acceptors report with their votes (S11).
+//! The leader's floor (the first slot that acceptors must keep), and the floors that acceptors
+//! report with their votes. The floor may only pass slots that are chosen and synced by enough
+//! learners (S11).
 //!
-//! The leader adopts an acceptor's floor up to the end of its own chosen prefix. If that floor
-//! stays higher, the acceptor has dropped slots that other leaders chose, and never votes for them
-//! again. The proposer then runs Phase 1 again, knowing that those slots are chosen.
+//! The leader adopts an acceptor's floor, but only up to the end of its own chosen prefix. If the
+//! acceptor's floor stays above that prefix, the acceptor has dropped slots that were chosen under
+//! other leaders, and will never vote on them again. The proposer then runs Phase 1 again, this
+//! time knowing that those slots are chosen.
 
 use synod_protocol::Slot;
 
 /// The floor of one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Floor {
-    /// The floor. It never falls, and is never above the slot after the chosen prefix.
+    /// The floor. It never decreases, and is never above the slot after the chosen prefix.
     slot: Slot,
     /// The highest floor that an acceptor has reported in this ballot.
     highest_reported: Slot,
-    /// If the chosen prefix lies below a reported floor: the prefix, and the ticks of healing since
-    /// it last moved.
+    /// Set while the chosen prefix is below a reported floor. Contains that prefix, and the ticks
+    /// of healing since it last advanced.
     stalled: Option<(Slot, u64)>,
 }
 
@@ -38,7 +41,8 @@ impl Floor {
         self.raise(self.slot, chosen);
     }
 
-    /// Raises the floor to `floor`, or to a reported floor within the chosen prefix.
+    /// Raises the floor to at least `floor`. Also adopts the highest reported floor, as far as the
+    /// chosen prefix reaches.
     pub(super) fn raise(&mut self, floor: Slot, chosen: Slot) {
         self.slot = self.slot.max(floor).max(self.highest_reported.min(chosen.next()));
     }

@@ -1,5 +1,6 @@
-//! Grace periods: how long acceptors have kept slots only for learners that are disconnected or
-//! behind (S8, S11). A period is measured in bytes by which the log has grown, not in time.
+//! The grace periods of log truncation. Once enough learners have synced a slot, acceptors keep it
+//! for a grace period, for the learners that are disconnected or behind (S8, S11). A period isn't
+//! measured in time, but in the bytes by which the log has grown.
 
 use std::collections::VecDeque;
 
@@ -9,7 +10,8 @@ use synod_protocol::{Slot, Value};
 /// The slots whose grace period has begun.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct GracePeriods {
-    /// Runs of slots, in order: the last slot of each, and `grown_bytes` when its period began.
+    /// Runs of consecutive slots whose periods began together, oldest first. Each entry has the
+    /// run's last slot, and the value of `grown_bytes` when its period began.
     runs: VecDeque<(Slot, u64)>,
     /// Bytes by which the acceptors' journals have grown while some slot was in its grace period.
     grown_bytes: u64,
@@ -22,7 +24,7 @@ impl GracePeriods {
         }
     }
 
-    /// Begins the period of the slots up to `slot`, which enough learners have synced.
+    /// Begins the grace period of the slots up to `slot`, which enough learners have synced.
     pub(super) fn begin(&mut self, slot: Slot) {
         if self.runs.back().is_none_or(|(last, _)| *last < slot) {
             self.runs.push_back((slot, self.grown_bytes));
@@ -34,10 +36,12 @@ impl GracePeriods {
         self.runs.back().map_or(Slot::ZERO, |(slot, _)| *slot)
     }
 
-    /// The last slot whose period has lasted for at least `bytes`.
+    /// The last slot during whose grace period the log has grown by at least `bytes`.
     pub(super) fn last_older_than(&self, bytes: u64, chosen: Slot, tuning: &Tuning) -> Slot {
         let older = self.runs.iter().take_while(|(_, began)| self.grown_bytes - began >= bytes);
-        // The byte counts of earlier leaders are lost, but the number of slots gives a lower bound.
+
+        // The byte counts of earlier leaders are lost. But each slot takes at least `SLOT_BYTES`,
+        // so the number of later slots gives a lower bound of the growth.
         let slots = bytes.saturating_add(tuning.checkpoint_bytes).div_ceil(SLOT_BYTES);
         older.map(|(slot, _)| *slot).fold(Slot(chosen.0.saturating_sub(slots)), Slot::max)
     }

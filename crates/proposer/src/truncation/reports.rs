@@ -1,21 +1,25 @@
-//! What learners report as synced, and the highest floor that these reports allow (S11).
+//! The slots that learners report as synced, and the highest floor of log truncation that these
+//! reports allow (S11: a slot is dropped only after enough learners have synced it).
 //!
-//! Of L learners, f_l = (L - 1) / 2 may lose their disks, so no slot is dropped before f_l + 1
-//! learners have synced it. During a reconfiguration that must hold in both rosters (M9). A learner
-//! in a snapshot transfer pins slots: they are kept while that learner is connected. Observers
-//! (learners that aren't members) don't count.
+//! A minority of the learners may lose their disks: (L - 1) / 2 of L learners, rounded down. So no
+//! slot is dropped before one more learner than that has synced it. For example, that is 2 of 3 or
+//! 4 learners, and 3 of 5. During a reconfiguration, this must be true in both rosters (M9).
+//!
+//! A learner in a snapshot transfer also *pins* slots, which are then kept for as long as that
+//! learner is connected. Observers (learners that aren't members) don't count.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::{LearnerId, Roster, Rosters, Slot};
 
-/// What learners have reported.
+/// The synced and pinned slots that learners have reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LearnerReports {
-    /// The last slot that each learner has synced, by its latest report. Kept without a connection,
-    /// since the slots stay synced. Falls when a learner has lost its disk.
+    /// The last slot that each learner has synced, according to its latest report. An entry is kept
+    /// when its learner disconnects, because the slots stay synced. It decreases if the learner has
+    /// lost its disk.
     synced: BTreeMap<LearnerId, Slot>,
-    /// Slots above this one are pinned: a transfer by this learner needs them.
+    /// For each learner in a snapshot transfer, the slot above which the transfer needs all slots.
     pinned: BTreeMap<LearnerId, Slot>,
 }
 
@@ -29,7 +33,7 @@ impl LearnerReports {
         }
     }
 
-    /// A learner's connection is gone, and with it the transfer that it pinned slots for.
+    /// Removes a learner's pin. Call this when its connection has closed, which ends its transfer.
     pub fn unpin(&mut self, learner: LearnerId) {
         self.pinned.remove(&learner);
     }
@@ -40,12 +44,13 @@ impl LearnerReports {
         roster.learners().filter(lacks).collect()
     }
 
-    /// One more than f_l learners of `roster` have synced every slot up to here.
+    /// The slot up to which enough learners of `roster` have synced: one more than may lose their
+    /// disks.
     pub(crate) fn synced_by(&self, roster: &Roster) -> Slot {
         self.synced_among(roster, |_| true)
     }
 
-    /// A learner has synced every slot up to here. Zero without a report.
+    /// The slot up to which `learner` has synced. Zero if it hasn't reported.
     pub(crate) fn synced_of(&self, learner: LearnerId) -> Slot {
         self.synced.get(&learner).copied().unwrap_or_default()
     }

@@ -1,52 +1,62 @@
-//! Flow control for the healing of an acceptor to which a
-//! [transfer](synod_protocol::transport#transfers) is under way.
+//! Flow control for healing (catching up) an acceptor on a low-bandwidth link. It applies while a
+//! [transfer](synod_protocol::transport#transfers) to that acceptor is in progress.
 //!
-//! On a narrow link, an acceptor that lags may simply not have read its slots yet. So only slots
-//! that are known to be lost are healed: those that it lacked while the link was quiet, and those
-//! that its votes have skipped. Batches are pipelined, and sized by the delivery rate as in BBR
-//! (Cardwell et al., 2016). That fills the link, and keeps the queue ahead of new slots short.
+//! On such a link, an acceptor may lag only because its slots are still in transit. So the leader
+//! resends only the slots that are known to be lost: the slots that the acceptor lacked before the
+//! transfer began, and the slots that its votes have skipped. Batches are pipelined, and sized by
+//! the delivery rate as in BBR (Cardwell et al., 2016). This fills the link, while new slots wait
+//! behind only a short queue.
 
 use std::collections::VecDeque;
 
 use synod_protocol::{Slot, SlotRange};
 
-/// Batches in flight once the delivery rate is known.
+/// The maximum number of batches in flight once the delivery rate is known. Until then, the maximum
+/// is 1.
 const WINDOW: usize = 3;
-/// A batch has the bytes that the link delivers in this many ticks. A tick outlasts a round trip.
+/// A batch has as many bytes as the link delivers in this many ticks. A tick is longer than a round
+/// trip.
 const TICKS_PER_BATCH: u64 = 4;
-/// A batch has at least `heal_bytes` divided by this.
+/// The minimum size of a batch is `heal_bytes` divided by this number.
 const MAX_DIVISOR: u64 = 32;
 
+/// A batch of slots that was sent to heal an acceptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Batch {
+    /// The batch's last slot.
     pub(super) last: Slot,
     pub(super) bytes: u64,
-    /// The tick at which it was sent.
+    /// The tick at which the batch was sent.
     pub(super) tick: u64,
 }
 
+/// The flow control of one acceptor during one transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Flow {
-    /// A slot up to here that the acceptor lacks is lost. A later one may be under way.
+    /// Slots up to this one that the acceptor lacks are known to be lost. Later slots may still be
+    /// in transit.
     lost_upto: Slot,
-    /// The highest slot that it has voted on during this transfer.
+    /// The highest slot that the acceptor has voted on during this transfer.
     voted: Slot,
     /// The batches in flight, oldest first.
     batches: VecDeque<Batch>,
-    /// The tick at which a batch was last found delivered.
+    /// The latest tick at which a batch was found to be delivered.
     delivered_at: u64,
-    /// The bytes of `TICKS_PER_BATCH`, once a batch was delivered.
+    /// The bytes that the link delivers in `TICKS_PER_BATCH` ticks. `None` until the first batch is
+    /// delivered.
     batch_bytes: Option<u64>,
 }
 
 impl Flow {
-    /// A transfer has begun while `batch` was in flight, of the lost slots up to `expected`.
+    /// The state at the start of a transfer. If a healing `batch` is already in flight, the slots
+    /// up to `expected` that the acceptor lacks are known to be lost.
     pub(super) fn new(batch: Option<Batch>, expected: Slot) -> Flow {
         let lost_upto = if batch.is_some() { expected } else { Slot::ZERO };
         Flow { lost_upto, batches: batch.into_iter().collect(), ..Flow::default() }
     }
 
-    /// A connection keeps its order, so slots that the acceptor's votes skip were lost.
+    /// Records the acceptor's votes. A connection delivers messages in order, so any slots that the
+    /// votes skip were lost.
     pub(super) fn record_votes(&mut self, held: Slot, votes: &[SlotRange]) {
         for range in votes {
             if range.first > self.voted.max(held).next() {
@@ -56,7 +66,8 @@ impl Flow {
         }
     }
 
-    /// Takes note of the batches that `held` covers, and gives up those older than `timeout_ticks`.
+    /// Removes the batches that the held prefix `held` covers, and measures the delivery rate from
+    /// them. Abandons all batches if none has been delivered for `timeout_ticks`.
     pub(super) fn on_tick(&mut self, held: Slot, tick: u64, timeout_ticks: u64) {
         let Some(oldest) = self.batches.front().copied() else { return };
         let ticks = (tick - oldest.tick.max(self.delivered_at)).max(1);
@@ -69,7 +80,8 @@ impl Flow {
         }
     }
 
-    /// The slots from which the next batch is taken, and its size, if the window has space.
+    /// If another batch may be sent, returns the range of lost slots from which to fill the batch,
+    /// and its size limit in bytes.
     pub(super) fn next_batch(&self, held: Slot, expected: Slot, max_bytes: u64) -> Option<(SlotRange, u64)> {
         let window = if self.batch_bytes.is_some() { WINDOW } else { 1 };
         let first = self.batches.back().map_or(held, |batch| batch.last).next();
