@@ -1,5 +1,5 @@
-//! The operator's side of divergence detection, `synod admin divergence`: shows how the states of
-//! learners differ, and declares one of them right (S7).
+//! Implements `synod admin divergence`, which shows how the states of learners differ, and lets an
+//! operator declare one state correct (S7: all learners have the same state at a given slot).
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,54 +17,60 @@ use crate::scoped_cluster::ScopedCluster;
 /// The maximum number of differing keys that are listed; further ones are only counted.
 const MAX_LISTED: usize = 20;
 
-/// What the learners report, and the keys in which two of them differ.
+/// The learners' reports about divergence, and the keys in which two of the learners differ.
 #[derive(Debug)]
 pub struct Divergence {
     learners: BTreeMap<LearnerId, Result<Learner, String>>,
     keys: Option<KeyComparison>,
 }
 
+/// One learner's report.
 #[derive(Debug)]
 struct Learner {
     status: LearnerStatus,
-    /// The peers that differ from it, each with the lowest such slot known.
+    /// The peers whose state differs from this learner's, each with the lowest slot at which a
+    /// difference is known.
     differing: Vec<(LearnerId, Slot)>,
 }
 
 #[derive(Debug)]
 struct KeyComparison {
     learners: [LearnerId; 2],
+    /// The first differing keys, each with its digest on both learners. `None` means that the key
+    /// is absent.
     listed: Vec<[Option<KeyDigest>; 2]>,
+    /// The total number of differing keys.
     count: u64,
 }
 
-/// Why learners couldn't be compared, or no state was declared right.
+/// Why the learners couldn't be compared, or why no state was declared correct.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DivergenceError {
-    /// The learner is no member.
+    /// The learner isn't a member of the cluster.
     #[error("{0} is no learner of this cluster; nothing was changed; `synod admin members` lists them")]
     NoMember(LearnerId),
     /// A learner that is needed doesn't answer.
     #[error("{0} doesn't answer: {1}; start it, and run this again")]
     NoAnswer(LearnerId, String),
-    /// The learner has no state to compare.
+    /// The learner hasn't applied the slot at which the states differ.
     #[error(
         "{0} hasn't applied slot {1}, at which the states differ, so it can't be declared right; nothing was changed; if it \
          is catching up, run this again"
     )]
     Behind(LearnerId, Slot),
-    /// The decision has reached only some learners.
+    /// This learner still serves a different state, because it hasn't accepted the operator's
+    /// decision.
     #[error(
         "{0} serves another state, and hasn't taken the decision: {1}; the named learner still serves no client"
     )]
     StillServing(LearnerId, String),
-    /// There is nothing to decide.
+    /// No learner suspects divergence, so there is nothing to decide.
     #[error("no learner that answers suspects divergence; nothing was changed")]
     NoneSuspected,
 }
 
-/// Asks every learner. If two differ, compares their keys.
+/// Queries every learner. If the states of two learners differ, compares their keys.
 pub async fn divergence(cluster: &Cluster) -> Result<Divergence, DivergenceError> {
     let cluster = &ScopedCluster::of(&membership::current_cluster(cluster).await);
     let mut found = Divergence { learners: query_all(cluster, &Control::AskDivergence).await, keys: None };
@@ -76,8 +82,8 @@ pub async fn divergence(cluster: &Cluster) -> Result<Divergence, DivergenceError
     Ok(found)
 }
 
-/// Declares the state of `right` right: it serves again, and the learners that differ from it halt.
-/// Returns those learners.
+/// Declares that the state of the learner `right` is correct. That learner serves clients again,
+/// and the learners that differ from it halt. Returns the halted learners.
 pub async fn trust(cluster: &Cluster, right: LearnerId) -> Result<Vec<LearnerId>, DivergenceError> {
     let cluster = &ScopedCluster::of(&membership::current_cluster(cluster).await);
     let found = Divergence { learners: query_all(cluster, &Control::AskDivergence).await, keys: None };
@@ -106,7 +112,8 @@ pub async fn trust(cluster: &Cluster, right: LearnerId) -> Result<Vec<LearnerId>
                 return Err(DivergenceError::StillServing(*id, "a majority agrees with it".into()));
             }
             Err(why) if serves => return Err(DivergenceError::StillServing(*id, why)),
-            // A learner that is down keeps its suspicion, and serves no client when it is back.
+            // A learner that is down still suspects divergence when it returns, and so serves no
+            // client.
             Ok(_) | Err(_) => {}
         }
     }
@@ -166,7 +173,7 @@ impl ChunkRequest for DigestRequest {
     }
 }
 
-/// The digests of one learner's keys in key order, with pagination.
+/// A paginated iterator over the digests of one learner's keys, in key order.
 struct Digests {
     fetcher: ChunkFetcher,
     page: VecDeque<KeyDigest>,
@@ -193,7 +200,7 @@ impl Digests {
     }
 }
 
-/// A merge join of the two learners' keys.
+/// Compares the keys of two learners with a merge join.
 async fn compare_keys(
     cluster: &ScopedCluster,
     learners: [LearnerId; 2],
@@ -230,7 +237,7 @@ impl Divergence {
         self.learners.values().any(Result::is_ok)
     }
 
-    /// Each learner with each peer from which it differs.
+    /// Every pair of a learner and a peer from which that learner differs.
     fn pairs(&self) -> impl Iterator<Item = [LearnerId; 2]> {
         let answers = self.learners.iter().filter_map(|(id, learner)| Some((*id, learner.as_ref().ok()?)));
         answers.flat_map(|(id, learner)| learner.differing.iter().map(move |(peer, _)| [id, *peer]))
@@ -247,6 +254,7 @@ impl Display for Divergence {
                     continue;
                 }
             };
+
             let LearnerStatus { applied, synced, keys, chain, .. } = status;
             write!(f, "{id}: applied {applied}, checkpoint {synced}, keys {keys}, hash chain {chain:016x}")?;
             differing

@@ -1,4 +1,5 @@
-//! `synod admin move-leader`: asks the leader to hand over, and waits until its successor leads.
+//! Implements `synod admin move-leader`: requests a leadership handover from the leader, and waits
+//! until the successor leads.
 
 use std::time::Duration;
 
@@ -13,37 +14,38 @@ use crate::scoped_cluster::ScopedCluster;
 /// Time between two attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Why the lead didn't move.
+/// Why the leadership wasn't transferred.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MoveError {
     /// The cluster has no such proposer.
     #[error("there is no proposer {0}; nothing was changed; `synod admin members` lists the members")]
     NoMember(ProposerId),
-    /// The cluster has one proposer.
+    /// The cluster has only one proposer.
     #[error(
         "{0} is the only proposer; nothing was changed; add another with `synod admin change --add` (with etcd's flags, `etcdctl member add`)"
     )]
     Alone(ProposerId),
-    /// No proposer said that it leads.
+    /// No proposer has reported that it is the leader.
     #[error("no proposer has led for {0:?}; see `synod status`")]
     NoLeader(Duration),
-    /// The leader's release has no handover.
+    /// The leader's release doesn't support handovers.
     #[error(
         "{0} leads with a release that can't hand over; nothing was changed; stop it, and another is elected"
     )]
     OlderRelease(ProposerId),
-    /// The leader has kept the lead, for this reason.
+    /// The leader hasn't handed over, for this reason.
     #[error("{0} still leads: {1}; see `synod status`")]
     Kept(ProposerId, &'static str),
-    /// Acceptors hear this leader, but it doesn't answer here.
+    /// Acceptors receive heartbeats from this leader, but it doesn't answer this host.
     #[error(
         "{0} leads, but doesn't answer this host; nothing was changed; run this on a host that reaches {0}, or stop {0}"
     )]
     OutOfReach(ProposerId),
 }
 
-/// The first proposer that says that it leads. One that is cut off doesn't delay the answer.
+/// Returns the first proposer that reports that it is the leader. Unreachable proposers don't delay
+/// the result.
 async fn find_leader(cluster: &ScopedCluster) -> Option<(ProposerId, Connection)> {
     let ask = |&id: &ProposerId| {
         Box::pin(async move {
@@ -58,7 +60,8 @@ async fn find_leader(cluster: &ScopedCluster) -> Option<(ProposerId, Connection)
     select_ok(asked).await.ok().map(|(leader, _)| leader)
 }
 
-/// The leader of the highest ballot that an acceptor hears.
+/// The leader according to the acceptors: the proposer of the highest ballot among the acceptors
+/// that still hear their leader.
 async fn heard_leader(cluster: &ScopedCluster) -> Option<ProposerId> {
     let asked = cluster.acceptors.keys().map(|id| cluster.status((*id).into(), STATUS_TIMEOUT));
     let heard = join_all(asked).await.into_iter().filter_map(|status| match status {
@@ -73,8 +76,9 @@ pub async fn current_leader(cluster: &Cluster) -> Option<ProposerId> {
     find_leader(&ScopedCluster::of(cluster)).await.map(|(leader, _)| leader)
 }
 
-/// Makes `to` the leader of `cluster`, or else the best proposer that doesn't lead now. Returns the
-/// leaders before and after, which are the same if `to` has led already. It tries for `timeout`.
+/// Makes `to` the leader of `cluster`. If `to` is `None`, the best of the other proposers becomes
+/// the leader. Returns the old leader and the new leader, which are the same if `to` was already
+/// the leader. Gives up after `timeout`.
 pub async fn move_leader(
     cluster: &Cluster,
     to: Option<ProposerId>,

@@ -1,7 +1,9 @@
-//! `synod admin place`: reads and changes the sites and priorities of a running cluster.
+//! Implements `synod admin place`, which reads and changes the sites and priorities of a running
+//! cluster's members.
 //!
-//! A change reads the edits of a quorum of acceptors, and writes newer ones to a quorum, as the ABD
-//! register does (Attiya, Bar-Noy and Dolev, 1995). Gossip takes them to the other processes.
+//! Operators' changes are stored as edits, which override the cluster files. A change reads the
+//! edits from a quorum of acceptors, and writes newer edits to a quorum, as the ABD register does
+//! (Attiya, Bar-Noy and Dolev, 1995). Gossip spreads the edits to the other processes.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -15,7 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
-/// Once a quorum of acceptors has answered, the other members get as long again, and this much.
+/// Once a quorum of acceptors has answered, the other members get the time that the quorum took,
+/// plus this much.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Why sites or priorities weren't changed.
@@ -28,12 +31,14 @@ pub enum PlaceError {
     /// A priority was given for an acceptor or a learner.
     #[error("{0} can't have a priority, since only proposers lead; nothing was changed")]
     NoProposer(NodeId),
-    /// Too few acceptors report the edits so far.
+    /// Too few acceptors have reported their edits. The fields are the number needed, and the
+    /// number that answered.
     #[error(
         "{0} acceptors with this release must answer, and {1} do; nothing was changed; see `synod status`"
     )]
     NoQuorum(usize, usize),
-    /// Too few acceptors have recorded the change.
+    /// Too few acceptors have recorded the change. The fields are the number needed, and the number
+    /// that recorded it.
     #[error("{0} acceptors must record the change, and {1} have; it may still take effect; run this again")]
     Unfinished(usize, usize),
 }
@@ -42,17 +47,17 @@ pub enum PlaceError {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct SiteTolerance {
-    /// The sites of which any one may be lost.
+    /// The sites whose loss the cluster tolerates, one at a time.
     pub may_lose: Vec<Site>,
-    /// The other sites, each with the reason.
+    /// The sites that the cluster can't lose, each with the reason.
     pub needs: BTreeMap<Site, String>,
     /// The members without a site. They may be anywhere, so they don't count.
     pub unplaced: Vec<String>,
 }
 
 impl SiteTolerance {
-    /// The tolerance of `cluster` if it can rely on the `usable` members. `None` if no member has a
-    /// site.
+    /// Computes the tolerance of `cluster`, counting only the `usable` members. Returns `None` if
+    /// no member has a site.
     pub fn new(
         cluster: &Cluster,
         placement: &Placement,
@@ -70,7 +75,8 @@ impl SiteTolerance {
         (tolerance.unplaced.len() < members().count()).then_some(tolerance)
     }
 
-    /// Keeps only those sites in `may_lose` for whose loss there is no `obstacle`.
+    /// Moves each site from `may_lose` to `needs` if `obstacle` returns a reason why the site can't
+    /// be lost.
     pub(crate) fn without(mut self, obstacle: impl Fn(&Site) -> Option<&'static str>) -> SiteTolerance {
         for site in std::mem::take(&mut self.may_lose) {
             match obstacle(&site) {
@@ -98,8 +104,9 @@ impl Display for SiteTolerance {
     }
 }
 
-/// The placement that these processes report. If their cluster files differ, each member's own file
-/// counts for it, as it does for a proposer's priority.
+/// Combines the processes' reports into one placement. If their cluster files differ, each member's
+/// own file takes precedence for that member, just as each proposer uses the priority from its own
+/// file.
 pub(crate) fn combine(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport>) -> Placement {
     let in_files = |(node, _)| {
         let all = reports.get(&node).into_iter().chain(reports.values());
@@ -108,6 +115,7 @@ pub(crate) fn combine(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport
         let own_priority = reports.get(&node).map(|own| own.placement.location(node).priority);
         (node, Location::new(location.site, own_priority.unwrap_or(location.priority)))
     };
+
     cluster
         .nodes()
         .chain(cluster.observers())
@@ -122,7 +130,7 @@ fn merged_edits(reports: &BTreeMap<NodeId, HealthReport>) -> PlacementEdits {
     edits
 }
 
-/// Sends all members `edits`, if there are any, and returns the reports of those that answer.
+/// Sends `edits`, if there are any, to all members. Returns the reports of the members that answer.
 async fn exchange(cluster: &ScopedCluster, edits: &PlacementEdits) -> BTreeMap<NodeId, HealthReport> {
     let ask = |(node, _)| async move {
         let mut connection = cluster.connect(node, STATUS_TIMEOUT).await.ok()?;
@@ -139,8 +147,8 @@ fn quorum(cluster: &Cluster) -> usize {
     cluster.quorums.phase1().max(cluster.quorums.phase2())
 }
 
-/// Collects reports. Once `needed` acceptors have durable edits, a site that is cut off delays the
-/// result only for a moment.
+/// Collects the reports. Once `needed` acceptors have durable edits, the remaining members get only
+/// a short time, so that an unreachable site doesn't delay the result.
 async fn collect_reports(
     mut replies: impl Stream<Item = Option<(NodeId, HealthReport)>> + Unpin,
     needed: usize,
@@ -163,15 +171,16 @@ fn count_acceptors(reports: &BTreeMap<NodeId, HealthReport>, counts: fn(&HealthR
     reports.iter().filter(|(node, report)| matches!(node, NodeId::Acceptor(_)) && counts(report)).count()
 }
 
-/// The sites and priorities that the members of `cluster` report. `None` if none does.
+/// The sites and priorities that the members of `cluster` report. Returns `None` if no member
+/// reports any.
 pub async fn placement(cluster: &Cluster) -> Option<Placement> {
     let cluster = &ScopedCluster::of(cluster);
     let reports = exchange(cluster, &PlacementEdits::default()).await;
     (!reports.is_empty()).then(|| combine(cluster, &reports))
 }
 
-/// Gives these members of `cluster` the values that `location` has, and returns the new placement.
-/// A location without any value makes their cluster files count again.
+/// Gives `members` the site and the priority that are set in `location`, and returns the new
+/// placement. If `location` has neither, the members go back to the values in their cluster files.
 pub async fn place(
     cluster: &Cluster,
     members: &[NodeId],
@@ -184,6 +193,7 @@ pub async fn place(
             return Err(PlaceError::NoProposer(node));
         }
     }
+
     let is_reset = *location == Location::default();
     edit_placement(cluster, |edits| {
         for &node in members {
@@ -205,6 +215,7 @@ pub async fn edit_placement(
     if answered < needed {
         return Err(PlaceError::NoQuorum(needed, answered));
     }
+
     let mut edits = merged_edits(&before);
     change(&mut edits);
     let after = exchange(cluster, &edits).await;

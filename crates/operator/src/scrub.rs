@@ -1,4 +1,5 @@
-//! Has acceptors and learners scrub their files now, and follows them until repairs have ended.
+//! Starts a scrub on acceptors and learners, in which they check their files for corruption. Then
+//! polls them until the scrub and any repairs have ended.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -14,15 +15,16 @@ use crate::membership;
 use crate::rpc::Connection;
 use crate::scoped_cluster::ScopedCluster;
 
-/// The first protocol with [`Control::Scrub`].
+/// The first protocol version with [`Control::Scrub`].
 const SCRUB_PROTOCOL: u32 = 19;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a repair. A learner may not answer meanwhile, since it reopens its store.
+/// How long to wait for a repair. A learner may not answer during a repair, because it reopens its
+/// store.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A named process isn't one with data.
+/// The given process isn't an acceptor or a learner of the cluster, so it has no files to scrub.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} isn't an acceptor or learner of this cluster; nothing was done; `synod status` lists them")]
 pub struct NothingToScrub(NodeId);
@@ -43,7 +45,7 @@ struct Outcome {
     files: u64,
     bytes: u64,
     corrupt_files: Vec<String>,
-    /// What is still corrupt, or couldn't be checked.
+    /// Descriptions of the corruption that remains, and of anything that couldn't be checked.
     problems: Vec<String>,
 }
 
@@ -104,7 +106,8 @@ fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Scrubs the `named` processes, or all if none is named. If it is cancelled, they continue.
+/// Scrubs the `named` processes, or all acceptors and learners if `named` is empty. If the future
+/// is cancelled, the processes continue their scrubs.
 pub async fn scrub(
     cluster: &Cluster,
     named: &[NodeId],
@@ -122,6 +125,7 @@ pub async fn scrub(
     Ok(Scrubbed { processes: nodes.iter().map(NodeId::to_string).zip(outcomes).collect() })
 }
 
+/// Starts a scrub on `node`, and polls until the scrub and any repair have ended.
 async fn follow(cluster: &ScopedCluster, node: NodeId, progress: &impl Fn(&str)) -> Outcome {
     let mut report = match ask(cluster, node, &Control::Scrub).await {
         Ok(report) => report,
@@ -135,7 +139,7 @@ async fn follow(cluster: &ScopedCluster, node: NodeId, progress: &impl Fn(&str))
     {
         sleep(POLL_INTERVAL).await;
         let mut answer = ask(cluster, node, &Control::AskHealth).await;
-        // A process that has restarted has forgotten the request.
+        // A process that has restarted has forgotten the request, so send it again.
         if answer.as_ref().is_ok_and(|report| report.running.is_none() && report.last.is_none()) {
             answer = ask(cluster, node, &Control::Scrub).await;
         }

@@ -1,5 +1,6 @@
-//! `synod admin upgrade`: raises the cluster version, in the two steps that [`ClusterVersion`]
-//! describes. Each step may be repeated, so an interrupted upgrade is run again.
+//! Implements `synod admin upgrade`, which raises the cluster version in the two steps that
+//! [`ClusterVersion`] describes. Both steps are idempotent, so an interrupted upgrade can simply be
+//! run again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,16 +23,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpgradeError {
-    /// Some members can't take part.
+    /// These members don't answer, or don't support the new cluster version.
     #[error(
         "the upgrade needs every member, and waits for {0}; nothing was changed; run this release on each of them, or \
          remove those that are gone with `synod admin change --remove` (with etcd's flags, `etcdctl member remove`), then run this again"
     )]
     Blocked(String),
-    /// The cluster took no write before the upgrade.
+    /// A test write before the upgrade has failed.
     #[error("the cluster takes no write: {0}; the cluster version wasn't changed; see `synod status`")]
     Unavailable(CallError),
-    /// The upgrade has begun, or may have.
+    /// The upgrade may have begun, and hasn't finished.
     #[error(
         "the upgrade may have begun, and isn't finished: {0}; no data is at risk; don't start an older release, and run \
          this again"
@@ -39,8 +40,8 @@ pub enum UpgradeError {
     Unfinished(String),
 }
 
-/// Raises the cluster version to the newest one of this release, and returns that. `report` gets a
-/// line for each step, which may take `timeout`.
+/// Raises the cluster version to the newest one that this release supports, and returns the
+/// resulting version. Each step may take `timeout`. `report` gets a line for each step.
 pub async fn upgrade(
     cluster: &Cluster,
     timeout: Duration,
@@ -69,8 +70,8 @@ pub async fn upgrade(
         });
     } else {
         report("every member supports the new cluster version");
-        // Shows that the cluster works. At version 1, this slot also clears the lease-owner tables,
-        // which an older release may have left incomplete.
+        // An empty transaction shows that the cluster works. At cluster version 1, its slot also
+        // clears the tables of lease owners, which an older release may have left incomplete.
         client.txn(Txn::new()).await.map_err(UpgradeError::Unavailable)?;
         fence(cluster, version).await?;
         report("the acceptors refuse older releases");
@@ -85,7 +86,8 @@ pub async fn upgrade(
     Ok(version)
 }
 
-/// Sends the version to the acceptors. One success is enough, because processes propagate it.
+/// Sends the version to the acceptors. One success is enough, because processes pass the version on
+/// to each other.
 async fn fence(cluster: &ScopedCluster, version: ClusterVersion) -> Result<(), UpgradeError> {
     let raise = |mut connection: Connection| async move {
         connection.push_control(&Control::ClusterVersion(Some(version)));
@@ -96,7 +98,8 @@ async fn fence(cluster: &ScopedCluster, version: ClusterVersion) -> Result<(), U
     answer.map_err(|error| UpgradeError::Unfinished(format!("no acceptor has taken the version ({error})")))
 }
 
-/// Retries a write until a slot has the version: the leader learns it shortly after the acceptors.
+/// Retries a write until it lands in a slot of the new version. Retries are needed because the
+/// leader learns the version shortly after the acceptors.
 async fn confirm(client: &Client, version: ClusterVersion, timeout: Duration) -> Result<(), UpgradeError> {
     let deadline = Instant::now() + timeout;
     loop {

@@ -1,8 +1,9 @@
-//! Estimates the offsets between the clocks of several processes, without trusting any of them.
+//! Estimates the offsets between the clocks of several processes, so that their trace events can be
+//! shown on one timeline. No clock is assumed to be right.
 //!
-//! A message arrives after it was sent. So each message bounds the offset of two clocks from one
-//! side, and a reply bounds it from the other. As in Cristian's algorithm, the estimate is the
-//! midpoint. After correction, no message appears to arrive before it was sent.
+//! A message arrives after it was sent. So each message bounds the offset between two clocks from
+//! one side, and a reply bounds the offset from the other side. As in Cristian's algorithm, the
+//! estimate is the midpoint. After correction, no message appears to arrive before it was sent.
 
 /// The value for a missing bound. A sum of a few of these doesn't overflow.
 const UNKNOWN: i64 = 1 << 58;
@@ -41,14 +42,17 @@ impl ClockOffsets {
         ClockOffsets { max_offset: (0..count).map(row).collect() }
     }
 
-    /// Records that `earlier` happened before `later`. Existing bounds take precedence: if clock
-    /// drift makes this contradict them, the two timestamps count as simultaneous.
+    /// Records that `earlier` happened before `later`. Existing bounds take precedence: if the new
+    /// order contradicts them because of clock drift, the two timestamps count as simultaneous.
     pub(super) fn order(&mut self, earlier: Timestamp, later: Timestamp) {
         let (a, b) = (earlier.clock, later.clock);
         let max_offset = (later.local_us() - earlier.local_us()).max(-self.max_offset[b][a]);
         if a == b || max_offset >= self.max_offset[a][b] {
             return;
         }
+
+        // Propagate the new bound to every pair of clocks, as in an incremental shortest-path
+        // update.
         let (to_a, from_b): (Vec<i64>, Vec<i64>) =
             (self.max_offset.iter().map(|row| row[a]).collect(), self.max_offset[b].clone());
         for (row, to_a) in self.max_offset.iter_mut().zip(to_a) {
@@ -67,8 +71,8 @@ impl ClockOffsets {
     pub(super) fn corrections(&self) -> Vec<i64> {
         let mut found: Vec<i64> = Vec::new();
         for own in 0..self.max_offset.len() {
-            // Each clock is fixed relative to those fixed before it, so the remaining bounds stay
-            // satisfiable.
+            // Each clock's correction is chosen relative to the corrections chosen before, so the
+            // remaining bounds stay satisfiable.
             let highest = found.iter().enumerate().map(|(other, at)| at + self.max_offset[own][other]).min();
             let lowest = found.iter().enumerate().map(|(other, at)| at - self.max_offset[other][own]).max();
             let known = |bound: Option<i64>| bound.filter(|bound| bound.abs() < UNKNOWN / 2);

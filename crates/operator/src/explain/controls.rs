@@ -1,6 +1,6 @@
-//! The control messages that each process has recorded lately: those of handovers, relays, upgrades
-//! and placement. Each process gives their ages by its own clock, so they are comparable to within
-//! a round trip.
+//! Collects and prints the control messages that each process has recorded recently, such as those
+//! for handovers, relays, upgrades and placement. Each process reports the ages of its messages by
+//! its own clock, so the ages are comparable to within a round trip.
 
 use std::cmp::Reverse;
 use std::fmt::{self, Display, Formatter};
@@ -16,13 +16,13 @@ use crate::scoped_cluster::ScopedCluster;
 #[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
 pub struct ControlTrace {
-    /// Ordered by the last message of each run.
+    /// The runs of messages, ordered by the time of each run's last message.
     messages: Vec<Run>,
     /// The processes that didn't reply, or whose release records no control messages.
     silent: Vec<String>,
 }
 
-/// Messages of one kind that `node` has sent to `peer`, or received from it.
+/// A run of messages of one kind that `node` has sent to `peer`, or received from `peer`.
 #[derive(Debug, Serialize)]
 struct Run {
     node: String,
@@ -40,6 +40,7 @@ pub async fn control_trace(cluster: &ScopedCluster) -> Result<ControlTrace, Expl
     let ask = |mut connection: Connection| async move { connection.control_trace().await };
     let answers = cluster.poller_of_all(TIMEOUT).once(ask).await;
     let is_unreachable = answers.iter().all(|(_, answer)| answer.is_err());
+
     let mut trace = ControlTrace::default();
     for (node, answer) in answers {
         match answer {

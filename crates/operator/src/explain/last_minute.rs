@@ -1,7 +1,9 @@
-//! A recording of a cluster's last minute: the messages between its processes, on a common clock.
+//! Collects a recording of a cluster's last minute: the messages between its processes, on a common
+//! clock.
 //!
-//! It contains all elections, refusals and outages, but only a sample of the slots; all processes
-//! sample the same slots. It contains no keys or values, so it can be saved and viewed anywhere.
+//! The recording contains all elections, refusals and outages, but only a sample of the slots. All
+//! processes sample the same slots. It contains no keys or values, so it is safe to save and to
+//! view anywhere.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +23,8 @@ pub const MINUTE_US: i64 = 60_000_000;
 /// The maximum number of sampled slots. The newest are kept.
 const MAX_SAMPLED_SLOTS: u64 = 12;
 
-/// The last minute. Times are microseconds since the processes were asked: most are negative.
+/// A recording of the last minute. Times are in microseconds, relative to the moment when the
+/// processes were queried, so most are negative.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LastMinute {
@@ -63,13 +66,14 @@ pub struct RecordedMessage {
 pub struct Outage {
     /// The process.
     pub who: NodeId,
-    /// When the other processes lost their connections to it.
+    /// When the other processes lost their connections to the process.
     pub from_us: i64,
-    /// When it started again.
+    /// When the process started again, or `None` if it still doesn't answer.
     pub to_us: Option<i64>,
 }
 
-/// Collects the last minute from all processes. It samples the slots divisible by `every`.
+/// Collects the last minute from all processes. Only slots that are divisible by `every` are
+/// sampled.
 pub async fn last_minute(cluster: &Cluster, every: u64) -> Result<LastMinute, ExplainError> {
     let ask = TraceRequest { every, ..TraceRequest::default() };
     let (traces, silent) = traces(&ScopedCluster::of(cluster), ask, Stopwatch::start()).await?;
@@ -109,7 +113,8 @@ impl LastMinute {
         self
     }
 
-    /// Drops what is older than a minute, except each acceptor's latest promise.
+    /// Drops the messages and outages that are older than a minute, except each acceptor's latest
+    /// promise.
     fn drop_older_messages(&mut self) {
         let mut known = BTreeSet::new();
         let mut is_kept = |message: &RecordedMessage| {
@@ -129,6 +134,8 @@ fn is_slot_work(summary: &MessageSummary) -> bool {
     summary.retention() == Retention::AsWork
 }
 
+/// The messages that aren't part of the steady-state processing of slots, such as those of
+/// elections.
 fn rare_messages(traces: &[ProcessTrace]) -> Vec<MatchedMessage> {
     let mut matched_messages = Vec::new();
     for (clock, ProcessTrace { node, events, .. }) in traces.iter().enumerate() {
@@ -140,7 +147,8 @@ fn rare_messages(traces: &[ProcessTrace]) -> Vec<MatchedMessage> {
     matched_messages
 }
 
-/// The newest slots that acceptors were asked to vote on, of those divisible by `every`.
+/// The newest slots that are divisible by `every`, among the slots that acceptors were asked to
+/// vote on.
 fn sample(traces: &[ProcessTrace], every: u64) -> Vec<Slot> {
     let summaries = traces
         .iter()
@@ -162,7 +170,7 @@ fn sample(traces: &[ProcessTrace], every: u64) -> Vec<Slot> {
     slots.into_iter().skip(older).collect()
 }
 
-/// Filters all traces to the events of one slot, and the commands that may be in it.
+/// Filters all traces to the events of one slot, and of the commands that may be in that slot.
 fn filter_by_slot(slot: Slot, traces: &[ProcessTrace]) -> Vec<ProcessTrace> {
     let is_about = |event: &&TraceEvent| match event.what.summary() {
         Some(MessageSummary::Propose | MessageSummary::Forward) => true,
@@ -182,7 +190,8 @@ fn filter_by_slot(slot: Slot, traces: &[ProcessTrace]) -> Vec<ProcessTrace> {
     traces.iter().map(restrict_to_slot).collect()
 }
 
-/// The outage of a process, as the others saw it. A process's clock starts at 0 when it starts.
+/// The last outage of the process `who`, as the other processes saw it. A process's clock starts at
+/// 0, which gives the time of its restart.
 fn gone(who: NodeId, traces: &[ProcessTrace], at: impl Fn(Timestamp) -> i64) -> Option<Outage> {
     let clock = traces.iter().position(|process_trace| process_trace.node == who);
     let to_us = clock.map(|clock| at(Timestamp { clock, us: 0 }));
@@ -200,8 +209,9 @@ fn gone(who: NodeId, traces: &[ProcessTrace], at: impl Fn(Timestamp) -> i64) -> 
     }
 }
 
-/// Whether a process would have a record of a message sent at that time: it still has an earlier
-/// event of the same retention class, and some later event.
+/// Whether the process `who` would have a record of a message that was sent at `sent_us`, had the
+/// message arrived. That is so if its trace still has an earlier event of the same retention class,
+/// and any later event.
 fn would_have_recorded(
     who: NodeId,
     summary: &MessageSummary,

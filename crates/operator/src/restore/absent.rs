@@ -1,4 +1,5 @@
-//! What a restore says of the processes that don't answer, before it waits for any of them.
+//! The messages with which a restore or recovery names the processes that don't answer, before it
+//! starts to wait for them.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +9,16 @@ use synod_protocol::{Cluster, NodeId};
 use crate::rpc::STATUS_TIMEOUT;
 use crate::scoped_cluster::ScopedCluster;
 
-/// Names the members of a cluster file that don't answer, if a new cluster would wait for them. A
-/// recovery says that at its start, since it examines the survivors long before it restores.
+/// Returns a message that names the members of `file` that don't answer, if the formation of a new
+/// cluster would wait for them. A recovery prints this at its start, because it examines the
+/// survivors for a long time before it forms the cluster.
 pub async fn absent_founders(file: &Cluster) -> Option<String> {
     let file = &ScopedCluster::any(file);
     let replies = file.poller_of_members(STATUS_TIMEOUT).once(|_| async { Ok(()) }).await;
     let absent = Vec::from_iter(replies.iter().filter(|(_, reply)| reply.is_err()).map(|(node, _)| *node));
 
-    // If nothing runs, or members have etcd's flags, this file isn't that of the new cluster.
+    // If nothing runs, or if the members are in etcd mode, this file doesn't describe the new
+    // cluster.
     let deployment = Deployment::of(&file.name);
     let is_target = absent.len() < replies.len() && deployment != Deployment::LikeEtcd;
     if !is_target || !absent.iter().any(|node| matches!(node, NodeId::Acceptor(_))) {
@@ -29,7 +32,7 @@ pub async fn absent_founders(file: &Cluster) -> Option<String> {
     ))
 }
 
-/// These members with their addresses, if there are any.
+/// Lists `nodes` with their addresses, as text. Returns `None` if there are no such nodes.
 fn places(cluster: &Cluster, nodes: &[NodeId]) -> Option<String> {
     let mut by_address = BTreeMap::<&str, Vec<String>>::new();
     for (node, address) in cluster.nodes().filter(|(node, _)| nodes.contains(node)) {
@@ -42,7 +45,8 @@ fn places(cluster: &Cluster, nodes: &[NodeId]) -> Option<String> {
     (!places.is_empty()).then(|| places.join(" and "))
 }
 
-/// Names the `absent` members of `cluster`, and says what follows.
+/// Returns a message that names the `absent` members of `cluster`, and explains whether the restore
+/// has to wait for them.
 pub(super) fn describe(cluster: &Cluster, absent: &[NodeId], is_formed: bool) -> Option<String> {
     let places = places(cluster, absent)?;
 

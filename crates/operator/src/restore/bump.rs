@@ -1,18 +1,22 @@
-//! The advice on `--bump-revision`. Whoever follows it gets revisions that never fall.
+//! The messages that recommend a value for `--bump-revision`. If the operator follows them,
+//! revisions never go backwards.
 //!
-//! A file can't know what its cluster has skipped since it was saved. So whatever skips revisions
-//! names the bump that is needed after it, and a restore's own advice allows for one recovery.
+//! A backup can't record the revisions that its cluster has skipped since the backup was made. So
+//! every operation that skips revisions prints the bump that later restores will need. The standard
+//! recommendation of a restore allows for one recovery.
 
 use synod_protocol::Revision;
 
 use super::lineage::RECOVERY_SKIP;
 
-/// Covers the skip of one recovery or forced start, and as many writes.
+/// The standard recommendation. It covers the skip of one recovery or `--force-new-cluster`, and
+/// the same number of writes.
 const USUAL_BUMP: u64 = 2 * RECOVERY_SKIP;
 
-/// What to do later, since a cluster has skipped to the revision `loaded`.
+/// The advice for later restores, after a cluster has skipped to the revision `loaded`.
 pub fn later_bump_advice(loaded: Revision) -> String {
-    // A round number that lifts even an empty state above that cluster and its writes.
+    // A round number that lifts even an empty backup above this cluster's revision and its future
+    // writes. For example, revision 1,000,000,000,100 gives 2,000,000,000,000.
     let bump =
         loaded.0.saturating_add(RECOVERY_SKIP / 2).div_ceil(RECOVERY_SKIP).saturating_mul(RECOVERY_SKIP);
     format!(
@@ -20,7 +24,7 @@ pub fn later_bump_advice(loaded: Revision) -> String {
     )
 }
 
-/// The warnings of a restore that skips so many revisions, and ends at `loaded`.
+/// The warnings for a restore that skips `skipped` revisions, and ends at the revision `loaded`.
 pub(super) fn advice(skipped: u64, loaded: Revision) -> Vec<String> {
     let remedy = format!(
         "then restore it into empty directories with --bump-revision {USUAL_BUMP}, or with the largest number that a \

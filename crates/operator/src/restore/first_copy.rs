@@ -1,7 +1,8 @@
-//! The first copy of an import: a restore whose records come from a running etcd, a page at a time.
+//! The initial copy of a live migration from etcd (`synod-gateway import`). It is a restore whose
+//! records come from a running etcd, one page at a time.
 //!
-//! That etcd may have forgotten the revision of an earlier attempt. So a copy never resumes: it
-//! removes what was loaded, and starts over.
+//! That etcd may have compacted the revision that an earlier attempt was reading. So an interrupted
+//! copy never resumes: it removes the data that was loaded, and starts over.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use super::misfits::Misfits;
 use super::pipeline::{self, Progress};
 use super::{LoadError, RestoreError, formation};
 
-/// A first copy that has begun. Until it ends, the cluster is loading.
+/// An initial copy in progress. Until the copy ends, the cluster is loading and serves no clients.
 #[doc(hidden)]
 pub struct FirstCopy {
     client: Client,
@@ -31,7 +32,8 @@ impl std::fmt::Debug for FirstCopy {
 }
 
 impl FirstCopy {
-    /// Forms the cluster, unless it is formed, so that it serves nothing before the copy has ended.
+    /// Forms the cluster, unless it is already formed. A cluster that is formed here serves nothing
+    /// until the copy has ended.
     pub async fn form(cluster: &Cluster, settings: &Settings, mut report: fn(&str)) -> Result<(), LoadError> {
         formation::form_if_new(
             cluster,
@@ -51,11 +53,14 @@ impl FirstCopy {
     ) -> Result<FirstCopy, RestoreError> {
         let mut progress = Progress::begin(client, report).await;
         let command = AdminCommand::BeginImport(lineage);
+
+        // Each command removes some of an earlier attempt's data, and returns how much it removed.
         while progress.retry(|| client.administer_for_number(&command)).await?.value > 0 {}
         Ok(FirstCopy { client: client.clone(), lineage, progress })
     }
 
-    /// Loads records, and before them the leases that no earlier record had.
+    /// Loads `leases`, and then `records`. `leases` must contain the records' leases that haven't
+    /// been loaded yet.
     pub async fn load(
         &mut self,
         leases: &[(LeaseId, Duration)],
@@ -66,6 +71,7 @@ impl FirstCopy {
         misfits.look_up_limit(client, &records).await.map_err(RestoreError::NoAnswer)?;
         misfits.name(&records, |line| progress.report(line));
         misfits.check(&Rights::default(), 0)?;
+
         let in_ms =
             |(lease, ttl): &(LeaseId, Duration)| (*lease, u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
         pipeline::grant(client, lineage.checksum, &Vec::from_iter(leases.iter().map(in_ms)), progress)
@@ -74,7 +80,7 @@ impl FirstCopy {
         pipeline::send(client, lineage.checksum, || Ok(records.take()), progress).await
     }
 
-    /// Ends the copy: the cluster serves.
+    /// Ends the copy, so that the cluster starts to serve clients.
     pub async fn end(mut self) -> Result<(), RestoreError> {
         pipeline::end(&self.client, self.lineage.checksum, self.lineage.revision, &mut self.progress).await
     }

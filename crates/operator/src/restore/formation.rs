@@ -1,5 +1,5 @@
-//! Forms the cluster of a restore, unless it is formed. Such a cluster is loading from its first
-//! moment, so it never serves an empty store.
+//! Forms the cluster into which a backup is restored, unless that cluster is already formed. A
+//! cluster that is formed here starts in the loading stage, so it never serves an empty store.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::scoped_cluster::ScopedCluster;
 use crate::source::DISCOVERY_TIMEOUT;
 use crate::{bootstrap, membership};
 
-/// Forms the cluster for a restore with this lineage.
+/// Forms the cluster for a restore with this lineage, unless the cluster is already formed.
 pub(super) async fn form_if_new(
     cluster: &Cluster,
     settings: &Settings,
@@ -29,7 +29,8 @@ pub(super) async fn form_if_new(
     let poller = cluster.poller_of_members(STATUS_TIMEOUT);
     let (replies, members) = tokio::join!(poller.once(ask), membership::discover(cluster, DISCOVERY_TIMEOUT));
 
-    // The restore's first call says what doesn't match.
+    // The cluster file or the certificate is wrong. The restore's first request will report the
+    // details.
     if replies.iter().all(|(_, reply)| reply.is_err())
         && replies.iter().any(|(_, it)| it.as_ref().is_err_and(|it| it.is_mismatch()))
     {
@@ -54,8 +55,9 @@ pub(super) async fn form_if_new(
         return Err(LoadError::OldLearners(learners.join(", ")));
     }
 
-    // Forming needs every acceptor, but a formed cluster only a quorum. An acceptor that is
-    // prepared later on waits to join.
+    // A formation needs every acceptor, whereas a formed cluster needs only a quorum. A prepared
+    // acceptor shows an interrupted formation only if all reported disks are in the roster.
+    // Otherwise, it was prepared later, and is waiting to join.
     let is_interrupted = formations.iter().any(|formation| matches!(formation, Formation::Prepared { .. }))
         && members.as_ref().is_ok_and(|members| {
             formations
@@ -65,7 +67,8 @@ pub(super) async fn form_if_new(
         });
     let is_formed = (is_open || members.is_ok() || !learners.is_empty()) && !is_empty && !is_interrupted;
 
-    // Silence at an outdated address of the file says nothing.
+    // If the file has an outdated address for a member, silence at that address doesn't mean that
+    // the member is down.
     let current = members.as_ref().map_or(&**cluster, |members| &members.cluster);
     silent.retain(|node| current.address(*node) == cluster.address(*node));
     if let Some(line) = absent::describe(current, &silent, is_formed) {
@@ -84,7 +87,7 @@ pub(super) async fn form_if_new(
         ));
     }
 
-    // Every step reports every acceptor's state, also if it hasn't changed.
+    // Each step reports the state of every acceptor, even if it is unchanged. Drop the duplicates.
     let mut reported = std::collections::BTreeSet::new();
     let step = |acceptor, line: &str| {
         if reported.insert((acceptor, line.to_string())) {
@@ -92,7 +95,8 @@ pub(super) async fn form_if_new(
         }
     };
 
-    // Below cluster version 3, only its revision shows that a cluster was loaded.
+    // Below cluster version 3, only a revision above 0 shows that a load has ended. So a restore
+    // that ends at revision 0 gets an ordinary cluster.
     if lineage.loaded_revision() == Revision::ZERO {
         form_successor(cluster, settings, descent.replaces, bootstrap::STARTUP_TIMEOUT, step).await?;
     } else {
@@ -101,14 +105,17 @@ pub(super) async fn form_if_new(
     Ok(())
 }
 
-/// The clusters that serve, and dial an empty acceptor of `cluster` as one of their own (S13).
+/// Returns the running clusters that dial an empty acceptor of `cluster` as one of their own
+/// members (S13: a request is answered only by the cluster that its client intends).
 pub async fn claimants(cluster: &Cluster) -> Vec<ClusterId> {
     let cluster = &ScopedCluster::any(cluster);
     let ask = |mut connection: Connection| async move {
         if connection.cluster().is_some() {
             return Ok(None);
         }
-        // One that has just started is dialed only after a backoff.
+
+        // An acceptor that has just started is dialed only after the other members' reconnect
+        // backoff, so wait for that.
         let age = Duration::from_micros(connection.counters().await?.now_us);
         sleep(Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2).saturating_sub(age)).await;
         connection.health().await

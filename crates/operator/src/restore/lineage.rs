@@ -1,8 +1,9 @@
-//! Whether a restore begins, resumes or has ended, and how many revisions it skips.
+//! Determines whether a restore is new, resumes an interrupted run or has already finished, and how
+//! many revisions it skips.
 //!
-//! From cluster version 4 on, the cluster's lineage says so. Below that, the cluster only knows the
-//! id of the restore under way. So there the id is made of the backup's checksum and of the skip,
-//! and no run that would skip less can finish the restore.
+//! From cluster version 4 on, the cluster's lineage has this information. Below version 4, the
+//! cluster records only the ID of the restore in progress. The ID is then derived from the backup's
+//! checksum and the skip, so that no run with a smaller skip can finish the restore.
 
 use synod_client::Client;
 use synod_protocol::command::{AdminCommand, Refusal};
@@ -14,27 +15,28 @@ use super::pipeline::Progress;
 use super::{LoadError, RestoreError};
 use crate::report::Report;
 
-/// The revisions that a recovered cluster skips at least.
+/// The minimum number of revisions that a recovered cluster skips.
 pub const RECOVERY_SKIP: u64 = 1_000_000_000_000;
 
-/// What is left to do.
+/// The work that remains for this run.
 pub(super) enum Start {
-    /// Send everything, under the id `backup`.
+    /// The whole backup must be sent, under the restore ID `backup`.
     Load { backup: u64, lineage: Lineage },
-    /// Nothing: the restore has ended at this revision.
+    /// Nothing remains, because the restore has already ended at this revision.
     Finished(Revision),
 }
 
-/// The part of a backup that changes without taking a revision.
+/// The parts of a backup that can change without a new revision.
 #[derive(Clone, Copy)]
 pub(super) struct Content<'a> {
     pub(super) rights: &'a Rights,
-    /// Each with its time to live in milliseconds, in the order of their ids.
+    /// Each lease with its time to live in milliseconds, ordered by ID.
     pub(super) leases: &'a [(LeaseId, u64)],
 }
 
 impl Content<'_> {
-    /// Whether nobody has changed users or roles, or granted a lease. Leases end by themselves.
+    /// Whether the cluster still has these users and roles, and no additional lease. Missing leases
+    /// don't count as a change, because leases expire by themselves.
     async fn is_unchanged(
         self,
         client: &Client,
@@ -97,7 +99,7 @@ pub(super) async fn begin(
         Err(error) => return Err(error.into()),
     };
 
-    // An id doesn't show its skip, so try those that an earlier run may have had.
+    // The skip can't be read from an ID, so try each skip that an earlier run may have used.
     match [0, wanted.skip, RECOVERY_SKIP].into_iter().find(|skip| id_of(wanted.checksum, *skip) == under_way)
     {
         Some(skip) => {
@@ -117,8 +119,9 @@ fn id_of(checksum: u64, skip: u64) -> u64 {
     if skip == 0 { checksum } else { wire::hash_of(&(checksum, skip)) as u64 }
 }
 
-/// The id of the restore under way, or `own` if there is none. Every release refuses an end at an
-/// impossible revision, and names another restore first.
+/// Returns the ID of the restore in progress, or `own` if there is none. To find out, it tries to
+/// end the restore at an impossible revision. Every release refuses that, and if another restore is
+/// in progress, the refusal names that restore.
 async fn id_under_way(
     client: &Client,
     own: u64,
@@ -131,7 +134,8 @@ async fn id_under_way(
     }
 }
 
-/// Whether users and roles are the same, apart from their tokens.
+/// Whether the users and roles are the same, ignoring the fields that determine which tokens are
+/// valid.
 fn is_same(one: &Rights, other: &Rights) -> bool {
     let users = |rights: &Rights| {
         Vec::from_iter(
@@ -141,7 +145,7 @@ fn is_same(one: &Rights, other: &Rights) -> bool {
     one.login == other.login && one.roles == other.roles && users(one) == users(other)
 }
 
-/// Tells the operator which command finishes the restore under way.
+/// A message for the operator, with the command that finishes the restore in progress.
 pub(crate) fn how_to_finish(lineage: Option<Lineage>) -> String {
     match lineage {
         Some(Lineage { is_import: true, .. }) => "to finish it, run `synod-gateway import` again".into(),

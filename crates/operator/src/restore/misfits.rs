@@ -1,4 +1,5 @@
-//! What a cluster would refuse of a state. It is named before anything is written.
+//! Finds the parts of a backup that exceed the new cluster's limits: long keys and values, and too
+//! many users, roles or leases. They are reported before they are sent to the cluster.
 
 use std::io;
 
@@ -13,12 +14,15 @@ use synod_store::{BackupError, MAX_LEASES, MAX_RIGHTS_BYTES};
 use super::RestoreError;
 use crate::text::{escape, excerpt};
 
-/// So many keys are named.
+/// The maximum number of keys that are reported individually.
 const MAX_NAMED: usize = 20;
-/// What a restore adds to the rights at most: a seal, and for each user a larger number.
+/// The most that a restore adds to the encoded users and roles, in bytes, for the new key that
+/// signs tokens.
 const SEAL_BYTES: usize = 100;
+/// The most that a restore adds for each user, in bytes, because the user's `since` grows.
 const USER_BYTES: usize = 8;
 
+/// Tracks the records that exceed the limits. The longest sizes cover only those records.
 pub(super) struct Misfits {
     limits: Limits,
     count: usize,
@@ -31,12 +35,14 @@ impl Misfits {
         Misfits { limits: *limits, count: 0, longest_key: 0, longest_value: 0 }
     }
 
-    /// Lets values have so many bytes, unless they may already.
+    /// Raises the limit on the size of a value to `value_bytes`, unless the limit is already
+    /// higher.
     pub(super) fn allow(&mut self, value_bytes: u64) {
         self.limits = self.limits.raised_to(value_bytes);
     }
 
-    /// Asks whether the cluster's limit was raised, if these records have the first value above it.
+    /// Fetches the cluster's current limit on values, which may have been raised, if `records`
+    /// contain the first value above the known limit.
     pub(super) async fn look_up_limit(
         &mut self,
         client: &Client,
@@ -50,7 +56,7 @@ impl Misfits {
         Ok(())
     }
 
-    /// Reports those of these records that exceed the limits.
+    /// Records and reports each of `records` that exceeds the limits.
     pub(super) fn name(&mut self, records: &[(Bytes, Record)], mut report: impl FnMut(&str)) {
         for (key, record) in records {
             let key_bytes = key.len() as u64;
@@ -72,7 +78,8 @@ impl Misfits {
         }
     }
 
-    /// Fails if a record was too long, or if these rights or so many leases are too much.
+    /// Fails if any record was too long, or if `rights` or the number of `leases` exceed the
+    /// limits.
     pub(super) fn check(&self, rights: &Rights, leases: usize) -> Result<(), RestoreError> {
         let Limits { key_bytes, value_bytes, .. } = self.limits;
         for (what, found, limit) in
@@ -84,7 +91,7 @@ impl Misfits {
         }
 
         let bytes = wire::encode_opaque(&RightsChange::Restore(rights.clone())).len();
-        // Only its size is checked, so zeros stand in for the command.
+        // Only the size of the command is checked, so zeros stand in for its content.
         let change = &vec![0; bytes + SEAL_BYTES + USER_BYTES * rights.users.len()][..];
         let text = if wire::encode_opaque(rights).len() > MAX_RIGHTS_BYTES {
             format!(

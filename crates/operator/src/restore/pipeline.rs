@@ -1,12 +1,16 @@
-//! Sends a restore's leases and records in a pipeline, from whichever source they come.
+//! Sends the leases and records of a restore or an import to the cluster, with many requests in
+//! flight.
 //!
-//! A call without a reply is retried, because the calls are idempotent. Once the restore has ended,
-//! the state machine refuses late duplicates. If the cluster refuses a call, the restore stops at
-//! once. The bytes in flight follow the replies' latency, as in TCP Vegas: enough to fill a narrow
-//! link, but too few to queue up before it.
+//! A request that gets no reply is retried, which is safe because the requests are idempotent. Once
+//! the restore has ended, the state machine refuses late duplicates. If the cluster refuses a
+//! request, the restore stops immediately.
 //!
-//! The replies come from the learner that `source` picks, as for a backup: at the start, and
-//! again whenever the restore waits.
+//! The number of bytes in flight adapts to the latency of the replies, as in TCP Vegas. It is large
+//! enough to fill a low-bandwidth link, but small enough that no queue builds up in front of that
+//! link.
+//!
+//! The replies come from a learner that `Source` picks, as for a backup. The learner is picked at
+//! the start, and again whenever the restore has to wait.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,11 +31,12 @@ use crate::scoped_cluster::ScopedCluster;
 use crate::source::Source;
 use crate::waiter::{STALL_TIMEOUT, Waiter};
 
-/// The maximum number of calls in flight.
+/// The maximum number of requests in flight.
 const MAX_IN_FLIGHT_CALLS: Cap<usize> = Cap::size(4_096, 2..=8);
-/// The maximum size of the keys and values in flight, in bytes. Two calls may always be in flight.
+/// The maximum size of the keys and values in flight, in bytes. Two requests may always be in
+/// flight, whatever their size.
 const MAX_IN_FLIGHT_BYTES: Cap<u64> = Cap::size(4 << 20, 1..=2_000);
-/// Bytes that a call takes beside its key and value.
+/// The overhead of a request in bytes, in addition to its key and value.
 const CALL_BYTES: u64 = 100;
 /// The maximum number of leases in flight.
 const LEASE_BATCH: usize = 512;
@@ -39,9 +44,10 @@ const LEASE_BATCH: usize = 512;
 const MIN_WINDOW_BYTES: u64 = 16 << 10;
 /// The window grows while replies take less than twice the shortest latency, plus this time.
 const QUEUE_DELAY: Duration = Duration::from_millis(50);
-/// A call's deadline is longer by this many microseconds for each byte: its time at 0.5 Mbit/s.
+/// A request's deadline is extended by this many microseconds per byte, which is the transfer time
+/// at 0.5 Mbit/s.
 const DEADLINE_US_PER_BYTE: u64 = 16;
-/// After this long without a reply, the restore looks for the reason.
+/// After this long without a reply, the restore investigates and reports the cause.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Time between two progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +56,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Progress<R> {
     client: Client,
     source: Source,
-    /// In a wait, the last slot that was chosen at its start. Learners below it lag.
+    /// While the restore is waiting: the last slot that was chosen when the wait began. Learners
+    /// below that slot are lagging.
     awaited: Option<Slot>,
     waiter: Waiter,
     window: Window,
@@ -60,7 +67,7 @@ pub(super) struct Progress<R> {
     report: R,
 }
 
-/// How many bytes may be in flight.
+/// The congestion window: how many bytes may be in flight.
 struct Window {
     bytes: u64,
     min_latency: Duration,
@@ -86,7 +93,9 @@ pub(super) async fn grant(
     for batch in leases.chunks(MAX_IN_FLIGHT_CALLS.get().min(LEASE_BATCH)) {
         let mut skipped = 0;
         while let Err(error) = try_join_all(batch.iter().map(grant)).await {
-            // Every release answers this call, which changes nothing.
+            // Every release answers a compaction to revision 0, which changes nothing. If that
+            // request gets a reply while the leases don't, the cluster skips them, as earlier
+            // releases do.
             skipped += u32::from(error == CallError::Unknown && client.compact(Revision::ZERO).await.is_ok());
             if skipped > 1 {
                 return Err(RestoreError::EarlierRelease);
@@ -111,12 +120,14 @@ pub(super) async fn send(
     let mut calls = FuturesUnordered::new();
     let mut in_flight_bytes = 0;
     loop {
-        // After a failure, the calls in flight end first. Then one pause serves all their retries.
+        // After a failure, wait for the requests in flight first, so that all their retries share
+        // one pause.
         if let Some(error) = failure.take_if(|_| calls.is_empty()) {
             progress.wait_before_retry(error).await?;
         }
 
-        // Calls that begin together share a proposal, and their replies a message.
+        // Refill only when the window is half empty. Requests that start together share a proposal,
+        // and their replies share a message.
         let is_half_empty =
             calls.len() <= MAX_IN_FLIGHT_CALLS.get() / 2 && in_flight_bytes <= progress.window.bytes / 2;
         let may_send = failure.is_none() && (calls.len() < 2 || is_half_empty);
@@ -169,14 +180,15 @@ fn size(key: &Bytes, record: &Record) -> u64 {
     (key.len() + record.value.len()) as u64
 }
 
-/// Restores one record. Returns it, and the latency of its reply.
+/// Restores one record. Returns the record, for a possible retry, and the latency of the reply.
 async fn call(
     client: &Client,
     backup: u64,
     key: Bytes,
     record: Record,
 ) -> (Bytes, Record, Result<Duration, CallError>) {
-    // The session retries what is lost. A new call would repeat what is only slow.
+    // Use a long deadline. The session itself resends a lost request, and a new request would only
+    // duplicate one that is merely slow.
     let transfer_time = Duration::from_micros(size(&key, &record) * DEADLINE_US_PER_BYTE);
     let client = client.with_deadline(STALL_TIMEOUT + transfer_time);
     let began = Instant::now();
@@ -191,8 +203,8 @@ async fn call(
     (key, record, result)
 }
 
-/// Ends the restore. If a call without a reply has already ended it, the retry is refused in a way
-/// that shows this.
+/// Ends the restore. If an attempt that got no reply has already ended the restore, the cluster
+/// refuses the retry as "not empty", which counts as success.
 pub(super) async fn end(
     client: &Client,
     backup: u64,
@@ -203,8 +215,8 @@ pub(super) async fn end(
     loop {
         match client.restore_end(revision, backup).await {
             Ok(_) => return Ok(()),
-            // The cluster was taking this restore a moment ago. It can only have a revision because
-            // the restore has ended.
+            // The cluster accepted this restore's requests a moment ago. So it can have a revision
+            // only because the restore has ended.
             Err(CallError::Failed(Failure::Refused(Refusal::NotEmpty { revision: found })))
                 if perhaps_ended && found >= revision =>
             {
@@ -231,7 +243,7 @@ impl<R: Report> Progress<R> {
         Progress { client, source, awaited: None, waiter, window, reported_at, keys: 0, bytes: 0, report }
     }
 
-    /// Makes an idempotent call until it is answered.
+    /// Repeats an idempotent request until it is answered.
     pub(super) async fn retry<T, F: Future<Output = Result<T, CallError>>>(
         &mut self,
         call: impl Fn() -> F,
@@ -247,12 +259,14 @@ impl<R: Report> Progress<R> {
         }
     }
 
-    /// The cluster's stage and lineage at `slot` or later, unless no learner says.
+    /// The cluster's stage and lineage at `slot` or later. Returns `None` if no learner reports
+    /// them.
     pub(super) async fn freshness(&mut self, slot: Slot) -> Option<Freshness> {
         self.source.freshness(slot).await
     }
 
-    /// How many keys were restored, and their bytes.
+    /// The number of keys restored so far, and the total size of those keys and their values in
+    /// bytes.
     pub(super) fn restored(&self) -> (u64, u64) {
         (self.keys, self.bytes)
     }
@@ -265,8 +279,8 @@ impl<R: Report> Progress<R> {
         self.report.line(Level::Warning, line);
     }
 
-    /// The restore waits for this reason: picks its learner anew, and waits longer if one is
-    /// catching up. Returns the reason, with what is wrong with the learners.
+    /// Called when the restore has to wait for `reason`. Picks a learner again, and extends the
+    /// timeout if a learner is catching up. Returns `reason`, followed by the learners' problems.
     async fn relocate(&mut self, reason: String) -> String {
         self.source.attach(&self.client, self.awaited.unwrap_or(self.source.chosen_slot())).await;
         let awaited = *self.awaited.get_or_insert(self.source.chosen_slot());
@@ -281,7 +295,7 @@ impl<R: Report> Progress<R> {
         self.waiter.on_progress(|line| self.report.line(Level::Info, line));
     }
 
-    /// A record of this size was restored.
+    /// Counts a restored record of this size, and reports the progress periodically.
     fn on_restored(&mut self, bytes: u64) {
         self.on_reply();
         (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
@@ -303,10 +317,11 @@ impl<R: Report> Progress<R> {
         Ok(())
     }
 
-    /// Returns the error of a call if a retry may help.
+    /// Returns `Ok(error)` if a retry of the request may help, and otherwise the error that ends
+    /// the restore.
     fn check_retryable(&mut self, error: CallError) -> Result<CallError, RestoreError> {
         match error {
-            // Only one copy of the call was refused, or the session has expired. Try again.
+            // Only one copy of the request was refused, or the session has expired. Try again.
             CallError::Failed(Failure::Refused(Refusal::NoSession | Refusal::OutsideWindow)) => {}
             CallError::Failed(Failure::Refused(Refusal::FULL)) => {
                 self.report.line(Level::Info,

@@ -1,4 +1,5 @@
-//! Carries a raised limit of values from a backup into the new cluster, ahead of the keys.
+//! If the backed-up cluster had raised its limit on the size of a value, raises the limit in the
+//! new cluster too, before the keys are restored.
 
 use synod_client::Client;
 use synod_protocol::ClusterVersion;
@@ -9,7 +10,8 @@ use super::RestoreError;
 use super::pipeline::Progress;
 use crate::report::Report;
 
-/// Refuses a cluster whose version can't raise `limits` for the longest value. Changes nothing.
+/// Fails if the longest value exceeds `limits`, and the cluster version is too low to raise the
+/// limit. Changes nothing.
 pub(super) async fn check_version(
     client: &Client,
     limits: &Limits,
@@ -29,7 +31,8 @@ pub(super) async fn check_version(
     }
 }
 
-/// Raises the limit. A cluster that can't keeps its own, which all values fit by [`check_version`].
+/// Raises the limit. If the cluster version is too low for that, the cluster keeps its own limit.
+/// [`check_version`] has ensured that all values fit in that case.
 pub(super) async fn raise(
     client: &Client,
     value_bytes: u64,
