@@ -1,8 +1,9 @@
 //! A live monitor of a cluster: polls every process four times a second, and keeps five minutes of
 //! samples.
 //!
-//! [`Monitor::dashboard`] is what `synod top` and the web page draw. Processes are polled
-//! independently, so a silent one delays no other. The monitor sends only read-only requests.
+//! [`Monitor::dashboard`] returns the data that `synod top` and the web page draw. Processes are
+//! polled independently, so a silent process doesn't delay the others. The monitor sends only
+//! read-only requests.
 
 mod dashboard;
 mod description;
@@ -43,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a connected process may be silent before it counts as down.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time between two checks of the membership, and of the other facts that change seldom.
+/// Time between two checks of the membership, and of the other facts that rarely change.
 const INVENTORY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A monitor of a cluster. Polling stops when it is dropped.
@@ -74,7 +75,8 @@ impl Monitor {
         Monitor { shared, _tasks: tasks }
     }
 
-    /// The cluster that it polls. Whoever uses this value keeps to the same one.
+    /// The cluster that the monitor polls. The value carries the monitor's scope, so requests that
+    /// are made with it reach the same cluster.
     #[doc(hidden)]
     pub fn polled(&self) -> &Cluster {
         &self.shared.cluster
@@ -99,6 +101,7 @@ impl Monitor {
 }
 
 impl Shared {
+    /// Polls the members continuously, and restarts the polls whenever the membership changes.
     async fn follow_members(&self) {
         let mut members = self.cluster.clone();
         loop {
@@ -113,7 +116,8 @@ impl Shared {
         }
     }
 
-    /// Keeps the background facts current. Returns the new members when there are any.
+    /// Periodically refreshes the facts that rarely change. Returns the new members as soon as the
+    /// membership has changed.
     async fn refresh_until_changed(&self, members: &ScopedCluster) -> ScopedCluster {
         loop {
             let (current, rosters) = current_members(&self.cluster).await;

@@ -1,4 +1,5 @@
-//! Describes one process's state: a short label for its lane, and a longer explanation.
+//! Describes the state of one process for the dashboard: a short label for the process's lane (its
+//! row), and a longer explanation.
 
 use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::message::{
@@ -42,11 +43,13 @@ pub(super) fn of(samples: &Samples, node: NodeId, process: &ProcessSamples) -> D
         Some(Err(error)) => return silent(node, error),
         Some(Ok(Sample { status, namesake, .. })) => (status, namesake),
     };
+
     let mut words = match status {
         Status::Proposer(status) => proposer(samples, process, status),
         Status::Acceptor(status) => acceptor(samples, node, process, status),
         Status::Learner(status) => learner(samples, process, status),
     };
+
     if let Some(address) = namesake {
         words.short = format!("there are two: the other is at {address}");
         words
@@ -134,9 +137,11 @@ fn acceptor(
         )
         .notable()
     };
+
     match &status.formation {
         Formation::Open { .. } => {}
-        // With an open cluster around it, an empty disk is a lost one.
+        // An empty acceptor awaits formation only while no slot is chosen. Later, an empty disk
+        // means that the acceptor has lost its data.
         Formation::Empty if samples.chosen() == Slot::ZERO => {
             return waits("admin form".into(), "Its disk is empty: it votes once the cluster is formed.");
         }
@@ -154,6 +159,7 @@ fn acceptor(
             return waits(format!("admin change --replace {node}"), why);
         }
     }
+
     let promised = match status.promised.is_none() {
         true => "It has promised nothing yet.".to_string(),
         false => format!("It has promised {}: it refuses every lower ballot.", status.promised),
@@ -211,7 +217,7 @@ fn describe_snapshot_transfer(SnapshotProgress { from, slot: _, bytes }: &Snapsh
     }
 }
 
-/// `1 slot`, `12,031 slots`.
+/// Formats a number with its noun: `1 slot`, `12,031 slots`.
 pub(super) fn counted(number: u64, what: &str) -> String {
     format!("{} {what}{}", format_thousands(number), if number == 1 { "" } else { "s" })
 }

@@ -1,4 +1,5 @@
-//! The dashboard's event log, derived from the activity of each process.
+//! The dashboard's event log, and its intervals without a leader or without progress. Both are
+//! derived from the recorded activity of each process.
 //!
 //! A monitor can't distinguish a crashed process from an unreachable one, so an event only says
 //! that the process stopped answering.
@@ -10,18 +11,18 @@ use crate::status::hosts::server_of;
 use crate::status::join_names;
 use synod_protocol::NodeId;
 
-/// The maximum number of events. It is large enough that a flapping process doesn't soon hide the
-/// rest.
+/// The maximum number of events. It is large enough that a flapping process doesn't quickly push
+/// out the other events.
 const MAX_EVENTS: usize = 100;
 /// Shorter leaderless intervals aren't reported, because polling can't resolve them.
 const MIN_LEADERLESS_MS: u64 = 50;
-/// The same event at several processes within this time is reported as one.
+/// If the same event happens at several processes within this time, it is reported once.
 const MERGE_WINDOW_MS: u64 = 500;
-/// A stall is reported once commands have waited this long, several round trips, with no slot
-/// chosen.
+/// A stall is reported once commands have waited this long without any slot being chosen. The time
+/// covers several round trips.
 const STALLED_MS: u64 = 1_000;
 
-/// An interval in milliseconds since monitoring began. `until` is absent while it lasts.
+/// An interval, in milliseconds since monitoring began. `until` is `None` while the interval lasts.
 #[derive(Clone, Copy, Debug)]
 struct Interval {
     since: u64,
@@ -32,7 +33,8 @@ struct Interval {
 struct Event {
     at: u64,
     nodes: Vec<NodeId>,
-    /// In the past tense, so that it is right for one and for several: `stopped answering`.
+    /// The predicate of the sentence, such as `stopped answering`. The past tense makes it fit both
+    /// one and several subjects.
     description: String,
 }
 
@@ -73,7 +75,9 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
     let happened =
         merge_simultaneous(events).into_iter().take(MAX_EVENTS).map(|Event { at, nodes, description }| {
             let mut names = Vec::new();
-            // A leader's event has words of its own.
+
+            // Name a whole server even if its proposer isn't part of this event. A leader's event
+            // is worded differently, so it wasn't merged with the events of the other roles.
             let is_alike = |role| nodes.contains(&role) || matches!(role, NodeId::Proposer(_));
             for node in &nodes {
                 let server =
@@ -89,7 +93,8 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
     happened.collect()
 }
 
-/// Whether a leader that answers after missed polls is known to have been elected meanwhile.
+/// Whether a leader that answers again after missed polls is known to have been elected during that
+/// time.
 fn has_new_ballot(samples: &Samples, leading: &Period) -> bool {
     let periods = samples.processes.values().flat_map(|process| &process.periods);
     let earlier =
@@ -165,21 +170,27 @@ pub(super) fn gaps(samples: &Samples, now: u64) -> Vec<Gap> {
 fn leaderless(samples: &Samples) -> Vec<Interval> {
     let proposers = samples.processes.iter().filter(|(node, _)| matches!(node, NodeId::Proposer(_)));
     let periods: Vec<_> = proposers.map(|(_, process)| &process.periods).collect();
+
     // The absence of a leader is known only once every proposer has been polled.
     let firsts: Option<Vec<_>> = periods.iter().map(|of_one| Some(of_one.front()?.since)).collect();
     let Some(known) = firsts.and_then(|firsts| firsts.into_iter().max()) else { return Vec::new() };
+
+    // Each period of leadership adds 1 to the number of leaders at its start, and -1 at its end.
     let mut changes: Vec<(u64, i32)> = Vec::new();
     for of_one in periods {
         for (index, period) in of_one.iter().enumerate().filter(|(_, period)| period.doing == Activity::Leads)
         {
-            // A ballot has one period of leadership (S5), which missed polls don't interrupt.
+            // A ballot belongs to one period of leadership (S5). So if the same ballot reappears
+            // after missed polls, the proposer has led throughout.
             let resumed = of_one.get(index + 2).filter(|later| later.ballot == period.ballot);
             let end = resumed.or(of_one.get(index + 1)).map(|next| next.since);
             changes.push((period.since.max(known), 1));
             changes.extend(end.map(|end| (end.max(known), -1)));
         }
     }
-    // At the same moment the new leader comes first.
+
+    // If one leader starts at the moment when another stops, count the start first, so that no gap
+    // appears.
     changes.sort_by_key(|(at, change)| (*at, -change));
     let (mut leaders, mut gaps) = (0, vec![Interval { since: known, until: None }]);
     for (at, change) in changes {
@@ -191,6 +202,7 @@ fn leaderless(samples: &Samples) -> Vec<Interval> {
             Some(_) | None => {}
         }
     }
+
     gaps.retain(|gap| gap.until.is_none_or(|until| until - gap.since >= MIN_LEADERLESS_MS));
     if leaders > 0 {
         gaps.retain(|gap| gap.until.is_some());

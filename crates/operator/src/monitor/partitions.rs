@@ -1,7 +1,8 @@
-//! The history of the partitions that the [`Assessment`] has found.
+//! The dashboard's history of the network partitions that the [`Assessment`] has found.
 //!
-//! Members notice a broken or repaired link one by one, so a finding counts only once it has
-//! settled. Silence doesn't prove that a partition has healed.
+//! Members notice a broken or repaired link at different times, so a finding is recorded only once
+//! it has been stable for a while. If one side stops answering, that doesn't prove that the
+//! partition has healed.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +14,15 @@ use crate::status::Assessment;
 /// How long a finding must stay the same before it is recorded.
 const SETTLE_MS: u64 = 1_500;
 
-/// The names on each side, beginning with the side that has most acceptors.
+/// The names of the members on each side, beginning with the side that has the most acceptors.
 type Sides = Vec<Vec<String>>;
 
 /// A partition on the dashboard's time axis.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PartitionSpan {
+    /// How many milliseconds ago the partition began.
     from_ms: u64,
-    /// Absent while it lasts.
+    /// How many milliseconds ago the partition ended, or `None` if it hasn't.
     to_ms: Option<u64>,
     sides: Sides,
 }
@@ -34,6 +36,7 @@ enum Network {
     OneSideLeft,
 }
 
+/// A state of the network, and the time at which it was first seen.
 #[derive(Clone, Debug, Default)]
 struct Finding {
     since: u64,
@@ -42,7 +45,7 @@ struct Finding {
 
 #[derive(Debug, Default)]
 pub(super) struct Partitions {
-    /// The settled findings, oldest first. Each ends where the next begins.
+    /// The stable findings, oldest first. Each ends where the next begins.
     history: Vec<Finding>,
     latest: Finding,
 }
@@ -61,13 +64,13 @@ impl Partitions {
         }
 
         match (self.history.last_mut().map(|last| &mut last.network), &self.latest.network) {
-            // A member that stops or returns doesn't move the cut.
+            // If a member merely stops or returns, the partition is still the same one.
             (Some(Network::Split(old)), Network::Split(new)) if is_same_cut(old, new) => old.clone_from(new),
             (Some(Network::Split(_)), _) | (_, Network::Split(_)) => self.history.push(self.latest.clone()),
             _ => {}
         }
 
-        // A partition stays until its end has left the window.
+        // A partition stays in the history until its end has left the dashboard's time window.
         let expired = self.history.iter().take_while(|finding| finding.since + WINDOW_MS < now).count();
         self.history.drain(..expired.saturating_sub(1));
     }
@@ -118,7 +121,7 @@ impl Partitions {
     }
 }
 
-/// Whether the members that appear in both are grouped alike.
+/// Whether the members that appear in both partitions are grouped into the same sides.
 fn is_same_cut(old: &Sides, new: &Sides) -> bool {
     let [old, new] = [old, new].map(|sides| {
         BTreeMap::from_iter(

@@ -1,11 +1,13 @@
-//! The use of quota, disk and memory, each at the process that is closest to its limit.
+//! The dashboard's figures for the use of the storage quota, disk space and memory. Disk space and
+//! memory are shown for the process that is closest to its limit.
 
 use serde::Serialize;
 use synod_protocol::message::Status;
 
 use super::samples::Samples;
 
-/// A resource is absent if no process that answers reports it.
+/// The current use of each resource. A resource is absent if none of the answering processes
+/// reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Resources {
     quota: Option<Usage>,
@@ -36,7 +38,8 @@ impl Resources {
             })
         };
 
-        // The quota is replicated, so the learner with the newest state knows it best.
+        // The quota is part of the replicated state, so the learner with the newest state has the
+        // most recent figure.
         let learners = samples().filter_map(|(id, sample)| match &sample.status {
             Status::Learner(learner) => Some((id, learner)),
             Status::Acceptor(_) | Status::Proposer(_) => None,

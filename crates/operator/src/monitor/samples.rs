@@ -1,5 +1,5 @@
-//! The monitor's time series: each process's latest sample, its activity in the last five minutes,
-//! and the leader's progress.
+//! The monitor's time series: each process's latest sample and its activity in the last five
+//! minutes, and the leader's progress.
 //!
 //! Memory is bounded, because samples arrive at a fixed rate and are evicted after [`WINDOW_MS`].
 //! This module reads no clock: the caller passes the time of each sample.
@@ -25,11 +25,11 @@ pub(super) struct Sample {
     pub(super) status: Status,
     /// The address of a duplicate process with the same node id.
     pub(super) namesake: Option<SocketAddr>,
-    /// The process's counters. Those of acceptors aren't needed.
+    /// The process's counters. They aren't kept for acceptors.
     pub(super) counts: Option<(Incarnation, Counters)>,
-    /// Its links and troubles, unless its release reports none.
+    /// The process's health report, unless its release is too old to send one.
     pub(super) report: Option<HealthReport>,
-    /// The free space on its disk, if it has one.
+    /// The free space on the process's disk, if it has a data directory.
     pub(super) free_bytes: Option<u64>,
 }
 
@@ -40,7 +40,7 @@ type Incarnation = u64;
 #[derive(Clone, Debug)]
 pub(super) struct PollError {
     pub(super) why: String,
-    /// Whether it runs with another cluster file.
+    /// Whether the process has refused the monitor's cluster file or certificate.
     pub(super) mismatch: bool,
 }
 
@@ -52,11 +52,11 @@ pub(super) struct Samples {
     pub(super) cluster: Cluster,
     pub(super) processes: BTreeMap<NodeId, ProcessSamples>,
     pub(super) background: Background,
-    /// The latest poll of the kind that `synod status` makes.
+    /// The result of the latest full poll, which makes the same requests as `synod status`.
     pub(super) full_poll: Option<Facts>,
     /// The samples from leaders, oldest first.
     pub(super) progress: VecDeque<Progress>,
-    /// The ballots in `processes`, numbered as they appeared.
+    /// The ballots in `processes`, numbered in the order of their appearance.
     pub(super) ballots: BTreeMap<Ballot, u64>,
     next_ballot: u64,
     pub(super) partitions: Partitions,
@@ -66,15 +66,15 @@ pub(super) struct Samples {
 #[derive(Debug, Default)]
 pub(super) struct ProcessSamples {
     pub(super) latest: Option<PollResult>,
-    /// Its latest known held prefix (an acceptor) or applied slot (a learner).
+    /// The latest known held prefix of an acceptor, or applied slot of a learner.
     pub(super) has: Option<Slot>,
-    /// Its periods of activity, oldest first. Each ends where the next begins.
+    /// The periods of activity, oldest first. Each ends where the next begins.
     pub(super) periods: VecDeque<Period>,
-    /// While it catches up: pairs of a time and its lag in slots, for the last seconds.
+    /// While the process is catching up: recent pairs of a time and the lag in slots.
     lag_samples: VecDeque<(u64, u64)>,
-    /// Its write counter, oldest first.
+    /// The samples of the write counter, oldest first.
     pub(super) counted: VecDeque<WriteCount>,
-    /// Its cumulative histograms of the latency until a slot is chosen, for the last seconds.
+    /// Recent samples of the cumulative histogram of the time until a slot is chosen.
     latencies: VecDeque<(u64, Incarnation, DurationHistogram)>,
 }
 
@@ -100,7 +100,7 @@ pub(super) struct Progress {
     pub(super) at: u64,
     pub(super) ballot: Ballot,
     pub(super) chosen: Slot,
-    /// Whether commands waited to be chosen.
+    /// Whether any commands were waiting to be chosen.
     pub(super) waiting: bool,
 }
 
@@ -130,7 +130,8 @@ impl Samples {
         self.full_poll = None;
     }
 
-    /// The latest answers, once every process has been polled.
+    /// The input for an assessment, built from the latest answers. Returns `None` until every
+    /// process has been polled once.
     pub(super) fn facts(&self) -> Option<Facts> {
         let latest = self.processes.iter().map(|(node, process)| Some((*node, process.latest.as_ref()?)));
         let latest = latest.collect::<Option<Vec<_>>>()?;
@@ -171,6 +172,7 @@ impl Samples {
                 waiting: status.in_flight > 0 || status.queued_bytes > 0,
             });
         }
+
         let has = answer.as_ref().ok().and_then(|sample| has(&sample.status));
         let lag = has.map(|has| self.chosen().0.saturating_sub(has.0));
         let (doing, ballot) = match &answer {
@@ -183,6 +185,7 @@ impl Samples {
             self.ballots.insert(ballot, self.next_ballot);
             self.next_ballot += 1;
         }
+
         let Some(process) = self.processes.get_mut(&node) else { return };
         if let Ok(Sample { counts: Some((incarnation, counts)), .. }) = &answer {
             process.counted.push_back(WriteCount { at, incarnation: *incarnation, writes: counts.writes });
@@ -190,6 +193,7 @@ impl Samples {
         }
         process.latest = Some(answer);
         process.has = has.or(process.has);
+
         match doing {
             Activity::Behind => process.lag_samples.extend(lag.map(|lag| (at, lag))),
             Activity::Down | Activity::Up | Activity::Stands | Activity::Leads | Activity::Full => {
@@ -202,12 +206,13 @@ impl Samples {
         self.evict(at);
     }
 
-    /// Drops what is older than the window.
+    /// Drops the samples that are older than their time window.
     fn evict(&mut self, now: u64) {
         let start = now.saturating_sub(WINDOW_MS);
         while self.progress.front().is_some_and(|progress| progress.at < start) {
             self.progress.pop_front();
         }
+
         let mut dropped = false;
         for process in self.processes.values_mut() {
             // The period in which the window begins is kept.
@@ -225,6 +230,7 @@ impl Samples {
                 process.latencies.pop_front();
             }
         }
+
         if dropped {
             let periods = || self.processes.values().flat_map(|process| &process.periods);
             self.ballots.retain(|ballot, _| periods().any(|period| period.ballot == Some(*ballot)));
@@ -261,12 +267,13 @@ impl ProcessSamples {
         Some(&self.latest.as_ref()?.as_ref().ok()?.status)
     }
 
-    /// When the current activity began; unknown if that was before monitoring began.
+    /// When the current activity began. Returns `None` if no earlier activity is on record.
     pub(super) fn since(&self) -> Option<u64> {
         self.periods.iter().skip(1).last().map(|period| period.since)
     }
 
-    /// The latencies until slots were chosen in the last seconds, if the process led.
+    /// The histogram of the time until a slot was chosen, over the last few seconds in which the
+    /// process was the leader.
     pub(super) fn latencies(&self) -> Option<DurationHistogram> {
         let (_, incarnation, latest) = self.latencies.back()?;
         let (.., first) = self.latencies.iter().find(|(_, same, _)| same == incarnation)?;
@@ -282,7 +289,7 @@ impl ProcessSamples {
     }
 }
 
-/// The slot up to which a process has everything that was chosen.
+/// The slot up to which a process has every chosen slot.
 fn has(status: &Status) -> Option<Slot> {
     match status {
         Status::Acceptor(status) => status.formation.cluster().map(|_| status.held),
@@ -292,7 +299,7 @@ fn has(status: &Status) -> Option<Slot> {
 }
 
 /// Classifies the activity of a process that lags by `lag` slots. Also returns the ballot that
-/// gives it its colour.
+/// determines the process's colour on the dashboard.
 fn doing(status: &Status, lag: u64) -> (Activity, Option<Ballot>) {
     match status {
         Status::Proposer(ProposerStatus { phase, ballot, .. }) => match phase {

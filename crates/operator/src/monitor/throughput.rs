@@ -1,4 +1,4 @@
-//! Derives throughput and latency from the counters of the processes.
+//! Derives the dashboard's throughput and latency figures from the processes' counters.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use super::samples::{ProcessSamples, Samples, WriteCount};
 const RATE_WINDOW_MS: u64 = 2_000;
 
 impl Samples {
-    /// The write throughput over the window. It is the sum over the learners, because each
-    /// acknowledges different writes.
+    /// The write throughput over the last `window_ms`. It is the sum over all learners, because
+    /// each write is acknowledged by only one learner.
     pub(super) fn work(&self, now: u64, window_ms: u64) -> Throughput {
         let mut counted: BTreeMap<u64, u64> = BTreeMap::new();
         let mut per_s = None;
@@ -29,6 +29,7 @@ impl Samples {
                 *per_s.get_or_insert(0) += (writes * 1_000).checked_div(took).unwrap_or(0);
             }
         }
+
         let end = now / 1_000;
         let seconds =
             (end.saturating_sub(window_ms / 1_000)..end).map(|second| counted.get(&second).copied());
@@ -52,13 +53,13 @@ impl Samples {
     }
 }
 
-/// The writes that a process acknowledged between consecutive samples from `since` on, each with
-/// the time of the later sample.
+/// The number of writes that a process acknowledged between each two consecutive samples from
+/// `since` on, each with the time of the later sample.
 fn answered(process: &ProcessSamples, since: u64) -> impl Iterator<Item = (u64, u64)> {
     let counted = move || process.counted.iter().skip_while(move |counted| counted.at < since);
     counted().zip(counted().skip(1)).map(|(before, after)| {
         let WriteCount { at, incarnation, writes } = *after;
-        // A process that has started again counts from 0.
+        // A process that has restarted counts from 0.
         let before = if before.incarnation == incarnation { before.writes } else { 0 };
         (at, writes.saturating_sub(before))
     })

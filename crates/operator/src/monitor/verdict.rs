@@ -14,9 +14,9 @@ const MAX_PROBLEMS: usize = 3;
 #[derive(Clone, Copy)]
 struct Margin {
     unit: &'static str,
-    /// How many more may fail.
+    /// How many more failures are tolerated.
     more: usize,
-    /// How many could if all were well.
+    /// How many failures would be tolerated if all members were healthy.
     best: usize,
 }
 
@@ -107,7 +107,8 @@ fn working(samples: &Samples, assessment: &Assessment) -> Verdict {
     Verdict { mood: if is_good { Severity::Good } else { Severity::Fair }, sentence, reason }
 }
 
-/// Adds what only a time series shows: how long catching up will take.
+/// The problem's text. For a lagging process, adds the estimated time to catch up, which only a
+/// time series can provide.
 fn describe(samples: &Samples, problem: &Problem) -> String {
     let process = samples.processes.iter().find(|(node, _)| problem.nodes.contains(&node.to_string()));
     match (problem.kind, process.and_then(|(_, process)| process.catch_up_eta_ms())) {

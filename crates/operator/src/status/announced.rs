@@ -1,6 +1,8 @@
-//! The members that `etcdctl member add` has announced, and that have no vote. Only the roster's
-//! annotation names them. One that is to vote is unhealthy until it does; one of etcd's learners is
-//! judged by whether it serves.
+//! Checks the health of the members that `etcdctl member add` has announced, but that don't vote.
+//! Only etcd's member list, in the roster's annotation, names these members.
+//!
+//! A member that is meant to vote counts as unhealthy until it does. A learner in etcd's sense
+//! (added with `--learner`) is healthy if it answers and reports no trouble.
 
 use futures::future::join_all;
 use serde::Deserialize;
@@ -23,7 +25,7 @@ struct Member {
     is_learner: bool,
 }
 
-/// The name of each unhealthy one, and the reason.
+/// Returns the name of each unhealthy announced member, with the reason.
 pub(super) async fn troubles(cluster: &ScopedCluster, roster: &Roster) -> Vec<(String, String)> {
     let list: MemberList =
         roster.annotation().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();

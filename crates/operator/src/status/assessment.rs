@@ -1,7 +1,9 @@
-//! The one assessment of a cluster: whether it serves, what may fail, and what is wrong.
+//! The assessment of a cluster: whether it serves, which processes and hosts may fail, and what is
+//! wrong.
 //!
-//! It is a pure function of the [`Facts`]. `synod status`, the dashboards and the supervisor only
-//! display it. Operators act on it, so a member counts only if it is doing its job now.
+//! The assessment is a pure function of the [`Facts`]. `synod status`, the dashboards and the
+//! supervisor all display this same result. Operators act on it, so a member counts only if it is
+//! doing its job at this moment.
 
 mod member_problems;
 mod outages;
@@ -26,35 +28,39 @@ pub struct Assessment {
     pub reads: bool,
     /// Whether writes succeed.
     pub writes: bool,
-    /// How many more may fail, whichever they are.
+    /// How many more failures the cluster tolerates, assuming the worst choice of processes.
     pub spare: Spare,
-    /// The running processes of which any one may fail.
+    /// The running processes whose failure the cluster would tolerate, one at a time.
     pub may_fail: Vec<String>,
-    /// The running hosts of which any one may fail, each under all its names.
+    /// The running hosts whose failure the cluster would tolerate, one at a time. A host with
+    /// several names appears under each name.
     pub hosts_may_fail: Vec<String>,
-    /// The working members on each side of a partition, beginning with the side that has most
-    /// acceptors. It is empty without a partition.
+    /// The working members on each side of a partition, beginning with the side that has the most
+    /// acceptors. It is empty if there is no partition.
     pub sides: Vec<Vec<String>>,
-    /// What is wrong, beginning with the most serious problem.
+    /// The problems, most serious first.
     pub problems: Vec<Problem>,
     /// The processes whose release doesn't report on their cluster files and certificates.
     pub unknown: Vec<String>,
-    /// The members that do their job, on the first side if there is a partition.
+    /// The members that are doing their job. During a partition, only those on the first of the
+    /// `sides`.
     #[serde(skip)]
     pub active: Nodes,
 }
 
-/// Numbers of tolerated failures. Each assumes that nothing else fails.
+/// The numbers of further failures that the cluster tolerates. Each assumes that nothing else
+/// fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Spare {
-    /// Of acceptors.
+    /// How many more acceptors may fail.
     pub acceptors: usize,
-    /// Of proposers.
+    /// How many more proposers may fail.
     pub proposers: usize,
-    /// Of learners.
+    /// How many more learners may fail.
     pub learners: usize,
-    /// Of hosts with all their roles. It is absent for daemons on a single host.
+    /// How many more hosts may fail with all their roles. It is `None` for daemons on a single
+    /// host.
     pub hosts: Option<usize>,
 }
 
@@ -114,9 +120,11 @@ impl Assessment {
         self.problems.first().filter(|problem| problem.impact == Impact::Outage)
     }
 
-    /// Lowers the counts of each role to what the cluster as a whole tolerates.
+    /// Lowers each role's number of tolerated failures in `table` to what the cluster as a whole
+    /// tolerates.
     pub(super) fn limit(&self, facts: &Facts, table: &mut ClusterStatus) {
-        // Until the other roles are started, the count of acceptors is about their quorum alone.
+        // While no proposer or no learner is running, the number for acceptors reflects only their
+        // own quorum.
         let up = &facts.members() - &facts.down();
         if proposers(&up).next().is_some() && learners(&up).next().is_some() {
             table.acceptors.more_failures = table.acceptors.more_failures.min(self.spare.acceptors);
@@ -125,7 +133,8 @@ impl Assessment {
     }
 }
 
-/// A partition into `sides`, and the broken links that it doesn't explain.
+/// Reports the partition into `sides`, if any, and the broken links that the partition doesn't
+/// explain.
 fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec<Problem> {
     const REMEDY: &str = "check the network and the firewalls";
     let hosts = hosts(&facts.cluster, &facts.reports);
@@ -142,7 +151,8 @@ fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec
     let is_within_side = |(a, b): &(NodeId, NodeId)| sides.iter().all(|it| it.contains(a) == it.contains(b));
     let cuts = Vec::from_iter(topology.cuts().filter(is_within_side));
     if !cuts.is_empty() {
-        // A rollout may continue as long as the links make nobody indispensable.
+        // Broken links are only a warning, so that a rollout may continue, unless they make some
+        // member or host indispensable.
         let intact = topology.without_cuts();
         let mut losses =
             facts.members().into_iter().map(|node| Nodes::from([node])).chain(hosts.into_values());
@@ -159,7 +169,7 @@ fn link_problems(facts: &Facts, topology: &Topology<'_>, sides: &[Nodes]) -> Vec
     problems
 }
 
-/// Its lines in the summary of `synod status`.
+/// Writes the assessment's lines in the summary of `synod status`.
 impl Display for Assessment {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match (self.spare.hosts, self.hosts_may_fail.as_slice()) {
@@ -178,7 +188,7 @@ impl Display for Assessment {
         for problem in &self.problems {
             use ProblemKind::*;
             match (problem.kind, problem.impact) {
-                // The rows and the other lines have the details of these.
+                // The processes' rows and other summary lines already show these problems.
                 (NoAnswer | NotFormed | Loading | Down | BrokenLinks | Lagging | Member, _) => {}
                 (Partition, _) => writeln!(f, "cut        {problem}")?,
                 (_, Impact::Outage) => writeln!(f, "outage     {failing} fail: {problem}")?,

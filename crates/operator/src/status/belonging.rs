@@ -1,7 +1,9 @@
-//! Which processes belong to the cluster (S12).
+//! Determines for `synod status` which of the answering processes belong to the cluster (S12: each
+//! process knows which cluster it belongs to).
 //!
-//! A process of another cluster, or of none yet, opens no connection with the members. So it looks
-//! like a standby, and each of its links looks cut. Both signs have this one cause.
+//! A process that belongs to another cluster, or to none yet, has no connections with the members.
+//! So it looks like a standby, and all its links look broken. This module reports the common cause
+//! instead of those symptoms.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +12,9 @@ use synod_protocol::{ClusterId, HealthReport, NodeId, Profile, Sightings};
 
 use crate::scoped_cluster::ScopedCluster;
 
-/// The members that count as down because another cluster has their addresses (S13), each with the
-/// reason. A proposer or learner that is merely left over from before a restore isn't among them.
+/// Returns the members at whose addresses another cluster answers, each with the reason. These
+/// members count as down (S13: only the intended cluster may answer). A proposer or learner that is
+/// merely left over from before a restore isn't included.
 pub(super) fn taken_addresses(
     cluster: &ScopedCluster,
     found: &[(NodeId, &Profile)],
@@ -27,14 +30,15 @@ pub(super) fn taken_addresses(
     found.iter().filter_map(|(node, other)| Some((*node, objection(other)?))).collect()
 }
 
-/// An observer goes by the nodes, wherever they are.
+/// Records the cluster of each node. The addresses stay empty, because the verdicts for
+/// `synod status` depend only on the nodes.
 fn sightings(found: impl Iterator<Item = (NodeId, Profile)>) -> Sightings {
     let mut seen = Sightings::default();
     found.for_each(|(node, cluster)| seen.record(node, "", Some(cluster)));
     seen
 }
 
-/// The cluster that each process names in its hello.
+/// The cluster that each process has named in its handshake.
 #[derive(Debug, Default)]
 pub(super) struct Belonging(BTreeMap<NodeId, Option<ClusterId>>);
 
@@ -43,7 +47,7 @@ impl Belonging {
         self.0.insert(node, cluster);
     }
 
-    /// Why `node` is no part of the acceptors' cluster, if it names another.
+    /// If `node` belongs to a different cluster than the acceptors, returns that as a reason.
     fn left_over(&self, node: NodeId) -> Option<Reason> {
         let own = Profile::new((*self.0.get(&node)?)?);
         let seen = sightings(self.0.iter().filter_map(|(node, id)| Some((*node, Profile::new((*id)?)))));
@@ -54,17 +58,19 @@ impl Belonging {
         }
     }
 
-    /// Whether `node` may be a part of the cluster: it says so, or hasn't answered.
+    /// Whether `node` may be part of the cluster: either it reports that it is, or it hasn't
+    /// answered.
     pub(super) fn is_member(&self, node: NodeId) -> bool {
         self.0.get(&node).is_none_or(|own| own.is_some() && !self.is_foreign(node))
     }
 
-    /// Whether `node` is a proposer or learner of another cluster than the acceptors'.
+    /// Whether `node` is a proposer or learner that belongs to a different cluster than the
+    /// acceptors.
     pub(super) fn is_foreign(&self, node: NodeId) -> bool {
         !matches!(node, NodeId::Acceptor(_)) && self.left_over(node).is_some()
     }
 
-    /// What the row of a proposer or learner says, if it is no part of a formed cluster.
+    /// The text for the status row of a proposer or learner that isn't part of the formed cluster.
     pub(super) fn problem(&self, node: NodeId) -> Option<String> {
         let is_formed = self.0.iter().any(|(node, id)| matches!(node, NodeId::Acceptor(_)) && id.is_some());
         match (node, self.left_over(node)) {
@@ -82,7 +88,9 @@ impl Belonging {
         }
     }
 
-    /// Removes the symptoms of links that have an end outside the cluster.
+    /// Removes the symptoms of links whose two ends aren't known to belong to the same cluster,
+    /// because that explains the symptoms. Links to peers that haven't answered keep their
+    /// symptoms.
     pub(super) fn drop_explained(&self, reports: &mut BTreeMap<NodeId, HealthReport>) {
         let cluster_of = |node| self.0.get(&node).copied();
         for (node, report) in reports {

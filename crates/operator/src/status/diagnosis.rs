@@ -1,8 +1,8 @@
-//! Diagnosis: from the symptoms that processes report to the disk, process or link that is the
-//! cause, and to the sites that may be lost.
+//! Traces the symptoms that processes report back to their cause: a slow disk, process or link.
+//! Also determines which sites may be lost. `synod status` prints the result.
 //!
 //! A slow process looks like a slow link to all its peers, and sees slow links itself. So a link is
-//! blamed only if both its ends answer, and neither has a symptom of its own.
+//! blamed only if both its ends answer, and neither has a disk or process symptom of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
@@ -17,7 +17,7 @@ use super::problem::names;
 use super::topology::{Nodes, Topology};
 use crate::placement::{SiteTolerance, combine};
 
-/// Something that is slow, or a link that is cut.
+/// A slow disk, process or link, or a broken link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Finding {
@@ -31,25 +31,25 @@ pub struct Finding {
     /// The sites at the ends of a link, in alphabetical order, if they are known and differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub between: Option<[Site; 2]>,
-    /// The finding as a phrase for people.
+    /// The finding as human-readable text.
     pub text: String,
 }
 
-/// What the processes' reports of the last few seconds show.
+/// The conclusions from the processes' health reports of the last few seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Diagnosis {
     /// Which sites may be lost. Absent if no member has a site.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sites: Option<SiteTolerance>,
-    /// The slow disks, processes and links, and the links that are cut.
+    /// The slow disks, processes and links, and the broken links.
     pub slow: Vec<Finding>,
     /// The slowest recent sync of each process, in microseconds.
     pub recent_sync_us: BTreeMap<String, u64>,
-    /// Why processes call themselves unhealthy, by their names.
+    /// The reason that each unhealthy process reports, by the name of the process.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unhealthy: BTreeMap<String, String>,
-    /// The memory of each learner's process.
+    /// The memory usage of each learner's process.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub memory: BTreeMap<String, MemoryReport>,
@@ -57,14 +57,14 @@ pub struct Diagnosis {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub scrubs: BTreeMap<String, ScrubReport>,
-    /// The warnings of healthy processes, each with the names of those that report it.
+    /// The warnings of healthy processes, each with the names of the processes that report it.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub warnings: BTreeMap<String, Vec<String>>,
-    /// Whether the members speak without TLS, whatever certificates their gateways have.
+    /// Whether the members communicate without TLS, regardless of their gateways' certificates.
     #[serde(skip)]
     pub(super) has_plain_links: bool,
-    /// The sides of a partition, whose links get no lines of their own.
+    /// The sides of a partition. Broken links between different sides aren't printed individually.
     #[serde(skip)]
     sides: Vec<Vec<String>>,
     /// The host of each member.
@@ -73,7 +73,7 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// `silent` are the processes that timed out.
+    /// Diagnoses `reports`. `silent` lists the processes that timed out.
     pub(super) fn new(
         cluster: &Cluster,
         reports: &BTreeMap<NodeId, HealthReport>,
@@ -137,7 +137,7 @@ impl Diagnosis {
 
         let syncs = reports.iter().filter_map(|(node, report)| Some((node.to_string(), report.sync_us?)));
         let obstacle = |site: &Site| {
-            // A member without a site may be anywhere.
+            // A member without a site may be anywhere, so it counts as lost with every site.
             let members = cluster.nodes().map(|(node, _)| node);
             let lost =
                 Nodes::from_iter(members.filter(|node| placement.site(*node).is_none_or(|it| it == site)));
@@ -203,7 +203,7 @@ impl Diagnosis {
         finding.kind == "unreachable" && sides.is_some_and(|(one, other)| one != other)
     }
 
-    /// The line `memory`, and a warning for each learner that can't move to the disk engine.
+    /// Writes the `memory` line, and a warning for each learner that can't move to the disk engine.
     pub(super) fn write_memory(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let uses = Vec::from_iter(self.memory.iter().map(|(learner, memory)| {
             let moving = if memory.is_moving { " and moves to the disk engine" } else { "" };
@@ -219,7 +219,7 @@ impl Diagnosis {
         Ok(())
     }
 
-    /// The start of the line `disks`. It names a disk only if that is slow.
+    /// The first part of the `disks` line. It names a disk only if that disk is slow.
     pub(super) fn describe_syncs(&self) -> String {
         let is_slow = |node: &String| self.slow.iter().any(|it| it.kind == "disk" && it.node == *node);
         let slowest = self.recent_sync_us.iter().map(|(node, us)| (is_slow(node), *us, node)).max();
@@ -237,7 +237,8 @@ impl Display for Diagnosis {
 
         // The links between two sites or hosts fail together, so they share a line.
         let mut lines: Vec<(&Finding, Vec<String>)> = Vec::new();
-        // So do the roles of a server.
+
+        // The roles of a server produce identical findings, which are printed once.
         let mut said = BTreeSet::new();
         for it in self.slow.iter().filter(|it| !self.crosses_partition(it) && said.insert(&it.text)) {
             let is_alike = |first: &Finding| first.kind == it.kind && self.ends(first) == self.ends(it);

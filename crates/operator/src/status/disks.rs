@@ -1,7 +1,10 @@
-//! Finds the acceptors whose disks don't count, and the signs of a rollback (M1, S12).
+//! Finds the acceptors whose votes don't count because their disks were replaced or rolled back,
+//! and other signs of a rollback (M1: a member is identified by its disk. S12: a disk that has lost
+//! votes isn't counted).
 //!
-//! Replies arrive at different moments, so a process that seems to be behind is asked again. Only
-//! if it is behind what others had reported *before* is that a sign.
+//! Replies arrive at different moments, so a process that seems to be behind is queried again.
+//! There is a sign of a rollback only if the second reply is still behind what the others had
+//! reported *before*.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +18,19 @@ use crate::scoped_cluster::ScopedCluster;
 /// Each process with its status.
 type Answers = [(NodeId, Result<Status, String>)];
 
-/// What the acceptors' disks show.
+/// The results of examining the acceptors' disks.
 #[derive(Clone, Debug)]
 pub(super) struct Disks {
-    /// What is wrong with each process, by its name.
+    /// A description of the problem of each affected process, by the name of the process.
     pub(super) signs: BTreeMap<String, String>,
-    /// The newest rosters that any has recorded.
+    /// The newest rosters that any acceptor has recorded.
     pub(super) rosters: Rosters,
-    /// The disks that answer, those of a next roster too.
+    /// The acceptors that answer, with their disks. This includes the acceptors of a next roster.
     pub(super) voters: Vec<Voter>,
 }
 
-/// Changes the answers of acceptors that don't count, so that they aren't counted.
+/// Examines the acceptors' disks. In `answers`, marks each acceptor whose vote doesn't count as
+/// empty, so that later steps don't count it.
 pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> Disks {
     let mut signs = ahead_of_leader(cluster, answers).await;
     let clusters = answers.iter().filter_map(|(node, answer)| match (node, answer) {
@@ -40,6 +44,7 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     for (node, answer) in answers {
         let (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) = (*node, answer) else { continue };
         let Some(own) = heads.get(&id) else { continue };
+
         let mut rosters = Rosters::default();
         let mut known = DiskPositions::default();
         for (_, head) in heads.iter().filter(|(other, _)| clusters.get(other) == clusters.get(&id)) {
@@ -71,7 +76,9 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     for head in heads.values() {
         rosters.merge(&head.rosters);
     }
-    // A vote is outdated if a process that is no acceptor knows its result.
+
+    // Discovery has found a newer roster than the acceptors report, so their vote on a next roster
+    // is outdated.
     if rosters.now.number < cluster.members {
         rosters.heir = None;
     }
@@ -79,7 +86,7 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     Disks { signs, rosters, voters }
 }
 
-/// The disks of the acceptors that only the next roster has, as far as they answer.
+/// The disks of the answering acceptors that are only in the next roster.
 async fn newcomers(
     cluster: &ScopedCluster,
     rosters: &Rosters,
@@ -91,14 +98,15 @@ async fn newcomers(
     heads.into_iter().map(|(id, head)| (id, head.disk.id)).collect()
 }
 
-/// The state of these acceptors, without their votes.
+/// Requests the state of these acceptors, without their votes.
 async fn heads(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTreeMap<AcceptorId, Promise> {
     let poller = cluster.poller(ids, STATUS_TIMEOUT);
     let replies = poller.once(|mut acceptor| async move { acceptor.votes(Slot(u64::MAX)).await }).await;
     replies.into_iter().filter_map(|(id, reply)| Some((id, reply.ok()??))).collect()
 }
 
-/// The processes that have chosen slots which the leader lacks. Its quorum has forgotten them.
+/// Finds the processes that have chosen slots which the leader lacks. That means that the leader's
+/// quorum has lost those slots in a rollback.
 async fn ahead_of_leader(cluster: &ScopedCluster, answers: &Answers) -> BTreeMap<String, String> {
     let leaders = answers.iter().filter_map(|(_, answer)| leading(answer.as_ref().ok()?));
     let Some(leader) = leaders.max_by_key(|leader| leader.ballot) else { return BTreeMap::new() };
@@ -116,6 +124,7 @@ fn leading(status: &Status) -> Option<&ProposerStatus> {
     }
 }
 
+/// Describes each process that has a later slot than `leader` can have chosen.
 fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<String, String> {
     let statuses = || answers.iter().filter_map(|(node, answer)| Some((node, answer.as_ref().ok()?)));
     let is_newer = |status: &Status| match status {

@@ -1,4 +1,5 @@
-//! What an observer has found out about a cluster: the input of its assessment.
+//! The facts that `synod status` or a monitor has collected about a cluster. They are the input of
+//! the assessment.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +12,27 @@ use super::topology::{Abilities, Nodes, Topology, unreached};
 use super::unfinished::UnfinishedChange;
 use super::{ClusterStatus, assess_members};
 
-/// The members' answers. Whatever an observer or an older release leaves out fails no check.
+/// The members' answers. Information that wasn't collected, or that an older release doesn't
+/// report, never fails a check.
 #[derive(Debug)]
 pub struct Facts {
     pub(super) cluster: Cluster,
-    /// The status of each process, or why it gave none.
+    /// The status of each process, or the reason why it is missing.
     pub(super) answers: BTreeMap<NodeId, Result<Status, String>>,
     pub(crate) reports: BTreeMap<NodeId, HealthReport>,
-    /// How many processes refuse the observer's cluster file or certificate.
+    /// How many processes refuse our cluster file or certificate.
     pub(crate) mismatches: usize,
-    /// What the observer has found wrong with processes that answer.
+    /// The problems that the poll has found in processes that answer.
     pub(crate) notes: BTreeMap<NodeId, String>,
     /// The processes of other clusters.
     pub(super) foreign: Nodes,
-    /// The processes that take no part, although their status looks normal.
+    /// The processes that don't take part in the cluster, although their status looks normal.
     pub(super) excluded: Nodes,
     pub(super) disks: Option<Disks>,
     pub(crate) background: Background,
 }
 
-/// The facts that change seldom, and take requests of their own.
+/// The facts that rarely change, and that need separate requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Background {
     pub(super) problems: Vec<Problem>,
@@ -39,7 +41,7 @@ pub(crate) struct Background {
 }
 
 impl Facts {
-    /// The facts about the members of `cluster`. One without an answer counts as down.
+    /// The facts about the members of `cluster`. A member without an answer counts as down.
     pub fn new(
         cluster: Cluster,
         answers: BTreeMap<NodeId, Result<Status, String>>,
@@ -58,8 +60,8 @@ impl Facts {
         }
     }
 
-    /// Adds what only a full poll finds: processes of other clusters, disks that don't count, and
-    /// an unfinished reconfiguration.
+    /// Adds the facts that only a full poll finds: processes of other clusters, disks that don't
+    /// count, and an unfinished reconfiguration.
     pub(crate) fn add_identities(&mut self, full: &Facts) {
         let has_sign = |node: &NodeId| full.disks.iter().any(|it| it.signs.contains_key(&node.to_string()));
         for node in full.excluded.iter().filter(|node| full.foreign.contains(node) || has_sign(node)) {
@@ -99,7 +101,8 @@ impl Facts {
         self.reports.get(&node)?.scrub.as_ref()?.unrepaired.first()
     }
 
-    /// The rows of `synod status`, and its counts for each role on its own.
+    /// The rows of `synod status`, and the number of tolerated failures of each role, considered on
+    /// its own.
     pub(super) fn tabulate(&self) -> ClusterStatus {
         let rows = self.cluster.nodes().chain(self.cluster.observers()).map(|(node, address)| {
             (
@@ -120,7 +123,7 @@ impl Facts {
         status
     }
 
-    /// Decides what each member can contribute.
+    /// Determines what each member can contribute, and combines that with the state of the links.
     pub(super) fn topology(&self, table: &ClusterStatus) -> Topology<'_> {
         let working = self.members().into_iter().filter(|node| self.is_working(*node, table)).collect();
         let members = Abilities {
@@ -144,6 +147,7 @@ impl Facts {
             || self.status(node).and_then(RoleProblem::of) == Some(RoleProblem::FullDisk)
     }
 
+    /// Whether `node` would do its job at this moment, if its links worked.
     fn is_working(&self, node: NodeId, table: &ClusterStatus) -> bool {
         let Some(status) = self.status(node) else { return false };
         let has_its_part = match (node, status) {
@@ -160,6 +164,7 @@ impl Facts {
         has_its_part && is_able && !self.excluded.contains(&node)
     }
 
+    /// Whether the working member `node` could also make up for a lost peer, and could restart.
     fn is_reliable(&self, node: NodeId, table: &ClusterStatus, topology: &Topology<'_>) -> bool {
         let files = self.reports.get(&node).and_then(|report| report.files.as_ref());
         if files.is_some_and(|files| files.peer_certificate.is_some())
@@ -174,12 +179,14 @@ impl Facts {
         let is_unreliable = self.has_trouble(node, TroubleKind::Unreliable);
         match self.status(node) {
             Some(Status::Acceptor(acceptor)) => {
-                // During an election, no acceptor's vote counts.
+                // During an election, every acceptor reports that its vote doesn't count. So that
+                // trouble matters only while there is a leader.
                 let has_no_vote = is_unready || (is_unreliable && table.leader.is_some());
                 table.acceptors.behind.iter().all(|it| it.id != name) && (acceptor.full || !has_no_vote)
             }
             Some(Status::Learner(learner)) => {
-                // Without a quorum of its own it calls itself unready, even if a peer relays.
+                // A learner that reaches no quorum reports that it isn't ready, even if a peer
+                // relays for it. That is a fault of its links, not of the learner.
                 let has_own_fault = is_unready && topology.reaches_quorum(node, &topology.members.working);
                 table.learners.holders.contains(&name) && !learner.full && !is_unreliable && !has_own_fault
             }

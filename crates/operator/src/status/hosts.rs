@@ -7,19 +7,22 @@ use synod_protocol::{Cluster, HealthReport, NodeId};
 
 use super::topology::Nodes;
 
-/// `server ADDRESS`, if `node` shares that address with other roles, and all of them are `alike`.
+/// Returns the name `server ADDRESS` if `node` shares its address with other roles, and `alike` is
+/// true for all roles at that address.
 pub(crate) fn server_of(cluster: &Cluster, node: NodeId, alike: impl Fn(NodeId) -> bool) -> Option<String> {
     let address = cluster.address(node)?;
     let roles = || cluster.nodes().filter(|(_, other)| *other == address).map(|(role, _)| role);
     (roles().count() > 1 && roles().all(alike)).then(|| format!("server {address}"))
 }
 
-/// The members that fail together, under each name of their host. On a single host these are its
-/// servers, under each of their addresses. The result is empty for daemons on a single host.
+/// Maps each host name to the members that fail together with that host. A host with several names
+/// appears under each name. If all members are on one host, the groups are that host's servers
+/// instead, under their addresses. The result is empty for separate daemons on a single host.
 pub(super) fn hosts(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport>) -> BTreeMap<String, Nodes> {
     let process_id = |node| reports.get(&node)?.domain.process;
     let host_id = |node| {
-        // People use different loopback addresses to try out a cluster of several hosts.
+        // Each loopback address counts as a host of its own, because people use different loopback
+        // addresses to try out a cluster of several hosts.
         let address = cluster.address(node)?.parse::<SocketAddr>();
         if address.is_ok_and(|it| it.ip().is_loopback()) { None } else { reports.get(&node)?.domain.host }
     };
@@ -36,7 +39,7 @@ pub(super) fn hosts(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport>)
     if servers.values().any(|roles| roles.len() > 1) { servers } else { BTreeMap::new() }
 }
 
-/// Groups the members by a part of their addresses.
+/// Groups the members by the part of their address that `name` extracts.
 fn group(cluster: &Cluster, name: fn(&str) -> &str) -> BTreeMap<String, Nodes> {
     let mut groups = BTreeMap::<String, Nodes>::new();
     for (node, address) in cluster.nodes() {
@@ -45,7 +48,7 @@ fn group(cluster: &Cluster, name: fn(&str) -> &str) -> BTreeMap<String, Nodes> {
     groups
 }
 
-/// Replaces the groups whose members share an id with their union.
+/// Replaces groups that have members with the same ID by the union of those groups.
 fn merge(groups: &mut BTreeMap<String, Nodes>, id_of: impl Fn(NodeId) -> Option<u128>) {
     for id in BTreeSet::from_iter(groups.values().flatten().filter_map(|node| id_of(*node))) {
         let has_id = |group: &Nodes| group.iter().any(|node| id_of(*node) == Some(id));
@@ -54,7 +57,7 @@ fn merge(groups: &mut BTreeMap<String, Nodes>, id_of: impl Fn(NodeId) -> Option<
     }
 }
 
-/// The names of these `nodes`. A server all of whose roles are `down` is named once, as a whole.
+/// The names of `nodes`. A server whose roles are all `down` is named once, as a whole.
 pub(super) fn down_names(
     cluster: &Cluster,
     nodes: impl Iterator<Item = NodeId>,

@@ -1,13 +1,13 @@
-//! The problems that an assessment can find.
+//! The types that describe the problems which the assessment of a cluster can find.
 //!
-//! To add one, add a [`ProblemKind`] and produce it in the assessment. Its [`Impact`] decides the
-//! result of `synod status --check` and the colour of the dashboard.
+//! To add a problem, add a [`ProblemKind`] and produce it in the assessment. The problem's
+//! [`Impact`] determines the result of `synod status --check` and the colour of the dashboard.
 
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
 
-/// How serious a problem is. The most serious is first.
+/// How serious a problem is. The variants are ordered from most to least serious.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Impact {
@@ -15,16 +15,17 @@ pub enum Impact {
     Outage,
     /// The cluster may serve, but a rollout must not continue.
     Unhealthy,
-    /// It fails no check.
+    /// The problem doesn't fail any check.
     Warning,
 }
 
-/// What is wrong. Problems with the same impact are ranked in this order, causes before effects.
+/// The kind of a problem. Problems with the same impact are ranked in this order, causes before
+/// effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ProblemKind {
-    /// Most processes refuse the observer's cluster file or certificate.
+    /// Most processes refuse the cluster file or certificate with which they were queried.
     Mismatch,
     /// No process answers.
     NoAnswer,
@@ -46,7 +47,7 @@ pub enum ProblemKind {
     StoreFull,
     /// The members are split into sides without any link between them.
     Partition,
-    /// Another cluster answers at one of the observer's addresses.
+    /// Another cluster answers at one of the addresses in the cluster file or endpoints.
     ForeignCluster,
     /// A certificate has expired, or can't be loaded again.
     Certificate,
@@ -54,7 +55,7 @@ pub enum ProblemKind {
     Corruption,
     /// Members don't answer.
     Down,
-    /// Single links are broken.
+    /// Individual links are broken.
     BrokenLinks,
     /// An acceptor lacks many chosen slots.
     Lagging,
@@ -74,15 +75,16 @@ impl ProblemKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// How serious it is.
+    /// How serious the problem is.
     pub impact: Impact,
-    /// What it is.
+    /// The kind of the problem.
     pub kind: ProblemKind,
-    /// The processes that have it, unless it is one of the whole cluster.
+    /// The affected processes. It is empty for a problem of the whole cluster.
     pub nodes: Vec<String>,
-    /// A description for people.
+    /// A human-readable description.
     pub text: String,
-    /// What to do, unless the description says so or time fixes it.
+    /// The advice for the operator. It is `None` if the description includes the advice, or if the
+    /// problem will resolve itself.
     pub remedy: Option<String>,
 }
 
@@ -107,7 +109,8 @@ pub(super) fn names(nodes: impl IntoIterator<Item = impl ToString>) -> Vec<Strin
     nodes.into_iter().map(|node| node.to_string()).collect()
 }
 
-/// `a1`, `a1 and a2`, `a1, a2 and a3`; with `or` instead of `and` if that is `last`.
+/// Joins names as `a1`, `a1 and a2` or `a1, a2 and a3`. `last` is the word before the last name,
+/// such as `and` or `or`.
 pub(crate) fn join_names(names: &[String], last: &str) -> String {
     match names {
         [] => String::new(),

@@ -1,7 +1,8 @@
-//! Tells a link that is cut from one that is about to be dialed.
+//! Lets `synod status` distinguish a broken link from a link that is about to be reconnected.
 //!
 //! After a process has started, a cluster was formed or a partition has healed, a link stays down
-//! until its dialer's backoff ends. So a link counts as cut only if it stays down for longer.
+//! until the dialing side's backoff ends. So a link counts as broken only if it stays down for
+//! longer than that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,13 +13,14 @@ use tokio::time::{Instant, sleep};
 use crate::rpc::{Connection, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 
-/// Time between two questions to the ends of a link that is down.
+/// Time between two polls of the processes at the ends of a link that is down.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How many of the longest backoffs a link gets: the attempt that is under way may still fail, and
-/// the next one needs time for its handshake.
+/// How long to wait for a link, as a multiple of the longest reconnect backoff. The attempt in
+/// progress may still fail, and the next attempt needs time for its handshake.
 const BACKOFFS: u64 = 3;
 
-/// Renews `reports` until all links between the members that are up work, or have had their time.
+/// Refreshes `reports` until all links between running members work, or the time for reconnecting
+/// is up.
 pub(super) async fn await_links(
     cluster: &ScopedCluster,
     reports: &mut BTreeMap<NodeId, HealthReport>,

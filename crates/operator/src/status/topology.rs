@@ -1,14 +1,17 @@
-//! Who reaches whom, and which failures the cluster would survive. This module does no I/O.
+//! A model of which members reach each other, from which the assessment computes the failures that
+//! the cluster would survive. This module does no I/O.
 //!
-//! It applies the liveness conditions of `guarantees.md` to the survivors. They must be able to
-//! restart, find each other, elect a leader, and serve both a write and a linearizable read.
+//! The model applies the liveness conditions of `guarantees.md` to the members that would survive a
+//! failure. They must be able to restart, find each other, elect a leader, and serve both a write
+//! and a linearizable read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
 use synod_protocol::{Cluster, HealthReport, NodeId, Symptom};
 
-/// A peer that answers later than this is of no use: requests have this deadline by default.
+/// A peer with a round trip of this length or more counts as unreachable, because this is the
+/// default deadline of a request.
 const MAX_ROUND_TRIP_MS: u64 = 5_000;
 
 pub(super) type Nodes = BTreeSet<NodeId>;
@@ -40,11 +43,11 @@ pub(super) fn unreached(report: &HealthReport) -> impl Iterator<Item = NodeId> {
 pub(super) struct Abilities {
     /// The members that would do their job now if their links worked.
     pub(super) working: Nodes,
-    /// Those of them that could also make up for a lost peer, and could restart.
+    /// The working members that could also make up for a lost peer, and could restart.
     pub(super) reliable: Nodes,
     /// The acceptors that take part in elections and reads, but have no space for votes.
     pub(super) full: Nodes,
-    /// How many acceptors an unfinished reconfiguration can do without.
+    /// During an unfinished reconfiguration: how many acceptors may fail without blocking it.
     pub(super) max_lost_acceptors: Option<usize>,
 }
 
@@ -53,10 +56,10 @@ pub(super) struct Abilities {
 pub(super) struct Topology<'a> {
     cluster: &'a Cluster,
     pub(super) members: Abilities,
-    /// The broken links between working members, lower id first. A connection needs both
+    /// The broken links between working members, with the lower ID first. A connection needs both
     /// directions, so a report from either end is enough.
     cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Pairs of a member, and another one that its cluster file doesn't lead to.
+    /// Pairs of a member and a peer whose current address isn't in that member's cluster file.
     unlisted: BTreeSet<(NodeId, NodeId)>,
 }
 
@@ -88,7 +91,7 @@ impl<'a> Topology<'a> {
         self.cuts.contains(&(one.min(other), one.max(other)))
     }
 
-    /// Whether the two keep a connection, and it works.
+    /// Whether the two members keep a connection to each other, and that connection works.
     pub(super) fn is_linked(&self, one: NodeId, other: NodeId) -> bool {
         (self.cluster.dials(one, other) || self.cluster.dials(other, one)) && !self.is_cut(one, other)
     }
@@ -126,16 +129,19 @@ impl<'a> Topology<'a> {
             .any(|leader| learners(alive).any(|learner| self.is_linked(leader, learner) && can_read(learner)))
     }
 
-    /// Whether `node` would find the members after a restart. Only acceptors are sure to have them
-    /// on disk: a proposer has no disk, and a learner's checkpoint may be older than the roster.
+    /// Whether `node` would find the other members after a restart. Only acceptors are sure to have
+    /// the roster on disk: a proposer has no disk, and a learner's checkpoint may be older than the
+    /// roster. Those roles need a surviving acceptor in their cluster file.
     fn can_rejoin(&self, node: NodeId, survivors: &Nodes) -> bool {
         matches!(node, NodeId::Acceptor(_))
             || acceptors(survivors).any(|it| self.is_linked(node, it) && !self.unlisted.contains(&(node, it)))
     }
 
-    /// How many of these groups may be lost together, whichever they are.
+    /// The largest number of these groups that may be lost together, assuming the worst choice of
+    /// groups.
     pub(super) fn tolerance(&self, groups: impl IntoIterator<Item = Nodes>) -> usize {
-        // Trying one of several interchangeable groups keeps the search small in large clusters.
+        // Interchangeable groups form a class, and only the number of groups lost from each class
+        // matters. That keeps the search small in large clusters.
         let mut classes: Vec<Vec<Nodes>> = Vec::new();
         for group in
             groups.into_iter().map(|group| &group & &self.members.reliable).filter(|it| !it.is_empty())
@@ -154,7 +160,8 @@ impl<'a> Topology<'a> {
         (1..=count).take_while(|failures| self.survives_any(*failures, &classes, &Nodes::new())).count()
     }
 
-    /// Whether any further `failures` among the `classes` are survived, on top of those `lost`.
+    /// Whether the cluster survives every choice of `failures` further groups from `classes`, in
+    /// addition to the members that are already `lost`.
     fn survives_any(&self, failures: usize, classes: &[Vec<Nodes>], lost: &Nodes) -> bool {
         if failures == 0 {
             return self.survives(lost);
@@ -167,6 +174,8 @@ impl<'a> Topology<'a> {
         })
     }
 
+    /// Whether losing `one` has the same effect as losing `other`: they have the same role, and the
+    /// same relations to all reliable members.
     fn are_interchangeable(&self, one: NodeId, other: NodeId) -> bool {
         let relations = |node, peer| {
             [
@@ -180,8 +189,8 @@ impl<'a> Topology<'a> {
             && self.members.reliable.iter().all(|peer| relations(one, *peer) == relations(other, *peer))
     }
 
-    /// The working members, grouped by their side of a partition. The side with most acceptors is
-    /// first, and without a partition it is the only one.
+    /// The working members, grouped by their side of a partition. The side with the most acceptors
+    /// comes first. Without a partition, there is only one side.
     pub(super) fn sides(&self) -> Vec<Nodes> {
         let mut components: Vec<Nodes> = Vec::new();
         for &node in &self.members.working {
@@ -192,7 +201,8 @@ impl<'a> Topology<'a> {
             components.push(linked.into_iter().flatten().chain([node]).collect());
         }
 
-        // Acceptors never connect to each other, nor do proposers. Only a cut sets them apart.
+        // Acceptors keep no connections to each other, and neither do proposers. So two components
+        // are on different sides only if there is a broken link between them.
         let mut sides: Vec<Nodes> = Vec::new();
         for component in components {
             let is_apart = |side: &Nodes| side.iter().any(|a| component.iter().any(|b| self.is_cut(*a, *b)));

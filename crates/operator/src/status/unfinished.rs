@@ -1,8 +1,9 @@
-//! A reconfiguration for which some acceptor has voted, and that isn't known to be in force.
+//! Adjusts the cluster's status for an unfinished reconfiguration: some acceptor has voted for the
+//! next roster, but that roster isn't known to be in effect.
 //!
-//! It can't be taken back, and a leader that finds the vote needs a quorum of both rosters (M5,
-//! M6). So a quorum of the members in force may be up, and yet nothing is served. This module does
-//! no I/O.
+//! Such a vote can't be withdrawn, and a new leader that finds it needs a quorum of both rosters
+//! (M5, M6). So the cluster may be unavailable even though a quorum of the current members is up.
+//! This module does no I/O.
 
 use synod_protocol::{AcceptorId, DiskId, Roster, Rosters, Voter};
 
@@ -21,12 +22,13 @@ impl<'a> UnfinishedChange<'a> {
         Some(UnfinishedChange { old: &rosters.now, next, voters })
     }
 
-    /// Corrects a status that has counted only the roster in force.
+    /// Corrects a status that has counted only the current roster.
     pub(super) fn amend(&self, status: &mut ClusterStatus) {
-        // A leader that was elected without finding the vote supersedes it.
+        // If a leader was elected without finding the vote, the vote is obsolete.
         if status.leader.is_some() && status.heir.is_none() {
             return;
         }
+
         status.heir = Some(self.next.number);
         let acceptors = &mut status.acceptors;
         acceptors.more_failures = acceptors.more_failures.min(self.spare(self.next));
@@ -39,6 +41,7 @@ impl<'a> UnfinishedChange<'a> {
         if needs.is_empty() {
             return;
         }
+
         let rosters = [self.old, self.next];
         acceptors.electable &= rosters.iter().all(|roster| roster.is_phase1(self.voters));
         acceptors.quorum &=
@@ -51,8 +54,9 @@ impl<'a> UnfinishedChange<'a> {
         ));
     }
 
-    /// Which acceptors would complete a quorum of `roster`, if it lacks one. `age` tells its disks
-    /// from those of the `other` roster.
+    /// Names the acceptors that would complete a quorum of `roster`, if it lacks one. `age` is the
+    /// word ("old" or "new") that distinguishes this roster's disks from those of the `other`
+    /// roster.
     fn need(&self, roster: &Roster, other: &Roster, age: &str) -> Option<String> {
         let lacking = quorum(roster).saturating_sub(self.present(roster));
         if lacking == 0 {
@@ -61,7 +65,8 @@ impl<'a> UnfinishedChange<'a> {
         let disks = roster.disks.iter().map(|(id, disk)| (*id, *disk));
         let mut absent: Vec<Voter> = disks.filter(|voter| !self.voters.contains(voter)).collect();
 
-        // An acceptor runs with one disk at a time, and the other roster may need the one it has.
+        // An acceptor runs with only one disk at a time, and the other roster may need its current
+        // disk. Prefer acceptors that don't have this conflict.
         let is_free = |(id, _): &Voter| {
             self.spare(other) > 0
                 || other.disks.get(id).is_none_or(|disk| !self.voters.contains(&(*id, *disk)))
@@ -91,7 +96,7 @@ impl<'a> UnfinishedChange<'a> {
     }
 }
 
-/// How many acceptors it takes to elect a leader, and to choose.
+/// The number of acceptors that is enough both to elect a leader and to choose a value.
 fn quorum(roster: &Roster) -> usize {
     roster.quorums.phase1().max(roster.quorums.phase2())
 }

@@ -1,5 +1,6 @@
-//! The cluster version, and the release that each process and gateway runs. The same replies say
-//! why a learner's apply loop is stalled, and whether the cluster is loading.
+//! Collects the cluster version and the release of each process and gateway, and combines them with
+//! the status into the `Overview` that `synod status` prints. The same replies show why a learner's
+//! apply loop is stalled, and whether the cluster is loading.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
@@ -18,18 +19,19 @@ use crate::restore::how_to_finish;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 use crate::scoped_cluster::ScopedCluster;
 
-/// The only release whose gateways have cards, but don't name their release.
+/// The only release whose gateways register with learners, but don't include their release in their
+/// card.
 const UNNAMED_RELEASE: &str = "0.1.0";
 
-/// The cluster version, and the releases of all that answered.
+/// The cluster version, and the release of each process and gateway that has answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Versions {
     /// The cluster version. Absent if no process has recorded one yet.
     pub cluster_version: Option<ClusterVersion>,
-    /// The version to which `synod admin upgrade` of this release raises it.
+    /// The version to which this release's `synod admin upgrade` raises the cluster.
     pub newest_cluster_version: ClusterVersion,
-    /// The features that wait for the upgrade.
+    /// The features that become available after the upgrade.
     pub awaiting_upgrade: Vec<&'static str>,
     /// The processes that keep the upgrade from starting, each with the reason.
     pub upgrade_blocked_by: BTreeMap<String, String>,
@@ -37,14 +39,14 @@ pub struct Versions {
     pub releases: BTreeMap<String, String>,
 }
 
-/// What `synod status` prints.
+/// Everything that `synod status` prints.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Overview {
     /// The state of the processes.
     #[serde(flatten)]
     pub status: ClusterStatus,
-    /// Their releases.
+    /// The processes' releases, and the cluster version.
     #[serde(flatten)]
     pub versions: Versions,
     /// What is slow, and which sites may be lost.
@@ -53,7 +55,7 @@ pub struct Overview {
     /// The learners whose apply loop is stalled, each with the reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stalls: BTreeMap<String, StallReport>,
-    /// The restore or recovery that is under way, or has broken off.
+    /// The restore or recovery that is in progress, or was interrupted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loading: Option<Loading>,
     /// Whether the cluster serves, what may fail, and what is wrong.
@@ -61,17 +63,18 @@ pub struct Overview {
     pub assessment: Assessment,
 }
 
-/// How far a restore or a recovery is.
+/// The progress of a restore or a recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Loading {
-    /// The keys so far.
+    /// The number of keys loaded so far.
     pub keys: u64,
-    /// Which command finishes it, for people.
+    /// Human-readable advice, with the command that finishes the load.
     pub advice: String,
 }
 
-/// The card of a gateway with this release. `member` is etcd's `Member`, encoded.
+/// Builds the card with which a gateway of this `release` registers with learners. `member` is
+/// etcd's `Member` message, encoded.
 pub fn gateway_card(member: &[u8], release: &str) -> Bytes {
     [member, &Card { release: release.into(), ..Card::default() }.encode_to_vec()].concat().into()
 }
@@ -79,13 +82,14 @@ pub fn gateway_card(member: &[u8], release: &str) -> Bytes {
 /// One process's release, and whether it can take part in an upgrade.
 struct ReleaseReply {
     release: String,
-    /// Absent from an older release.
+    /// `None` if the process's release is too old to send this report.
     report: Option<VersionReport>,
-    /// Why it applies no slots, if it is a stalled learner.
+    /// The reason why the process applies no slots, if it is a stalled learner.
     stall: Option<StallReport>,
-    /// If it is a learner: its applied slot, and how far it is loaded unless it serves.
+    /// For a learner: its applied slot, and the progress of the load if the cluster is loading.
     progress: Option<(Slot, Option<Loading>)>,
-    /// Why it couldn't record a new version, or apply a slot of it.
+    /// The reason why the process couldn't record a new cluster version, or apply a slot of that
+    /// version.
     obstacle: Option<&'static str>,
 }
 
@@ -128,7 +132,7 @@ pub async fn overview(cluster: &Cluster) -> Overview {
     let Releases { mut versions, stalls, loading, .. } = inventory.releases;
     diagnosis.unhealthy.extend(inventory.announced);
 
-    // Without a version, nothing is known to wait for an upgrade unless a cluster is formed.
+    // A cluster that isn't formed yet has no version, and nothing to upgrade.
     let mut states = status.processes.iter().filter_map(|process| process.state.as_ref());
     if versions.cluster_version.is_none()
         && !states.any(|state| matches!(state, State::Acceptor { cluster: Some(_), .. }))
@@ -139,17 +143,18 @@ pub async fn overview(cluster: &Cluster) -> Overview {
     Overview { status, versions, diagnosis, stalls, loading, assessment }
 }
 
-/// What the members' statuses and health reports don't show.
+/// The information that the members' statuses and health reports lack, and that takes separate
+/// requests.
 pub(crate) struct Inventory {
     releases: Releases,
-    /// The unhealthy members that are only announced, each with the reason.
+    /// The unhealthy members that `etcdctl member add` has announced, each with the reason.
     announced: Vec<(String, String)>,
-    /// The observer's addresses at which other clusters answer, each with a description.
+    /// The addresses in our cluster file at which other clusters answer, each with a description.
     other_clusters: Vec<(String, String)>,
 }
 
 impl Inventory {
-    /// `cluster` has the members that were discovered through `file`.
+    /// Collects the inventory. `cluster` has the members that were discovered through `file`.
     pub(crate) async fn take(file: &Cluster, cluster: &ScopedCluster, roster: &Roster) -> Inventory {
         let (releases, announced, other_clusters) = tokio::join!(
             releases(cluster),
@@ -183,12 +188,12 @@ impl Inventory {
     }
 }
 
-/// The releases, and what else the same replies contain.
+/// The releases, and the other information in the same replies.
 struct Releases {
     versions: Versions,
     stalls: BTreeMap<String, StallReport>,
     loading: Option<Loading>,
-    /// What is wrong with the certificates of separate gateways.
+    /// The problems with the certificates of standalone gateways.
     gateway_faults: BTreeSet<String>,
 }
 
@@ -246,7 +251,8 @@ async fn releases(cluster: &ScopedCluster) -> Releases {
     Releases { versions, stalls, loading, gateway_faults }
 }
 
-/// `a1, a2 (older release); l3 (no answer)`, from pairs of a name and its text.
+/// Groups names that have the same text, and formats each group with `group`. An example of the
+/// result is `a1, a2 (older release); l3 (no answer)`.
 fn group_by_text(texts: &BTreeMap<String, String>, group: impl Fn(&str, &str) -> String) -> String {
     let mut names = BTreeMap::<&str, Vec<&str>>::new();
     texts.iter().for_each(|(name, text)| names.entry(text).or_default().push(name));
@@ -254,7 +260,7 @@ fn group_by_text(texts: &BTreeMap<String, String>, group: impl Fn(&str, &str) ->
 }
 
 impl Versions {
-    /// The processes that keep the upgrade from starting, for people.
+    /// The processes that keep the upgrade from starting, as human-readable text.
     pub(crate) fn blockers(&self) -> String {
         group_by_text(&self.upgrade_blocked_by, |names, why| format!("{names} ({why})"))
     }
@@ -298,7 +304,8 @@ impl Display for Versions {
 }
 
 impl Overview {
-    /// Why the cluster doesn't serve, or a member isn't healthy. Observers don't count.
+    /// The reasons why the cluster doesn't serve, or why members aren't healthy. Observers are
+    /// ignored.
     #[doc(hidden)]
     pub fn defects(&self) -> Vec<String> {
         self.assessment.defects().map(ToString::to_string).collect()
@@ -321,7 +328,7 @@ impl Display for Overview {
             )
         });
 
-        // Without a leader, all of them would only repeat that.
+        // Without a leader, every process would only report that there is no leader.
         let mut unhealthy = String::new();
         if self.status.leader.is_some() && !self.diagnosis.unhealthy.is_empty() {
             unhealthy = format!(

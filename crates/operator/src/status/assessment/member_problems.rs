@@ -1,4 +1,5 @@
-//! The problems of single members. Members with the same problem share one entry.
+//! The part of the assessment that finds the problems of individual members. Members with the same
+//! problem share one entry.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,12 @@ use crate::status::{ClusterStatus, LaggingAcceptor, format_thousands};
 pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
     let mut problems = Vec::from_iter(down(facts));
     for LaggingAcceptor { id, slots } in &table.acceptors.behind {
-        // The answers are of different moments, so only the acceptor's own report fails a check.
+        // The lag is computed from replies that were sent at different moments, so it is only a
+        // warning. A check fails only if the acceptor itself reports a trouble.
         let text = format!("{id} is catching up: {} slots to go", format_thousands(*slots));
         problems.push(ProblemKind::Lagging.at(Impact::Warning, text).of([id]));
     }
+
     problems
         .extend(table.acceptors.waiting.iter().map(|text| ProblemKind::Member.at(Impact::Unhealthy, text)));
     problems.extend(grouped(facts, ProblemKind::Member, Impact::Unhealthy, |node| trouble(facts, node)));
@@ -26,6 +29,7 @@ pub(super) fn find(facts: &Facts, table: &ClusterStatus) -> Vec<Problem> {
             && !table.learners.holders.contains(&node.to_string());
         lacks_slots.then(|| "its disk doesn't have everything that acceptors have dropped".into())
     }));
+
     problems.extend(grouped(facts, ProblemKind::Corruption, Impact::Unhealthy, |node| {
         facts.corruption(node).cloned()
     }));
@@ -64,7 +68,8 @@ fn down(facts: &Facts) -> Option<Problem> {
     Some(ProblemKind::Down.at(Impact::Unhealthy, text).of(down).fixed_by(remedy))
 }
 
-/// Why a member that answers isn't healthy. A full store is a problem of the whole cluster.
+/// Why a member that answers isn't healthy. An exhausted storage quota is ignored here, because it
+/// is a problem of the whole cluster.
 fn trouble(facts: &Facts, node: NodeId) -> Option<String> {
     let status = facts.status(node)?;
     let mut reported = facts.reports.get(&node).into_iter().flat_map(|report| &report.troubles);
@@ -73,6 +78,7 @@ fn trouble(facts: &Facts, node: NodeId) -> Option<String> {
     facts.notes.get(&node).or(reported).cloned().or_else(|| Some(evident?.to_string()))
 }
 
+/// Creates one problem for each distinct `reason`, which names all members that have that reason.
 fn grouped(
     facts: &Facts,
     kind: ProblemKind,

@@ -1,4 +1,5 @@
-//! Whether reads and writes work at this moment, and why not.
+//! The part of the assessment that determines whether reads and writes work at this moment, and
+//! finds the reason if they don't.
 
 use synod_protocol::advice::Deployment;
 use synod_protocol::message::Status;
@@ -22,7 +23,8 @@ pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<
         .or_else(|| no_quorum(facts, table))
         .or_else(|| no_write_path(facts, table, topology));
 
-    // Without a leader, a read waits forever for any slot that has a vote and isn't applied.
+    // A read waits until the learner has applied the highest slot that has a vote. Without a
+    // leader, a learner that is behind that slot would wait forever.
     let highest_vote = acceptors(working).filter_map(|node| match facts.status(node) {
         Some(Status::Acceptor(acceptor)) => Some(acceptor.highest),
         _ => None,
@@ -52,7 +54,8 @@ pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<
 }
 
 fn is_store_full(facts: &Facts, table: &ClusterStatus) -> bool {
-    // A learner that is cut off may still report a quota that has been raised since.
+    // Ignore a learner whose quota differs from the current one. It may be partitioned from the
+    // others, and not know that the quota was raised.
     let has_refused = |node| {
         let Some(Status::Learner(learner)) = facts.status(node) else { return false };
         learner.total.map(|it| it.most_bytes) == table.total.map(|it| it.most_bytes)
@@ -109,7 +112,8 @@ fn no_quorum(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
     })
 }
 
-/// A write needs a leader that reaches both a quorum and a learner, which answers the client.
+/// Finds the reason why writes fail although a quorum can vote. A write needs a leader that reaches
+/// both a quorum and a learner, because the learner answers the client.
 fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) -> Option<Problem> {
     let working = &topology.members.working;
     let down = facts.down();
@@ -155,7 +159,7 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     (!candidates.into_iter().any(leads)).then(|| ProblemKind::NoLeader.at(Impact::Outage, text))
 }
 
-/// An outage that may end if one of the members that are `down` is started.
+/// An outage whose remedy is to start one of the members that are `down`.
 fn with_start(
     facts: &Facts,
     kind: ProblemKind,
