@@ -1,8 +1,8 @@
-//! etcd's Cluster service.
+//! Serves etcd's Cluster service, which lists and changes the members.
 //!
-//! A cluster with etcd's flags has a [member list](synod_member::member_list), which
-//! these calls change. In any other, the members are the gateways, and the router refuses changes:
-//! reconfiguration is done with `synod admin change`.
+//! A cluster in etcd mode has a [member list](synod_member::member_list), which these RPCs change.
+//! In any other cluster, the members are the gateways, and the router rejects requests to change
+//! them. Such a cluster is reconfigured with `synod admin change`.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ use crate::error::EtcdError;
 use crate::membership::for_clients;
 use crate::settings::REQUEST_TIMEOUT;
 
-/// How long a serializable MemberList waits for a newer list than this member has.
+/// How long a request that can do without a quorum waits for one. For example, a serializable
+/// MemberList waits this long for a newer list.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl CallContext {
@@ -39,7 +40,7 @@ impl CallContext {
             Ok(self.membership.poller().has_leader() && registry.is_current(&client).await)
         };
 
-        // These share one quorum read.
+        // These three reads run concurrently, so that they share one quorum read.
         let (known, current, is_current) =
             try_join3(self.refresh_status(Audience::Identified), current, is_current).await?;
         let revision = current.unwrap_or(known.value);
@@ -48,7 +49,8 @@ impl CallContext {
             if request.linearizable {
                 timeout(REQUEST_TIMEOUT, registry.catch_up()).await.map_err(|_| EtcdError::TimedOut)?;
             } else if self.membership.poller().has_leader() {
-                // After a timeout, the known list will do for a serializable call.
+                // After a timeout, the list that is already known is good enough for a serializable
+                // request.
                 let _ = timeout(REFRESH_TIMEOUT, registry.catch_up()).await;
             }
         }
@@ -87,8 +89,10 @@ impl CallContext {
     ) -> Result<MemberUpdateResponse, EtcdError> {
         let peer_urls = checked_urls(&request.peer_ur_ls)?;
 
-        // Without this member there may be no quorum to ask for the caller's rights. Anybody may
-        // have it looked for where its own flags say; only the change of the list needs root.
+        // The quorum may need the vote of the member whose URL is being corrected, so first let the
+        // roles reach that member at its new URLs. Without a quorum, the user's permissions can be
+        // checked only by a stale read. No permission is needed if the request only repeats the
+        // URLs in this member's own flags. Changing the list itself always requires root.
         let repeats_flags = |registry: &Registry| {
             registry.own().is_some_and(|own| own.id == request.id)
                 && peer_urls.iter().all(|url| registry.unlisted_urls().contains(url))
@@ -120,7 +124,8 @@ impl CallContext {
         self.check_root().await?;
         let registry =
             self.membership.registry().ok_or_else(|| EtcdError::internal("there is no member list"))?;
-        // A member that removes itself can't read afterwards.
+
+        // Read the revision first, because a member that removes itself can't read afterwards.
         let revision = self.current_revision().await?;
         let list = change(registry, &wanted).await?;
         Ok((self.header(revision), for_clients(list)))

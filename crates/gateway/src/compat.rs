@@ -1,4 +1,5 @@
-//! The names of release 15f95a26, which programs may still use. No other code of this crate does.
+//! Aliases that keep the public names of release 15f95a26 available to other programs. The rest of
+//! this crate doesn't use them.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,4 +1,6 @@
-//! The gateway inside a server, whose life cycle is [`synod_member`]'s.
+//! Runs a gateway inside `synod-server`, together with the host's other roles. [`synod_member`]
+//! manages the server's life cycle, and this module supplies the gateway through that crate's
+//! traits.
 
 use std::convert::Infallible;
 
@@ -17,37 +19,38 @@ use crate::membership::entry_of;
 use crate::server::rules::PortPlan;
 use crate::server::{ListenConfig, Server};
 
-/// What a server runs.
+/// The roles and the gateway that a server runs, with their settings.
 #[derive(Debug)]
 pub struct ServerPlan {
     /// The cluster file.
     pub cluster: Cluster,
-    /// Its table `[settings]`.
+    /// The `[settings]` table of the cluster file.
     pub settings: Settings,
-    /// The roles.
+    /// The roles to run.
     pub roles: Vec<RolePlan>,
-    /// Where its learner keeps the keys.
+    /// The storage engine of the server's learner.
     pub engine: Engine,
-    /// Where its gateway listens, if it has one.
+    /// The address on which the server's gateway listens, if the server has a gateway.
     pub gateway: Option<String>,
     /// The gateway's settings.
     pub gateway_settings: crate::settings::Settings,
-    /// Whether it forms the cluster, if that is new.
+    /// Whether the server forms the cluster if the cluster is new.
     pub is_new_cluster: bool,
 }
 
-/// Runs a server until `stop` completes, or it can't go on.
+/// Runs a server until `stop` completes, or until the server fails.
 ///
 /// # Errors
-/// With a [`synod_daemon::Failure`] if a role has ended it.
+/// Returns a [`synod_daemon::Failure`] if a role has stopped the server.
 pub fn serve(plan: ServerPlan, stop: Stop) -> BoxFuture<'static, Result<()>> {
     synod_member::driver::run_from_file(with_ports(plan), stop)
 }
 
-/// Like [`serve`], with a new `plan` each time that `finder` finds more roles.
+/// Like [`serve`], but runs the roles that `finder` finds. Whenever `finder` finds more roles, the
+/// server restarts with a new result of `plan`.
 ///
 /// # Errors
-/// Also if it has no role, or `plan` fails.
+/// Also fails if the server has no role, or if `plan` fails.
 pub fn serve_found_roles(
     finder: RoleFinder,
     plan: impl Fn(HostRoles) -> Result<ServerPlan> + Send + 'static,
@@ -65,11 +68,11 @@ fn with_ports(plan: ServerPlan) -> from_file::ServerPlan {
     from_file::ServerPlan { cluster, settings, roles, engine, clients, host_whitelist, is_new_cluster }
 }
 
-/// A port that is protected as the cluster file says.
+/// The single client port of a server, with the TLS settings of the cluster file.
 struct OnePort {
     address: String,
     settings: crate::settings::Settings,
-    /// The cluster file's setting.
+    /// The cluster file's `memory_bytes` setting.
     memory_bytes: Option<u64>,
 }
 
@@ -85,6 +88,7 @@ impl ClientPorts for OnePort {
     }
 }
 
+/// Opens the ports of a gateway that runs inside a server.
 pub(crate) async fn open(
     ports: Vec<PortPlan>,
     settings: &crate::settings::Settings,
@@ -107,6 +111,7 @@ pub(crate) async fn open(
     Ok(Box::new(Embedded(server)))
 }
 
+/// A gateway that runs inside a server.
 struct Embedded(Server);
 
 impl Gateway for Embedded {

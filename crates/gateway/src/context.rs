@@ -1,7 +1,10 @@
-//! The context in which a call is handled, and the checks that all services share.
+//! The context in which a request is handled, and the checks and helpers that all services share.
 //!
 //! Each of etcd's services adds its handlers to [`CallContext`] in its own module. The context is
-//! only a bundle of handles: it has no mutable state of its own.
+//! only a bundle of handles, and has no mutable state of its own.
+//!
+//! The *high-water mark* is the highest revision that this gateway has reported or confirmed.
+//! Serializable reads must not return an older state. See `membership::high_water`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,34 +33,39 @@ use crate::shared_watch::PollRegistry;
 
 /// How long a request that can do without a quorum waits for one.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time between two reads from a learner that hasn't reached the high-water mark.
+/// The interval between two reads from a learner that hasn't reached the high-water mark.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The metadata with which a client asks to fail at once while there is no leader.
+/// The gRPC metadata with which a client requests an immediate failure while there is no leader.
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
-/// Who may make a call that needs no right to any key, while logins are on.
+/// The clients that may send a request that needs no permission on any key, while authentication is
+/// enabled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
+    /// Existing users.
     Users,
-    /// Also the holder of a certificate whose [subject](CallContext::subject) is no user.
+    /// Existing users, and also clients whose certificate's [subject](CallContext::subject) isn't a
+    /// user.
     Identified,
 }
 
-/// What a service needs to handle a call: the caller's client and limits, and the gateway's shared
-/// state. There is one for each user on a thread, and one for the anonymous calls of each
-/// connection.
+/// Everything that a service needs to handle a request: a Synod client with the requester's
+/// permissions, the tenant's limits, and the gateway's shared state.
+///
+/// Each thread has one context per user. Each connection also has a context for its anonymous
+/// requests.
 #[derive(Clone, Debug)]
 pub(crate) struct CallContext {
-    /// Acts with the caller's rights.
+    /// A Synod client with the requester's permissions.
     pub(crate) client: Client,
-    /// Acts with the gateway's own rights: it may do everything.
+    /// A Synod client with the gateway's own permissions, which are unrestricted.
     pub(crate) admin_client: Client,
     /// The watch polls that `client` has in flight.
     pub(crate) watch_polls: Arc<PollRegistry>,
-    /// The ranges that `client` has counted lately.
+    /// The key counts of the ranges that `client` has listed recently.
     pub(crate) counts: Arc<CountCache>,
-    /// For whom `client` acts.
+    /// The identity on whose behalf `client` acts.
     pub(crate) actor: Actor,
     pub(crate) membership: Arc<Membership>,
     pub(crate) logins: Arc<Logins>,
@@ -65,9 +73,11 @@ pub(crate) struct CallContext {
 }
 
 impl CallContext {
-    /// Runs a write that the storage quota may refuse. A member that opened its ports without a
-    /// leader may have yet to apply its quota. The refused write, which had no effect, then waits
-    /// for that and runs again.
+    /// Runs a write that the storage quota may reject.
+    ///
+    /// A member that opened its ports without a leader may not have applied its configured quota
+    /// yet. If the write is rejected during that time, it has had no effect. This function then
+    /// waits until the quota is applied, and runs the write again.
     pub(crate) async fn under_current_quota<T, F: Future<Output = Result<T, CallError>>>(
         &self,
         write: impl Fn() -> F,
@@ -84,7 +94,8 @@ impl CallContext {
         }
     }
 
-    /// The header of a response at `revision`. Later reads at this gateway see that revision.
+    /// Returns the header of a response at `revision`. Also raises the high-water mark, so that
+    /// later reads at this gateway see that revision.
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         let poller = self.membership.poller();
         poller.high_water().raise(revision);
@@ -96,8 +107,8 @@ impl CallContext {
         })
     }
 
-    /// Makes a write that is neither a put nor a transaction. Returns the header of its response,
-    /// with the revision at which the cluster has applied it.
+    /// Runs a write that is neither a put nor a transaction. Returns the header for its response,
+    /// with the revision at which the cluster applied the write.
     pub(crate) async fn write(
         &self,
         operation: Operation<Bytes>,
@@ -106,7 +117,8 @@ impl CallContext {
         self.header_of_write(outcome, receipt).await
     }
 
-    /// The header of such a write, once the cluster has answered it.
+    /// Returns the response header for a write other than a put or a transaction, given the
+    /// cluster's reply. Fails if the write was a compaction of an already compacted revision.
     pub(crate) async fn header_of_write(
         &self,
         outcome: Outcome,
@@ -117,31 +129,33 @@ impl CallContext {
             (_, Some(Receipt { revision, .. })) | (Outcome::Deleted { revision: Some(revision) }, None) => {
                 revision
             }
-            // The write has changed no key, and no learner can tell when. It has taken effect, so
-            // no error may claim otherwise.
+            // The write changed no key and has no receipt, so its revision is unknown. Use the
+            // current revision. The write has taken effect, so any error is reported as a timeout,
+            // which doesn't imply otherwise.
             (_, None) => self.current_revision().await.map_err(|_| EtcdError::TimedOut)?,
         };
         Ok(self.header(revision))
     }
 
-    /// The memory of a list that is streamed to a client: a page from the learner, and one on its
-    /// way out. A value may exceed each.
+    /// Returns the memory needed to stream a list to a client: one page from the learner, and one
+    /// page that is being sent. Each page may exceed its nominal size by one value.
     pub(crate) fn streamed_list_bytes(&self) -> usize {
         2 * (self.membership.cluster().tuning.chunk_bytes + self.value_limit()) as usize
     }
 
-    /// The limit of a value, as far as this gateway knows it.
+    /// The maximum size of a value in bytes, as far as this gateway knows.
     #[inline]
     pub(crate) fn value_limit(&self) -> u64 {
         self.membership.cluster().limits.value_bytes.max(self.membership.poller().value_limit())
     }
 
-    /// The name of the caller's user; empty if it has none.
+    /// The name of the requesting user, or an empty string if there is no user.
     pub(crate) fn user(&self) -> &str {
         self.actor.borrowed().name()
     }
 
-    /// The common name of the certificate, if that identifies the caller. It needn't be a user's.
+    /// The common name in the client's certificate, if that name identifies the client. A user with
+    /// that name need not exist.
     pub(crate) fn subject(&self) -> Option<&str> {
         if let Actor::Login { user, since: None } = &self.actor { Some(user) } else { None }
     }
@@ -152,7 +166,7 @@ impl CallContext {
         Ok(current_revision(&client, Consistency::Linearizable).await?)
     }
 
-    /// The revision at which the caller's reads with this consistency are served.
+    /// Returns the revision at which this client's reads with `consistency` are served.
     pub(crate) async fn revision(&self, consistency: Consistency) -> Result<Revision, CallError> {
         match consistency {
             Consistency::Linearizable => current_revision(&self.client, consistency).await,
@@ -160,8 +174,8 @@ impl CallContext {
         }
     }
 
-    /// The current revision, or if no quorum answers soon, that of a serializable read. Also
-    /// returns whether it is the current one.
+    /// Returns the current revision and `true`. If no quorum answers soon, returns the revision of
+    /// a serializable read and `false`.
     pub(crate) async fn newest_revision(&self) -> Result<(Revision, bool), CallError> {
         match self.current_revision_soon(KeyRange::none()).await {
             Ok(current) => Ok((current, true)),
@@ -169,7 +183,8 @@ impl CallContext {
         }
     }
 
-    /// The current revision, if a quorum answers soon, and the caller may read `keys`.
+    /// Returns the current revision. Fails unless a quorum answers soon and the client may read
+    /// `keys`.
     pub(crate) async fn current_revision_soon(&self, keys: KeyRange) -> Result<Revision, EtcdError> {
         let timeout = self.membership.poller().read_timeout(QUORUM_TIMEOUT);
         let mut list = self.client.with_deadline(timeout).list(keys).limit(0);
@@ -177,15 +192,16 @@ impl CallContext {
         Ok(list.revision().unwrap_or_default())
     }
 
-    /// The same as its learner knows it, without a quorum.
+    /// Like `current_revision_soon`, but returns the revision of the client's learner, and needs no
+    /// quorum.
     pub(crate) async fn local_revision_soon(&self, keys: KeyRange) -> Option<Revision> {
         let mut list = self.client.with_deadline(QUORUM_TIMEOUT).list(keys).with(Consistency::Stale).limit(0);
         list.next().await.ok()?;
         list.revision()
     }
 
-    /// Whether the client has asked to fail rather than wait for a leader. Fails if it has, and
-    /// there is no leader.
+    /// Whether the client has asked to fail rather than wait for a leader. If so, and there is no
+    /// leader, returns `NoLeader`.
     pub(crate) fn needs_leader(&self, headers: &HeaderMap) -> Result<bool, EtcdError> {
         let is_required = requires_leader(headers);
         if is_required && !self.membership.poller().has_leader() {
@@ -195,7 +211,8 @@ impl CallContext {
         }
     }
 
-    /// Adds to an outage why this gateway refuses the cluster that answers, if it does (S13).
+    /// If `status` reports an outage, and this gateway rejects the cluster that answers it, appends
+    /// the reason for the rejection (rule S13: a request is answered only by the intended cluster).
     pub(crate) fn with_refusal(&self, status: Status) -> Status {
         if status.code() == Code::Unavailable
             && let Some(why) = self.client.firm_refusal()
@@ -205,29 +222,33 @@ impl CallContext {
         status
     }
 
-    /// Whether permissions may hide some keys from this caller, as far as its learner knows.
+    /// Whether permissions may hide some keys from this client, according to its learner's state.
     pub(crate) async fn is_restricted(&self) -> bool {
         self.actor != Actor::Nobody
             || !self.client.rights_with(Consistency::Stale).await.is_ok_and(|rights| !rights.login)
     }
 
-    /// The users and roles that the caller may see, and whether it may see all of them.
+    /// Returns the users and roles that the client may see, and whether the client has root's
+    /// permissions, so that it sees all of them.
     pub(crate) async fn rights(&self) -> Result<(Rights, bool), EtcdError> {
         self.rights_with(Consistency::Linearizable).await
     }
 
     pub(crate) async fn rights_with(&self, consistency: Consistency) -> Result<(Rights, bool), EtcdError> {
         let _job = self.limiter.begin_job().await;
-        // Every user may read its own rights.
+        // Every user may read its own permissions, so a denial means that the user doesn't exist.
         let rights =
             self.client.rights_with(consistency).await.map_err(|error| self.as_no_user(error.into()))?;
+
         let is_auth_disabled = !rights.login && !matches!(self.actor, Actor::User(_));
         let user = rights.users.get(self.user());
         let is_root = is_auth_disabled || user.is_some_and(|user| user.roles.contains(ROOT));
         Ok((rights, is_root))
     }
 
-    /// etcd's error in a call for root, after a check that every existing user passes has failed.
+    /// Converts a denial from a check that every existing user passes. If the client is identified
+    /// by its certificate, the result is the error that etcd returns for an unknown user in an RPC
+    /// that requires root.
     fn as_no_user(&self, error: EtcdError) -> EtcdError {
         match (error, self.subject()) {
             (EtcdError::Denied, Some("")) => EtcdError::NotLoggedIn,
@@ -236,7 +257,8 @@ impl CallContext {
         }
     }
 
-    /// Refuses a certificate that names no user, as etcd does in the calls that it keeps for root.
+    /// Rejects a certificate whose subject isn't a user, as etcd does in the RPCs that require
+    /// root.
     pub(crate) async fn check_subject(&self) -> Result<(), EtcdError> {
         if self.subject().is_none() {
             return Ok(());
@@ -244,7 +266,7 @@ impl CallContext {
         self.admit(Audience::Users, Consistency::Linearizable).await
     }
 
-    /// Refuses a caller outside this audience.
+    /// Rejects a client that isn't part of `audience`.
     pub(crate) async fn admit(&self, audience: Audience, consistency: Consistency) -> Result<(), EtcdError> {
         if audience == Audience::Identified && self.subject().is_some() {
             return Ok(());
@@ -252,18 +274,19 @@ impl CallContext {
         self.check_login(consistency).await.map_err(|error| self.as_no_user(error))
     }
 
-    /// Fails unless the caller has root's rights. Returns all users and roles.
+    /// Fails unless the client has root's permissions. Returns all users and roles.
     pub(crate) async fn check_root(&self) -> Result<Rights, EtcdError> {
         let (rights, is_root) = self.rights().await?;
         if is_root { Ok(rights) } else { Err(EtcdError::Denied) }
     }
 
-    /// Refuses an anonymous caller while logins are required. Any user passes, whatever its rights.
+    /// Rejects an anonymous client while authentication is enabled. Every existing user passes,
+    /// regardless of permissions.
     pub(crate) async fn check_login(&self, consistency: Consistency) -> Result<(), EtcdError> {
         match self.client.record("", consistency).await {
             Ok(_) => Ok(()),
-            // A removed user's certificate is denied too, but only an existing user can read its
-            // rights.
+            // The denial may come from a user without permission for this key, or from the
+            // certificate of a removed user. Only an existing user can read its own permissions.
             Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => {
                 Ok(self.client.rights_with(consistency).await.map(drop)?)
             }
@@ -271,8 +294,9 @@ impl CallContext {
         }
     }
 
-    /// Checks the login, and refreshes the poller. Returns the current revision, or without a
-    /// quorum that of some learner.
+    /// Checks that the client is part of `audience`, and refreshes the poller's view of the
+    /// cluster. Returns the current revision. Without a quorum, returns a learner's revision or the
+    /// high-water mark, whichever is higher.
     pub(crate) async fn refresh_status(&self, audience: Audience) -> Result<At<Revision>, EtcdError> {
         let mark = self.membership.poller().high_water().get();
         let short_client = self.admin_client.with_deadline(QUORUM_TIMEOUT);
@@ -295,14 +319,16 @@ impl CallContext {
         Ok(At { value: known.value.revision.max(floor), slot: known.slot })
     }
 
-    /// Refuses a caller that has no right to any key, before its large request is buffered. The
-    /// cluster checks each key later.
+    /// Rejects a client that has no permission on any key, before its large request is buffered.
+    /// The cluster checks the individual keys later.
     pub(crate) async fn authorize_large_request(&self) -> Result<(), EtcdError> {
         if self.limiter.is_recently_authorized() {
             return Ok(());
         }
+
         let check = async {
-            // A user whose roles have no grants may do either everything or nothing.
+            // A user whose roles have no grants may do either everything, like root, or nothing. A
+            // list of all keys shows which.
             if self.client.rights().await?.roles.values().all(|grants| grants.is_empty()) {
                 self.client.list(KeyRange::all()).limit(0).next().await?;
             }
@@ -310,14 +336,15 @@ impl CallContext {
         };
         match check.await {
             Err(CallError::Failed(Failure::Refused(refusal))) => return Err(refusal.into()),
-            // The call itself will report any other error.
+            // The request itself will report any other error.
             Ok(()) | Err(_) => self.limiter.mark_authorized(),
         }
         Ok(())
     }
 }
 
-/// The revision of the client's learner, once that has reached the high-water mark.
+/// Waits until the client's learner has reached the high-water mark, and returns the learner's
+/// revision.
 pub(crate) async fn local_revision(client: &Client, poller: &ClusterPoller) -> Result<Revision, CallError> {
     let mark = poller.high_water().get();
     let caught_up = async {
@@ -334,8 +361,8 @@ pub(crate) async fn local_revision(client: &Client, poller: &ClusterPoller) -> R
         return Ok(local);
     }
 
-    // A quorum read waits for the learner, or fails over. Without a quorum, the learner may still
-    // catch up from its peers.
+    // A linearizable read waits for the learner to catch up, or fails over to another learner.
+    // Without a quorum, the learner may still catch up from its peers, so poll it too.
     tokio::select! {
         biased;
         current = current_revision(client, Consistency::Linearizable) => {
@@ -350,8 +377,8 @@ pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get(&HAS_LEADER).is_some_and(|is_required| is_required == "true")
 }
 
-/// Whether a quorum soon confirms that the cluster has reached `revision`. Then the high-water mark
-/// rises to it.
+/// Whether a quorum read confirms within a short time that the cluster has reached `revision`. If
+/// so, raises the high-water mark to `revision`.
 pub(crate) async fn confirm_revision(client: &Client, poller: &ClusterPoller, revision: Revision) -> bool {
     let client = client.with_deadline(poller.read_timeout(QUORUM_TIMEOUT));
     let current = async { Ok(current_revision(&client, Consistency::Linearizable).await?) };
@@ -362,7 +389,7 @@ pub(crate) async fn confirm_revision(client: &Client, poller: &ClusterPoller, re
     is_reached
 }
 
-/// The current revision. Reading it needs no rights.
+/// Returns the current revision, as a read with `consistency` sees it. This needs no permissions.
 pub(crate) async fn current_revision(
     client: &Client,
     consistency: Consistency,

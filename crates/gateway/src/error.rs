@@ -12,37 +12,41 @@ use synod_member::member_list::ChangeError;
 use synod_protocol::command::Refusal;
 use tonic::{Code, Status};
 
-/// Why a call failed. Each error on which the gateway branches has a variant.
+/// The reason why a request failed. Each error that the gateway needs to recognize has its own
+/// variant.
 #[derive(Clone, Debug)]
 pub(crate) enum EtcdError {
     Compacted,
     Future,
     KeyNotFound,
     Busy,
-    /// The results of a call exceed its caller's memory quota.
+    /// A request's results exceed its tenant's memory quota.
     MemoryQuota,
     /// The response budget has too little free memory at the moment.
     OverBudget,
-    /// The results of a call exceed the part of the response budget that one response may take.
+    /// A request's results exceed the part of the response budget that one response may use.
     ResponseTooLarge {
         max_bytes: usize,
     },
     NoLeader,
-    /// The outcome is unknown: the call may have taken effect. Clients that get this read again.
+    /// The outcome is unknown, so the request may have taken effect. A client that gets this error
+    /// reads again to find out.
     TimedOut,
     Denied,
     NotLoggedIn,
-    /// A call for root, with a certificate whose common name is no user.
+    /// The request requires root, and the common name in the client's certificate isn't a user.
     UnknownCaller,
     BadToken,
-    /// The cluster's authority has signed the client's certificate, but for someone else.
+    /// The cluster's CA signed the client's certificate, but issued it for a Synod process or for
+    /// another cluster.
     ForeignCertificate,
     /// A bug: see [`EtcdError::internal`].
     Internal(&'static str),
     Other(Status),
 }
 
-/// The source of each status that denies a caller, so that the denial can be logged.
+/// A marker that is set as the `source` of each status that denies access, so that the denial can
+/// be recognized and logged.
 #[derive(Debug)]
 struct Denial;
 
@@ -54,13 +58,14 @@ impl fmt::Display for Denial {
 
 impl Error for Denial {}
 
-/// Whether this status denies a caller for lack of rights or credentials.
+/// Whether this status denies access because of missing permissions or credentials.
 pub(crate) fn is_denial(status: &Status) -> bool {
     status.source().is_some_and(|source| source.is::<Denial>())
 }
 
-/// The source of each status that refuses a request for its size. Its text is the remedy, which
-/// only the log can name.
+/// A marker that is set as the `source` of each status that rejects a request as too large. Its
+/// `Display` text explains how to raise the limit. That advice appears only in the log, because the
+/// client must receive etcd's exact message.
 #[derive(Debug)]
 pub(crate) struct TooLarge;
 
@@ -95,14 +100,15 @@ impl EtcdError {
         EtcdError::Other(with_prefix(code, text))
     }
 
-    /// Logs a state that can't occur, so that a bug doesn't pass for an outage.
+    /// Logs a state that should be impossible, and returns an internal error, so that a bug isn't
+    /// mistaken for an outage.
     #[track_caller]
     pub(crate) fn internal(what: &'static str) -> EtcdError {
         tracing::error!("a bug, please report it: {what} ({})", Location::caller());
         EtcdError::Internal(what)
     }
 
-    /// Whether the cluster hasn't answered.
+    /// Whether the request failed because the cluster didn't answer.
     pub(crate) fn is_outage(&self) -> bool {
         matches!(self, EtcdError::NoLeader | EtcdError::TimedOut)
     }
@@ -123,7 +129,7 @@ impl EtcdError {
         EtcdError::new(Code::FailedPrecondition, "role name not found")
     }
 
-    /// The text that the client gets.
+    /// The error message that the client receives.
     pub(crate) fn message(&self) -> String {
         Status::from(self.clone()).message().into()
     }

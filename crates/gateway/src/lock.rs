@@ -1,4 +1,5 @@
-//! etcd's Lock service, on the wait queue of the client library.
+//! Serves etcd's Lock service, using the wait queue of Synod's client library. Each waiting client
+//! has a key in that queue, called its *ticket*, and the first ticket holds the lock.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::convert::{parse_lease_id, require_key};
 use crate::error::EtcdError;
 use crate::limits::response_budget::Share;
 
-/// The TTL of a lock whose request names no lease.
+/// The TTL of the lease that is granted for a request without a lease.
 const DEFAULT_LEASE_TTL: Duration = Duration::from_secs(60);
 
 impl CallContext {
@@ -33,8 +34,10 @@ impl CallContext {
         Ok(UnlockResponse { header: self.delete_range(delete, &mut Share::new(&self.limiter)).await?.header })
     }
 
-    /// Waits until the caller's ticket is first in the queue. From then on the ticket stays, so the
-    /// handler must respond without another await, at which the call could fail or be cancelled.
+    /// Joins the queue `name` with the lease `id`, and waits until the client's ticket is first.
+    ///
+    /// Once this function has succeeded, a failure or cancellation of the request doesn't remove
+    /// the ticket. The handler must therefore respond without awaiting anything else.
     pub(crate) async fn acquire(
         &self,
         name: &Bytes,
@@ -47,7 +50,8 @@ impl CallContext {
             None => self.client.grant(DEFAULT_LEASE_TTL).await?,
         };
 
-        // The caller's token may become invalid while it waits. Its ticket must still be removed.
+        // The client's token may become invalid while it waits. Its ticket must still be removed
+        // then, so the removal uses the gateway's own permissions.
         let queue = self.client.wait_queue(name).cleaned_up_by(&self.admin_client);
         let confirm = move || {
             let login = login.clone();

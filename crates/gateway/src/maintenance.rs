@@ -1,6 +1,8 @@
-//! etcd's Maintenance service.
+//! Serves etcd's Maintenance service: alarms, status, defragmentation and hashes. Snapshot and
+//! MoveLeader are in submodules.
 //!
-//! Alarms are [derived](crate::membership::condition), so there is nothing to disarm.
+//! Alarms are [derived](crate::membership::condition) from the current state and aren't stored, so
+//! there is nothing to disarm.
 
 mod bbolt;
 mod move_leader;
@@ -28,10 +30,11 @@ use crate::grpc::WithTail;
 use crate::membership::condition::Condition;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
-/// How long a read may take while learners have diverged.
+/// The timeout of a read during a CORRUPT alarm, that is, while the learners' states have diverged.
 const DIVERGED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The field that the released [`StatusResponse`] can't gain.
+/// An additional field of [`StatusResponse`], which is encoded after it. Adding the field to that
+/// released struct would break its API.
 #[derive(Message)]
 struct StatusQuota {
     #[prost(int64, tag = "12")]
@@ -67,8 +70,9 @@ impl CallContext {
         })
     }
 
-    /// The result of `reads`, or `None` if they wait during a CORRUPT alarm: perhaps no learner
-    /// answers then. The caller may only tell what `/health` tells everybody.
+    /// Returns the result of `reads`, or `None` if they time out during a CORRUPT alarm, when
+    /// possibly no learner answers. After `None`, the client's permissions haven't been checked, so
+    /// the response may reveal only what `/health` shows to everyone.
     async fn unless_all_diverged<T>(
         &self,
         reads: impl Future<Output = Result<T, EtcdError>>,
@@ -91,6 +95,7 @@ impl CallContext {
             db_size: to_i64(self.membership.poller().bytes()),
             ..StatusResponse::default()
         });
+
         let id = self.membership.member_id();
         status.errors.extend(
             condition.alarms.iter().map(|alarm| format!("memberID:{id} alarm:{} ", alarm.as_str_name())),
@@ -102,7 +107,8 @@ impl CallContext {
     }
 
     async fn status_of_cluster(&self) -> Result<StatusResponse, EtcdError> {
-        // The empty key is the only one that a loading cluster answers.
+        // A loading cluster answers reads only of the empty key, so read another key to find out
+        // whether the cluster is loading.
         let other_key = self.admin_client.record("\0", Consistency::Stale).map(Ok);
         let (At { value: revision, slot: Slot(slot) }, other_key) =
             try_join(self.refresh_status(Audience::Users), other_key).await?;
@@ -111,7 +117,8 @@ impl CallContext {
         let size = to_i64(poller.bytes());
         let has_leader = poller.has_leader();
         let mut errors = Vec::from_iter((!has_leader).then(|| EtcdError::NoLeader.message()));
-        // That read may have come before the end of the load, which the quorum read has awaited.
+        // The first read may have run before the load ended, whereas the quorum read may have
+        // waited for that end. So check again.
         if other_key.is_err()
             && let Err(CallError::Failed(Failure::Refused(refusal @ Refusal::Restoring))) =
                 self.admin_client.record("\0", Consistency::Stale).await
@@ -135,9 +142,10 @@ impl CallContext {
         })
     }
 
-    /// Has all learners give back disk space, since the size in a status may be that of any. Tools
-    /// read that size next, so it waits for them. As in etcd, a caller whose deadline passes first
-    /// gets no success, and the work goes on.
+    /// Makes all learners reclaim disk space, because the size in a Status response may come from
+    /// any of them. Tools read that size next, so the request waits until the learners have
+    /// finished. As in etcd, the request fails if the client's deadline passes first, but the work
+    /// continues.
     pub(crate) async fn defragment(
         &self,
         DefragmentRequest {}: DefragmentRequest,
@@ -163,12 +171,13 @@ impl CallContext {
         Ok(HashResponse { header, hash })
     }
 
-    /// A hash of all keys at a revision: the same from every gateway.
+    /// Returns a hash of all keys at a revision. Every gateway computes the same hash.
     pub(crate) async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, EtcdError> {
         self.check_root().await?;
         let _job = self.limiter.begin_job().await;
         let current = self.current_revision().await?;
         let revision = parse_revision(request.revision).unwrap_or(current);
+
         let mut list = self.client.list(KeyRange::all()).at(revision);
         let mut hash = Xxh3Default::new();
         while let Some(found) = list.next().await? {
@@ -178,6 +187,7 @@ impl CallContext {
             hash.update(&stamp.modified.0.to_le_bytes());
             hash.update(value);
         }
+
         Ok(HashKvResponse {
             header: self.header(current),
             hash: hash.digest() as u32,

@@ -1,12 +1,14 @@
-//! The membership as etcd's clients see it: the members are the gateways.
+//! The cluster's membership as etcd clients see it, in which the members are the gateways.
 //!
-//! Clients connect to the members' addresses. The one beside the leading proposer is reported as
-//! the leader, or else the first that serves, since backup tools work only beside one. Synod's own
-//! processes aren't members here: `synod admin` reconfigures them. The [`poller`] discovers the
-//! other gateways.
+//! Clients connect to the members' addresses, so Synod's acceptors, proposers and learners aren't
+//! members in this sense. `synod admin` reconfigures those. Each gateway publishes a *card*, which
+//! is its entry for the member list, and the [`poller`] collects the cards of the other gateways.
 //!
-//! A cluster that was started with etcd's flags has a [replicated list](synod_member::member_list)
-//! instead.
+//! One member must be reported as the leader, because some backup tools run only on the leader's
+//! host. That member is the gateway in the leading proposer's server, or else one of the serving
+//! gateways.
+//!
+//! A cluster in etcd mode has a [replicated list](synod_member::member_list) of members instead.
 
 pub(crate) mod condition;
 mod high_water;
@@ -33,8 +35,8 @@ use crate::limits::Limiters;
 use crate::membership::poller::{Card, ClusterPoller, POLL_INTERVAL};
 use crate::settings::{REQUEST_TIMEOUT, Settings, address, is_connectable, socket_path};
 
-/// This gateway's identity and configuration, and what it knows of the others. All threads share
-/// it.
+/// This gateway's identity and configuration, and its view of the other gateways. All threads share
+/// one instance.
 #[derive(Debug)]
 pub(crate) struct Membership {
     cluster: ScopedCluster,
@@ -42,14 +44,15 @@ pub(crate) struct Membership {
     settings: Settings,
     /// This gateway's id in the member list.
     member_id: u64,
-    /// Hosts, addresses and URLs under which clients know this gateway.
+    /// The host names, addresses and URLs by which clients know this gateway.
     names: Vec<String>,
     poller: ClusterPoller,
     limiters: Arc<Limiters>,
     /// This gateway's entry in the member list.
     card: Member,
-    /// The roles of the server, if this gateway is part of one.
+    /// Access to the state of the server's roles, if this gateway is part of a server.
     probes: Option<Probes>,
+    /// The member list, in etcd mode.
     registry: Option<Arc<Registry>>,
 }
 
@@ -61,19 +64,20 @@ pub(crate) fn scheme(cluster: &Cluster) -> &'static str {
     }
 }
 
-/// The id under which etcd's clients know this cluster.
+/// Returns the cluster ID that etcd clients see.
 pub(crate) fn etcd_cluster_id(cluster: &Cluster) -> u64 {
     stable_id(cluster, "")
 }
 
-/// Like [`etcd_cluster_id`], but asks whether the cluster has a member list with an id of its own.
+/// Like [`etcd_cluster_id`], but first queries the cluster. If the cluster has a member list,
+/// returns the cluster ID in that list.
 pub(crate) async fn discover_etcd_cluster_id(cluster: &Cluster) -> u64 {
     let found = synod_operator::membership::discover(cluster, REQUEST_TIMEOUT).await.ok();
     let list = found.and_then(|found| MemberList::of(&found.rosters.now));
     list.map_or_else(|| etcd_cluster_id(cluster), |list| list.cluster_id)
 }
 
-/// What a gateway's card says of its member.
+/// Converts a gateway's card into an entry of the member list.
 pub(crate) fn entry_of(card: Member) -> Entry {
     Entry {
         id: card.id,
@@ -84,7 +88,7 @@ pub(crate) fn entry_of(card: Member) -> Entry {
     }
 }
 
-/// The members in etcd's order, which is that of their ids.
+/// Converts the member list into etcd's messages, sorted by ID as in etcd.
 pub(crate) fn for_clients(list: MemberList) -> Vec<Member> {
     let mut all = Vec::from_iter(list.members.into_iter().map(|member| Member {
         id: member.id,
@@ -97,9 +101,11 @@ pub(crate) fn for_clients(list: MemberList) -> Vec<Member> {
     all
 }
 
+/// Builds the entry of a gateway with these client URLs. Its name and ID are derived from the first
+/// URL.
 fn member(cluster: &Cluster, client_ur_ls: Vec<String>) -> Member {
     let name = address(&client_ur_ls[0]).to_string();
-    // Clients expect peer URLs, though nobody connects to them.
+    // Clients expect peer URLs, although nothing connects to them.
     let peer_ur_ls = vec![if socket_path(&client_ur_ls[0]).is_some() {
         client_ur_ls[0].clone()
     } else {
@@ -108,15 +114,16 @@ fn member(cluster: &Cluster, client_ur_ls: Vec<String>) -> Member {
     Member { id: stable_id(cluster, &name), name, peer_ur_ls, client_ur_ls, is_learner: false }
 }
 
-/// The port that stands for a gateway in the member list.
+/// The port that represents a gateway in the member list.
 pub(crate) struct FirstPort<'a> {
     pub(crate) scheme: &'a str,
-    /// Its address as the operator has written it.
+    /// The port's address exactly as the operator wrote it.
     pub(crate) typed: &'a str,
     pub(crate) bound: SocketAddr,
 }
 
-/// Where clients reach a gateway that listens at this port.
+/// Returns the address at which clients can reach a gateway that listens on this port. A matching
+/// address in the cluster file's `gateways` is preferred.
 async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: &FirstPort<'_>) -> String {
     let is_wildcard = bound.ip().is_unspecified();
     for listed in cluster.gateways.iter().filter(|listed| is_connectable(listed)) {
@@ -126,7 +133,8 @@ async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: 
             .flatten()
             .filter(|candidate| candidate.port() == bound.port())
         {
-            // Only this host's own addresses can be bound.
+            // Binding succeeds only for this host's own addresses, so it shows whether the
+            // candidate is local.
             if candidate == bound || (is_wildcard && UdpSocket::bind((candidate.ip(), 0)).await.is_ok()) {
                 return listed.clone();
             }
@@ -134,7 +142,8 @@ async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: 
     }
 
     if !is_wildcard {
-        // A certificate has the host's name, and not the address to which that resolves.
+        // Prefer the host name to the address that it resolves to, because a certificate contains
+        // the name.
         let name = typed.rsplit_once(':').map(|(name, _)| name).filter(|name| !name.contains(':'));
         return name.map_or_else(|| bound.to_string(), |name| format!("{name}:{}", bound.port()));
     }
@@ -152,7 +161,8 @@ async fn advertised_address(cluster: &Cluster, &FirstPort { typed, bound, .. }: 
 }
 
 impl Membership {
-    /// The membership of a gateway that listens at `port`, in a process with this memory limit.
+    /// Creates the membership of a gateway that listens on `port`, in a process whose memory limit
+    /// is `memory_bytes`.
     pub(crate) async fn new(
         cluster: &ScopedCluster,
         port: FirstPort<'_>,
@@ -231,17 +241,17 @@ impl Membership {
         self.registry.as_deref()
     }
 
-    /// This gateway's own entry.
+    /// This gateway's own entry in the member list.
     pub(crate) fn card(&self) -> &Member {
         &self.card
     }
 
-    /// Whether this member is what etcd calls a learner.
+    /// Whether this member is a learner in etcd's sense, that is, a member that can't vote yet.
     pub(crate) fn is_learner(&self) -> bool {
         self.registry().and_then(Registry::own).is_some_and(|own| own.is_learner)
     }
 
-    /// The gateways that run.
+    /// Returns the gateways whose cards were seen recently.
     pub(crate) fn running(&self) -> impl Iterator<Item = Member> + use<> {
         self.poller.cards().into_iter().filter_map(|card| Member::decode(card.bytes).ok())
     }
@@ -253,7 +263,8 @@ impl Membership {
         tokio::join!(biased; self.poller.run(&self.cluster, &card, proposer), self.follow_list());
     }
 
-    /// Tells the poller of each new roster, and completes a list that isn't replicated.
+    /// In etcd mode, notifies the poller of each new roster. While the member list isn't
+    /// replicated, also fills it in from the cards of the running gateways.
     async fn follow_list(&self) {
         let Some(registry) = self.registry() else { return };
         let mut known = registry.subscribe();
@@ -268,8 +279,12 @@ impl Membership {
         }
     }
 
-    /// The gateways of the cluster file, which follow their hosts' roles, and the running ones,
-    /// sorted by their URLs; or the replicated list.
+    /// Returns the members that MemberList reports.
+    ///
+    /// In etcd mode, these are the entries of the member list. Otherwise they are the running
+    /// gateways and the gateways in the cluster file, sorted by their URLs. A gateway in the
+    /// cluster file follows its host's roles: if a reconfiguration has moved the roles to another
+    /// host, the gateway is expected there.
     pub(crate) fn all(&self) -> Vec<Member> {
         if let Some(registry) = &self.registry {
             registry.learn_from(self.running().map(entry_of));
@@ -283,7 +298,9 @@ impl Membership {
             let at =
                 |address: &str| member(&self.cluster, vec![format!("{}://{address}", scheme(&self.cluster))]);
 
-            // A gateway may run on without its roles, and that of a new host knows its port best.
+            // If the roles have moved, don't add a guessed address in two cases. A gateway may
+            // already run on the new host, and its card has the right port. Or the old gateway may
+            // still run without its roles.
             let is_at_new_host =
                 all.values().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current));
             if current != *entry && (is_at_new_host || all.contains_key(&at(entry).id)) {
@@ -299,7 +316,8 @@ impl Membership {
         all
     }
 
-    /// If a gateway of the cluster file is missing, finds out whether its host was replaced.
+    /// If a gateway in the cluster file isn't running, rediscovers the roster to find out whether
+    /// the gateway's host was replaced.
     pub(crate) async fn look_for_replacements(&self) {
         if self.registry.is_some() || self.poller.is_leaderless() {
             return;
@@ -310,15 +328,20 @@ impl Membership {
             self.poller.rediscover().await;
         }
 
-        // Only its next heartbeat tells a gateway that the file lacks from one that is lost.
+        // Just after startup, the card of a gateway that the cluster file doesn't list may look
+        // stale. Only its next heartbeat shows whether that gateway is running or has failed, so
+        // wait for it.
         let is_unlisted = |card: Member| self.all().iter().all(|member| member.id != card.id);
         while self.poller.awaits_heartbeats() && self.running().any(is_unlisted) {
             sleep(POLL_INTERVAL / 10).await;
         }
     }
 
-    /// The running gateways by id, without those that hang: learners may keep their cards for long.
-    /// Without a leader all heartbeats stop, so that proves nothing.
+    /// Returns the running gateways by ID, including this gateway.
+    ///
+    /// Learners may keep the card of a hung gateway for a long time, so gateways with stale
+    /// heartbeats are left out. While there is no leader, all heartbeats stop, so no gateway is
+    /// left out.
     fn live(&self) -> BTreeMap<u64, Member> {
         let cards =
             self.poller.cards().into_iter().filter(|card| !card.is_stale || self.poller.is_leaderless());
@@ -326,7 +349,8 @@ impl Membership {
         members.map(|member| (member.id, member)).collect()
     }
 
-    /// The gateways that run and reach a quorum, and this one. Of a replicated list, only voters.
+    /// Returns this gateway and the running gateways that reach a quorum. In etcd mode, returns
+    /// only voting members.
     pub(crate) fn serving(&self) -> Vec<Member> {
         let serving = self.poller.cards().into_iter().filter(|card| card.is_serving);
         let serving = serving.filter_map(|card| Member::decode(card.bytes).ok()).chain([self.card.clone()]);
@@ -335,7 +359,8 @@ impl Membership {
         serving.filter(|member| votes(member.id)).collect()
     }
 
-    /// The proposers that run beside a gateway, each with that member's id.
+    /// Returns the proposers that share a server with a gateway, each with that gateway's member
+    /// ID.
     pub(crate) fn proposers(&self) -> BTreeMap<ProposerId, u64> {
         if let Some(registry) = self.registry() {
             let members = registry.list().members.into_iter().filter(Entry::has_id);
@@ -346,8 +371,11 @@ impl Membership {
         others.chain(self.probes().and_then(Probes::proposer).map(|own| (own, self.member_id))).collect()
     }
 
-    /// The id of the member whose proposer leads. If that has no gateway: among the serving ones,
-    /// the one that MoveLeader has named, or else the first.
+    /// Returns the ID of the member that is reported as the leader.
+    ///
+    /// This is the member whose proposer leads. If that proposer has no gateway, it is the target
+    /// of the last MoveLeader, provided that the target is serving. Otherwise it is the serving
+    /// member with the lowest URL.
     pub(crate) fn leader(&self) -> u64 {
         if let Some(id) = self.proposers().get(&self.poller.leading_proposer()) {
             return *id;
@@ -358,7 +386,8 @@ impl Membership {
         first.map_or(self.member_id, |first| first.id)
     }
 
-    /// Whether this gateway is the reported leader. Of several that are that member, only one is.
+    /// Whether this gateway is the reported leader. If several gateways have the same member ID,
+    /// only the serving gateway with the lowest instance number counts as the leader.
     pub(crate) fn is_leader(&self) -> bool {
         let precedes = |card: Card| {
             card.is_serving

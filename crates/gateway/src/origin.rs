@@ -1,7 +1,8 @@
-//! Where a call comes from, and the log of denied calls.
+//! Identifies the connection that a request came from, and logs denied requests.
 //!
-//! Anybody who reaches a port can be denied at any rate. So each pair of user and address gets one
-//! line in an interval, and only so many pairs do. The others are counted.
+//! Anyone who can reach a port can cause denials at any rate, so the log is rate-limited. In each
+//! interval, it has at most one line per pair of user and address, and at most `MAX_LINES` lines in
+//! total. The other denials are only counted.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -22,7 +23,7 @@ use crate::util::lock;
 
 /// The time in which a pair of user and address is logged once.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of lines in that time.
+/// The maximum number of lines per `LOG_INTERVAL`.
 const MAX_LINES: usize = 16;
 /// User names are truncated to this length.
 const MAX_NAME_CHARS: usize = 128;
@@ -44,7 +45,8 @@ impl Peer {
         self.address
     }
 
-    /// Logs why its TLS handshake has failed, unless it has only left, as a port check does.
+    /// Logs why the client's TLS handshake failed, unless the client merely disconnected, as a port
+    /// check does.
     pub(crate) fn log_refusal(&self, error: &LinkError) {
         if matches!(error, LinkError::Io(error) if error.kind() != ErrorKind::InvalidData) {
             return;
@@ -55,18 +57,18 @@ impl Peer {
         }
     }
 
-    /// Completes when the connection is to be closed.
+    /// Completes when `Origin::evict` requests that the connection be closed.
     pub(crate) async fn evicted(&self) {
         self.eviction.notified().await;
     }
 }
 
-/// The connection and the method of one call.
+/// The connection and the method of one request.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
     peer: Arc<Peer>,
     method: &'static str,
-    /// Only a watch stream has it.
+    /// The client's progress in reading the response. It is tracked only for watch streams.
     progress: Option<ReadProgress>,
 }
 
@@ -106,7 +108,7 @@ impl Origin {
     }
 }
 
-/// The rate limit of a gateway's lines about denials.
+/// The rate limiter for a gateway's log messages about denials.
 #[derive(Debug, Default)]
 pub(crate) struct DenialLog(Mutex<Interval>);
 
@@ -114,12 +116,13 @@ pub(crate) struct DenialLog(Mutex<Interval>);
 struct Interval {
     began: Option<Instant>,
     logged: BTreeSet<(String, IpAddr)>,
-    /// Denials without a line since the last line.
+    /// The number of denials that were suppressed since the last log message.
     unlogged: u64,
 }
 
 impl DenialLog {
-    /// If this denial gets a line, returns how many before it got none.
+    /// Returns `None` if this denial must not be logged. Otherwise returns the number of denials
+    /// that were suppressed since the last log message.
     fn admit(&self, user: &str, address: IpAddr) -> Option<u64> {
         let mut interval = lock(&self.0);
         if interval.began.is_none_or(|began| began.elapsed() >= LOG_INTERVAL) {

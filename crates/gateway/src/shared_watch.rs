@@ -1,12 +1,14 @@
-//! Watches of the same keys share one watch at the learner.
+//! Lets watches of the same keys share one watch at the learner.
 //!
-//! A watch is a series of long polls, each from the cursor of the last reply. Watches that wait at
-//! the same cursor join one poll, as with Go's `singleflight`. Its reply gives them all the same
-//! next cursor, so they stay together. A watch whose client reads slowly misses the next poll, and
-//! makes its own until it has caught up. So no watch waits for another, nothing is queued for a
-//! slow one, and each gets every change once and in order (D17, D18).
+//! A watch is a series of long polls, each of which starts at the cursor of the previous reply.
+//! Watches that wait at the same cursor join the same poll, as with Go's `singleflight`. The reply
+//! gives all of them the same next cursor, so they stay together. A watch whose client reads slowly
+//! misses the next poll, and polls on its own until it has caught up. No watch waits for another,
+//! and nothing is queued for a slow watch. Each watch still receives every change once and in order
+//! (rules D17 and D18).
 //!
-//! Only the watches of one client of the cluster share polls, since those have the same rights.
+//! Watches share polls only if they use the same Synod client, because they then have the same
+//! permissions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -25,7 +27,8 @@ use crate::util::lock;
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) events: Vec<WatchEvent>,
-    /// What the first watcher has encoded for all.
+    /// The events in etcd's encoding. The first watcher encodes them for all the others. The value
+    /// is `None` if the events are too large to be shared in this way.
     pub(crate) encoded: OnceLock<Option<Bytes>>,
 }
 
@@ -35,28 +38,29 @@ fn shared(events: Vec<WatchEvent>) -> Events {
     Arc::new(Changes { events, ..Changes::default() })
 }
 
-/// Where a watch continues.
+/// The position from which a watch continues. Watches with equal positions can share a poll.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     keys: KeyRange,
     old_values: OldValues,
-    /// Identifies the cluster whose revisions `cursor` counts.
+    /// Identifies the cluster to which the revision in `cursor` belongs.
     cluster_generation: u64,
     cursor: WatchCursor,
 }
 
-/// The polls in flight of one client of the cluster.
+/// The polls that one Synod client has in flight.
 #[derive(Debug, Default)]
 pub(crate) struct PollRegistry(Mutex<BTreeMap<Position, Weak<Poll>>>);
 
 /// A poll in flight. It is cancelled when the last watch leaves it.
 #[derive(Debug)]
 struct Poll {
-    /// Its result, once there are changes or an error.
+    /// The poll's result, once there are changes or an error.
     outcome: watch::Receiver<Option<Outcome>>,
-    /// Until then, the cursor up to which the learner has confirmed that nothing has changed.
+    /// While there is no result, the cursor up to which the learner has confirmed that nothing has
+    /// changed.
     progress: watch::Receiver<WatchCursor>,
-    /// Makes the poll ask the learner for its progress.
+    /// Makes the poll request a progress report from the learner.
     progress_request: Arc<Notify>,
     task: AbortHandle,
 }
@@ -79,7 +83,7 @@ struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let mut polls = lock(&self.registry.0);
-        // An aborted task ends a little later, when a new poll may have taken its place.
+        // An aborted task ends with a delay, so a new poll may already have replaced this poll.
         if polls.get(&self.position).is_some_and(|poll| poll.ptr_eq(&self.poll)) {
             polls.remove(&self.position);
         }
@@ -87,7 +91,7 @@ impl Drop for Registration {
 }
 
 impl PollRegistry {
-    /// Joins the poll from this position, or starts it.
+    /// Joins the poll that starts at `position`, or starts such a poll if there is none.
     fn join(self: &Arc<Self>, client: &Client, position: &Position) -> Result<Arc<Poll>, CallError> {
         if let Some(poll) = lock(&self.0).get(position).and_then(Weak::upgrade) {
             return Ok(poll);
@@ -114,7 +118,8 @@ impl PollRegistry {
     }
 }
 
-/// Polls until there are changes, and reports progress on request meanwhile.
+/// Polls until there are changes. Meanwhile, reports the cursor to `progress` whenever
+/// `progress_request` is notified.
 async fn await_changes(
     changes: &mut synod_client::Watch,
     progress_request: &Notify,
@@ -135,7 +140,8 @@ async fn await_changes(
 }
 
 impl Position {
-    /// A watch at the learner that continues here.
+    /// Creates a watch at the learner that continues from this position. Fails if the client's
+    /// cluster has been replaced since.
     fn watch(&self, client: &Client) -> Result<synod_client::Watch, CallError> {
         let mut watch = client.watch(self.keys.clone()).resume(self.cursor);
         if self.old_values == OldValues::Omitted {
@@ -153,13 +159,13 @@ impl Position {
 pub(crate) struct SharedWatch {
     client: Client,
     registry: Arc<PollRegistry>,
-    /// All changes up to here have been returned.
+    /// All changes up to this position have been returned.
     position: Position,
     poll: Option<Arc<Poll>>,
 }
 
 impl SharedWatch {
-    /// Watches the changes after a revision.
+    /// Creates a watch of the changes after the revision `after`.
     pub(crate) fn new(
         client: Client,
         registry: Arc<PollRegistry>,
@@ -177,12 +183,12 @@ impl SharedWatch {
         self.position.cursor.revision
     }
 
-    /// Whether it has joined a poll whose result it hasn't taken.
+    /// Whether this watch has joined a poll and hasn't yet consumed its result.
     pub(crate) fn is_polling(&self) -> bool {
         self.poll.is_some()
     }
 
-    /// Goes back, to return the changes after this revision again.
+    /// Moves the watch back, so that it returns the changes after this revision again.
     pub(crate) fn rewind(&mut self, after: Revision) {
         (self.position.cursor, self.poll) = (WatchCursor { revision: after, more: 0 }, None);
     }
@@ -201,10 +207,12 @@ impl SharedWatch {
         Ok(events)
     }
 
-    /// Returns soon, possibly without changes. [`SharedWatch::revision`] then shows the progress.
+    /// Like `next_batch`, but doesn't wait for new changes, so the result may be empty.
+    /// [`SharedWatch::revision`] then shows how far the watch has progressed.
     pub(crate) async fn next_batch_or_progress(&mut self) -> Result<Events, CallError> {
         let Some(poll) = &self.poll else {
-            // A new watch joins no older poll: the learner must say if its start is compacted.
+            // Don't join an existing poll here. The learner must see a new watch's start, so that
+            // it can report whether that revision is compacted.
             let mut changes = self.position.watch(&self.client)?;
             let events = changes.next_batch(true).await?;
             self.position.cursor = changes.cursor().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Times calls for the slow request log: from their headers to the end of their response, or until
-//! the client gives up.
+//! Times requests for the slow request log. The time runs from the arrival of a request's headers
+//! until the end of its response, or until the client gives up.
 
 use std::any::Any;
 use std::net::IpAddr;
@@ -21,18 +21,18 @@ use crate::api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Txn
 use crate::context::CallContext;
 use crate::convert::key_range;
 
-/// Travels with a request, and gets its keys when it is decoded.
+/// A request extension that receives the request's keys when its message is decoded.
 #[derive(Clone, Default)]
 struct KeySlot(Arc<OnceLock<Option<LoggedKeys>>>);
 
-/// Logs its call when it is dropped, if the call was slow.
+/// Times one request. When the timer is dropped, it logs the request if the request was slow.
 pub(crate) struct CallTimer {
-    /// Absent if the call isn't timed.
+    /// `None` if the request isn't timed.
     log: Option<&'static SlowLog>,
     method: &'static str,
     client: IpAddr,
     began: Instant,
-    /// Present once the caller is identified.
+    /// The request's context, once the client has been identified.
     ctx: Option<Arc<CallContext>>,
     keys: Option<KeySlot>,
     response_bytes: u64,
@@ -60,7 +60,8 @@ impl CallTimer {
         self.ctx = self.log.map(|_| Arc::clone(ctx));
     }
 
-    /// Follows the response to its end, unless it is complete and in time already.
+    /// Moves the timer into the response's body, so that it runs until the body is dropped. That is
+    /// skipped if the response isn't streamed and the request hasn't been slow so far.
     #[inline]
     pub(crate) fn observe(
         mut self,
@@ -94,7 +95,7 @@ impl Drop for CallTimer {
     }
 }
 
-/// Gives the timer of `request` the keys of its message, if the log includes keys.
+/// Passes the keys of `message` to the timer of `request`, if the slow request log includes keys.
 #[inline]
 pub(crate) fn note_keys(request: &Request<Body>, message: &dyn Any) {
     if let Some(KeySlot(keys)) = request.extensions().get() {
@@ -102,7 +103,7 @@ pub(crate) fn note_keys(request: &Request<Body>, message: &dyn Any) {
     }
 }
 
-/// The keys of a KV request, or of a transaction's first operation.
+/// Returns the keys of a KV request, or of a transaction's first operation.
 fn keys_of(message: &dyn Any) -> Option<LoggedKeys> {
     let range = |key, end| Some(LoggedKeys::range(key_range(key, end).borrowed()));
     if let Some(RangeRequest { key, range_end, .. }) = message.downcast_ref() {
@@ -124,7 +125,8 @@ fn keys_of(message: &dyn Any) -> Option<LoggedKeys> {
     })
 }
 
-/// Counts the bytes of a body. Unlike `map_frame`, it keeps the body's length for the headers.
+/// A response body that counts its bytes for the timer. Unlike `map_frame`, this wrapper preserves
+/// the body's size hint, which the response headers need.
 struct TimedBody {
     body: Body,
     timer: CallTimer,

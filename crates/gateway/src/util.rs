@@ -1,18 +1,19 @@
-//! Small helpers that several subsystems share.
+//! Small helpers that several of the gateway's subsystems share.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks a mutex, ignoring poison.
+/// Locks a mutex, even if it is poisoned.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Seconds since 1970.
+/// The current time in seconds since the Unix epoch.
 pub(crate) fn unix_seconds() -> u64 {
     synod_link::host::unix_time().as_secs()
 }
 
-/// Runs hyper's tasks on the host of their connection.
+/// An executor that spawns hyper's tasks on the same host as their connection. This matters in
+/// tests, which run many virtual hosts in one runtime.
 #[derive(Clone, Copy)]
 pub(crate) struct HostExecutor;
 

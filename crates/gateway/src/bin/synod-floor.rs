@@ -1,5 +1,8 @@
-//! The floor of `scripts/etcd-clients.sh floor`: the gateway's HTTP/2 server with canned answers.
-//! No store behind that server can be quicker. Each argument is an address, and has a thread.
+//! A baseline for benchmarks: the gateway's HTTP/2 server with canned responses and no store. No
+//! real store behind that server can be faster, so its latency is a lower bound, or *floor*.
+//! `scripts/etcd-clients.sh floor` runs this program.
+//!
+//! Each argument is an address to listen on, and is served by its own thread.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -29,7 +32,8 @@ static STREAMS: Mutex<Vec<Arc<WatchStream>>> = Mutex::new(Vec::new());
 
 struct WatchStream {
     responses: UnboundedSender<Bytes>,
-    /// How many watches it has created. They last as long as the stream.
+    /// The number of watches that the client has created on this stream. They last as long as the
+    /// stream.
     watches: AtomicI64,
 }
 
@@ -46,6 +50,7 @@ fn main() -> anyhow::Result<()> {
         };
         threads.push(std::thread::spawn(move || runtime.block_on(accept)));
     }
+
     synod_console::println!("{}", synod_gateway::ready_message(&addresses));
     threads.into_iter().for_each(|thread| drop(thread.join()));
     Ok(())
@@ -58,6 +63,7 @@ async fn answer(request: Box<Request<Body>>) -> Response<Body> {
         tokio::spawn(create_watches(body, responses));
         return respond(sent);
     }
+
     let body = body.collect().await.unwrap_or_default().to_bytes();
     let message = match head.uri.path() {
         "/etcdserverpb.KV/Put" => put(),
@@ -127,7 +133,8 @@ fn range(count: usize, value_bytes: usize) -> Bytes {
     frames([RangeResponse { header: header(1), kvs, more: false, count: count as i64 }], &[])
 }
 
-/// These messages with their prefixes. Each ends with the encoded fields in `shared`.
+/// Encodes `messages` with their gRPC prefixes. The encoded fields in `shared` are appended to each
+/// message.
 fn frames(messages: impl IntoIterator<Item = impl Message>, shared: &[u8]) -> Bytes {
     let mut bytes = Vec::new();
     for message in messages {

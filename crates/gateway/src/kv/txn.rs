@@ -1,8 +1,10 @@
-//! Txn: plans a transaction, runs it, and explains its refusal.
+//! Serves the Txn RPC. It turns an etcd transaction into a plan, runs the plan, and finds etcd's
+//! error if the cluster rejects the plan.
 //!
-//! Historical reads and the records for `ignore_value` and `ignore_lease` are prefetched. The
-//! transaction is then guarded by what it keeps of those records, and retried if that has changed:
-//! optimistic concurrency control.
+//! Synod's transactions can't read older revisions, or keep a key's value or lease. So the gateway
+//! prefetches historical reads, and the records of puts with `ignore_value` or `ignore_lease`. It
+//! then adds *guards*: conditions that the kept values and leases haven't changed. If a guard
+//! fails, the gateway retries the transaction. This is optimistic concurrency control.
 
 use std::vec::IntoIter;
 
@@ -44,11 +46,11 @@ enum Prefetched {
     Historical(RangeResponse),
     /// The current record for a put that keeps its value or lease.
     Current(Record),
-    /// The operation's error, and a key that the transaction may change, if there is any.
+    /// The error with which the operation must fail, and any key that the transaction may change.
     Refused(EtcdError, Option<Bytes>),
 }
 
-/// The conditions under which prefetched records may be used.
+/// The conditions under which the prefetched records are still valid.
 #[derive(Default)]
 struct Guards {
     unchanged: Vec<Condition<Bytes>>,
@@ -83,17 +85,18 @@ impl Guards {
     }
 }
 
-/// How a request is translated.
+/// The way in which a request is translated into a Synod transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     /// With extra steps and conditions that save work.
     Cheapest,
-    /// Without them, because they may have made the transaction exceed a limit of the cluster.
+    /// Without those extras, for a retry after they may have made the transaction exceed a limit of
+    /// the cluster.
     Shortest,
 }
 
 impl CallContext {
-    /// Runs a transaction. Afterwards, `share` covers its results.
+    /// Runs a transaction. Afterwards, `share` accounts for the memory of its results.
     pub(crate) async fn txn(&self, request: TxnRequest, share: &mut Share) -> Result<TxnResponse, EtcdError> {
         validate_txn(&request, self.membership.settings().max_txn_ops)?;
 
@@ -120,7 +123,11 @@ impl CallContext {
         }
     }
 
-    /// Plans and runs a valid transaction. After [`EtcdError::OverBudget`], it has had no effect.
+    /// Plans and runs a valid transaction. If this fails with [`EtcdError::OverBudget`], the
+    /// transaction has had no effect.
+    ///
+    /// `as_reads` is the consistency with which to evaluate the transaction by reads instead of
+    /// through the log.
     async fn run_txn(
         &self,
         request: &TxnRequest,
@@ -144,7 +151,8 @@ impl CallContext {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
             }
 
-            // In the log, a transaction needs no history, which a compaction may have removed.
+            // A linearizable transaction is retried through the log. There it needs no history,
+            // which a compaction may have removed.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
                 Some(consistency) => Box::pin(self.evaluate(&plan, consistency, share)).await?,
                 None => match self.commit(&plan, &mut form, attempt >= UNEXPLAINED_REFUSALS, share).await {
@@ -162,7 +170,8 @@ impl CallContext {
             if !is_guarded {
                 return Ok(TxnResponse { header, succeeded, responses });
             }
-            // There is no response if a prefetched key has changed since it was read.
+            // If a prefetched key has changed since it was read, its guard fails and there is no
+            // response. The loop then retries.
             if let Some(ResponseOp { response: Some(Response::ResponseTxn(inner)) }) = responses.pop() {
                 return Ok(TxnResponse { header, ..inner });
             }
@@ -172,7 +181,9 @@ impl CallContext {
         Err(EtcdError::Busy)
     }
 
-    /// Runs a plan in the cluster. `None` if it has had no effect, and must run again.
+    /// Runs a plan through the cluster's log. Returns `None` if the plan had no effect and must run
+    /// again. With `is_last`, a refusal that can't be explained is returned instead of being
+    /// retried.
     async fn commit(
         &self,
         plan: &Plan,
@@ -195,10 +206,11 @@ impl CallContext {
             ))) => {
                 match Box::pin(self.explain_refusal(plan)).await? {
                     Some(error) => Err(error),
-                    // The transaction puts a key and deletes it, which etcd allows in nested
-                    // transactions.
+                    // No operation explains the refusal, so the transaction both puts and deletes a
+                    // key. etcd allows that in nested transactions, but Synod doesn't.
                     None if is_last => Err(refusal.into()),
-                    // Concurrent changes have led the probe into another branch.
+                    // Concurrent changes may have led the probe into a different branch, so try
+                    // again.
                     None => Ok(None),
                 }
             }
@@ -206,8 +218,8 @@ impl CallContext {
         }
     }
 
-    /// Checks the right to all keys of a read-only transaction, as the cluster would: also to those
-    /// of the branch that doesn't run.
+    /// Checks the read permission for all keys of a read-only transaction. As in the cluster's own
+    /// check, this includes the keys of the branch that doesn't run.
     async fn check_read_rights(
         &self,
         request: &TxnRequest,
@@ -219,16 +231,18 @@ impl CallContext {
         if all.iter().all(KeyRange::is_empty) {
             return self.check_login(consistency).await;
         }
+
         let check = |keys| async move { self.client.list(keys).with(consistency).limit(0).next().await };
         try_join_all(all.into_iter().map(check)).await?;
         Ok(())
     }
 
-    /// Finds the error of the first failing operation in the branches that would run. Like etcd, it
-    /// checks all puts first.
+    /// Finds the error of the first failing operation in the branches that would run. As in etcd,
+    /// the error of a put takes precedence over the error of a range.
     async fn explain_refusal(&self, plan: &Plan) -> Result<Option<EtcdError>, EtcdError> {
         let probe = self.client.txn(plan.branch_probe()).await?.value;
         let mut path = probe.seen.map(|seen| seen.steps).unwrap_or_default().into_iter();
+
         let mut pending = Vec::from_iter(plan.branch(probe.held).iter().rev());
         let mut range_error = None;
         while let Some(operation) = pending.pop() {
@@ -248,7 +262,8 @@ impl CallContext {
         Ok(range_error.cloned())
     }
 
-    /// Reads what the plan needs. Also returns the conditions that those keys haven't changed.
+    /// Reads the data that the plan needs, in the order of the operations. Also returns the guards,
+    /// which check that the kept values and leases haven't changed.
     async fn prefetch(
         &self,
         request: &TxnRequest,
@@ -317,7 +332,8 @@ impl CallContext {
         Ok((prefetched, guards))
     }
 
-    /// For each put that keeps only its lease, the key's record without its value.
+    /// For each put that keeps its lease but not its value, reads the key's record without the
+    /// value.
     async fn read_kept_leases(&self, operations: &[&Request]) -> Result<Vec<Option<Record>>, EtcdError> {
         let keys = Vec::from_iter(operations.iter().filter_map(|operation| match operation {
             Request::RequestPut(put) if put.ignore_lease && !put.ignore_value => {
@@ -336,7 +352,8 @@ impl CallContext {
     }
 }
 
-/// For each operation of both branches, its request if it is a range.
+/// Yields an item for each operation of both branches: its request if the operation is a range, and
+/// otherwise `None`.
 fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
     request.success.iter().chain(&request.failure).map(|operation| match &operation.request {
         Some(Request::RequestRange(range)) => Some(range),
@@ -344,9 +361,12 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
     })
 }
 
-/// The consistency with which a transaction is served by reads, if it has only ranges. As in etcd,
-/// it is serializable if all of them are. Otherwise the log is quicker, unless a range wants only a
-/// part of its keys or values.
+/// Returns the consistency with which to serve a transaction by reads, or `None` if the transaction
+/// should go through the log.
+///
+/// Only a transaction whose operations are all ranges can be served by reads. As in etcd, it is
+/// serializable if all its ranges are. For a linearizable transaction, the log is faster, unless a
+/// range needs only some of its keys or none of its values.
 fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
     let (mut is_serializable, mut is_partial) = (None, false);
     for range in ranges(request) {
@@ -357,7 +377,8 @@ fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
     if is_serializable? { Some(Consistency::Stale) } else { is_partial.then_some(Consistency::Linearizable) }
 }
 
-/// All operations, including those of nested transactions, in the order in which they are planned.
+/// Returns all operations, including those of nested transactions, in the order in which they are
+/// planned.
 fn operations(request: &TxnRequest) -> Vec<&Request> {
     let mut found = Vec::new();
     for operation in request.success.iter().chain(&request.failure).filter_map(|item| item.request.as_ref()) {
@@ -369,7 +390,7 @@ fn operations(request: &TxnRequest) -> Vec<&Request> {
     found
 }
 
-/// Any key that the transaction may change.
+/// Returns any key that the transaction may change, or `None` if it changes no keys.
 fn changed_key(request: &TxnRequest) -> Option<Bytes> {
     operations(request).into_iter().find_map(|operation| match operation {
         Request::RequestPut(put) => Some(put.key.clone()),

@@ -1,4 +1,4 @@
-//! Derives the gateway's ports and settings from etcd's flags.
+//! Derives the gateway's ports and settings from etcd's flags, for a server in etcd mode.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,12 +21,12 @@ use crate::server::http2::max_calls;
 use crate::server::rules::{IDLE_TIMEOUT, PortPlan, PortRules, SubjectCounts};
 use crate::settings::Settings;
 
-/// gRPC's shortest time between two pings.
+/// The minimum interval between two pings in gRPC.
 const MIN_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// etcd's default for `--grpc-keepalive-timeout`.
 const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Which of the flags has named a URL.
+/// The purpose of a listening URL, which depends on the flag that lists the URL.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
     Clients,
@@ -34,14 +34,15 @@ enum Purpose {
     Metrics,
 }
 
-/// The gateway's ports. As in etcd, each URL's scheme says whether it uses the certificates in
-/// `keys`.
+/// Returns the gateway's ports. As in etcd, a port uses the certificates in the directory `keys` if
+/// its URL's scheme is `https`.
 pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<PortPlan>> {
     let (shared, _) = rules(flags);
     let is_split = !flags.listen_client_http_urls.0.is_empty();
     let mut ports = Vec::new();
     let mut seen = BTreeSet::new();
     let mut earlier_urls: Vec<String> = Vec::new();
+
     for (purpose, flag, urls) in [
         (Purpose::Clients, "listen-client-urls", flags.listen_client_urls.or(DEFAULT_CLIENT_URL)),
         (Purpose::Json, "listen-client-http-urls", flags.listen_client_http_urls.0.clone()),
@@ -60,7 +61,7 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
 
             let address = listen_address(&raw_url);
             let only_health = purpose == Purpose::Metrics;
-            // One socket serves a URL that is listed twice.
+            // A URL that is listed twice gets only one socket.
             if port(&address) != "0" && !seen.insert((purpose, address.clone())) {
                 continue;
             }
@@ -95,7 +96,7 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
     Ok(ports)
 }
 
-/// The rules that all ports share, and warnings about values that make no sense.
+/// Returns the rules that all ports share, and warnings about invalid flag values.
 pub(super) fn rules(flags: &Flags) -> (PortRules, Vec<String>) {
     let mut warnings = Vec::new();
     let ping_interval = flags.grpc_keepalive_interval.or_warn(&mut warnings);
@@ -123,14 +124,14 @@ pub(super) fn rules(flags: &Flags) -> (PortRules, Vec<String>) {
     (rules, warnings)
 }
 
-/// Warns of the flags that ask for more than the gateway allows.
+/// Logs a warning for each flag whose value is above the gateway's own limit.
 pub(super) fn warn_of_caps(flags: &Flags, cluster: &Cluster) {
     let warn = |flag, cap: String| warn!("{}", flags.cite(flag, format!("--{flag} is capped at {cap}")));
     if flags.max_txn_ops > Some(MAX_TXN_OPS) {
         warn("max-txn-ops", format!("{MAX_TXN_OPS} operations in a whole transaction"));
     }
 
-    // The highest value is etcd's default, and means no limit.
+    // `u32::MAX` is etcd's default and means "no limit", so it causes no warning.
     let max_streams = max_calls(cluster.tuning.held_bytes);
     if (max_streams + 1..u32::MAX).contains(&rules(flags).0.max_streams) {
         warn("max-concurrent-streams", format!("{max_streams} by the memory quota, SYNOD_HELD_BYTES"));
@@ -151,8 +152,11 @@ pub(super) fn settings(flags: &Flags) -> Result<Settings> {
     })
 }
 
-/// What `--auth-token` asks for, with a warning if `jwt` has no private key. Clients don't look
-/// into tokens, so that file only serves as a secret.
+/// Returns the token configuration that `--auth-token` specifies. Logs a warning if `jwt` has no
+/// usable private key.
+///
+/// Clients treat tokens as opaque, so the gateway doesn't issue real JWTs. It uses the key file
+/// only as a secret from which it derives its signing key.
 pub(super) fn tokens(flags: &Flags) -> TokenConfig {
     let AuthToken::Jwt { key_file, has_public_key, .. } = &flags.auth_token else {
         return TokenConfig::default();
@@ -174,11 +178,12 @@ pub(super) fn tokens(flags: &Flags) -> TokenConfig {
         Ok(_) => "its priv-key is missing or empty".into(),
         Err(why) => why,
     };
+
     warn!("--auth-token: a restart of all members ends the tokens that this one issues, since {why}");
     TokenConfig { policy: TokenPolicy::Fixed, lasting_key: None }
 }
 
-/// Seconds for which a token lasts.
+/// Returns a token's time to live in seconds, if the flags specify one.
 fn token_ttl(flags: &Flags) -> Result<Option<u64>> {
     Ok(match flags.auth_token {
         AuthToken::Simple => {

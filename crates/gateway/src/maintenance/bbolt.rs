@@ -1,12 +1,15 @@
-//! Writes a bbolt file, the format of etcd's backend: named buckets, each a B+tree of sorted
-//! entries in pages of 4 KiB. The trees are bulk-loaded from their leaves up, as a stream: only the
-//! last pages of each level are in memory.
+//! Writes a file in the format of bbolt, which is etcd's storage backend. The file consists of
+//! named buckets, and each bucket is a B+tree of sorted entries in pages of 4 KiB.
+//!
+//! The trees are bulk-loaded from the leaves up, and the pages are streamed out. Only the last few
+//! pages of each level are in memory.
 
 use bytes::{BufMut, Bytes};
 
 const PAGE_SIZE: usize = 4_096;
-/// Size of a page's header, and of the element that describes each of its entries.
+/// The size of a page's header.
 const PAGE_HEADER_BYTES: usize = 16;
+/// The size of an *element*, which describes one entry of a page.
 const ELEMENT_BYTES: usize = 16;
 /// Size of a meta page's body, without its checksum.
 const META_BYTES: usize = 56;
@@ -17,27 +20,28 @@ const META_PAGE: u16 = 0x04;
 const FREELIST_PAGE: u16 = 0x10;
 /// Marks a leaf element whose value is a bucket.
 const BUCKET_FLAG: u32 = 0x01;
-/// The pages that a file starts with: two meta pages, and the freelist, which is empty.
+/// The number of pages in the file's *head*: two meta pages, and an empty freelist.
 const HEAD_PAGES: usize = 3;
-/// The most that is allocated ahead for pages.
+/// The maximum number of bytes that are allocated in advance for the next pages.
 const MAX_SPARE_BYTES: usize = 384 << 10;
 
 /// A key and its value.
 pub(crate) type Entry = (Bytes, Bytes);
 
-/// The pages of a file behind its head, in order.
+/// Writes the pages that follow a file's head, in order.
 #[derive(Default)]
 pub(crate) struct PageWriter {
-    /// The pages that weren't taken yet.
+    /// The pages that `take` hasn't returned yet.
     buffer: Vec<u8>,
-    /// Bytes of the pages that were taken.
+    /// The total size of the pages that `take` has returned, or that a dry run has counted.
     taken_bytes: u64,
-    /// Whether pages are only counted, so that values need only their lengths.
+    /// Whether this is a dry run, which only counts the pages. A dry run needs only the lengths of
+    /// the values.
     is_dry: bool,
 }
 
 impl PageWriter {
-    /// A writer that only lays a file out.
+    /// Returns a writer for a dry run, which computes the file's layout without producing pages.
     pub(crate) fn dry() -> PageWriter {
         PageWriter { is_dry: true, ..PageWriter::default() }
     }
@@ -46,15 +50,15 @@ impl PageWriter {
         self.buffer.len()
     }
 
-    /// Takes the pages that were written since the last call.
+    /// Removes and returns the pages that were written since the last call.
     pub(crate) fn take(&mut self) -> Bytes {
         self.taken_bytes += self.buffer.len() as u64;
-        // The next pages may be a few more, and a buffer that has to grow is copied.
+        // Allocate a quarter more than last time, because growing the buffer would copy it.
         let next = Vec::with_capacity((self.buffer.len() / 4 * 5).min(MAX_SPARE_BYTES));
         std::mem::replace(&mut self.buffer, next).into()
     }
 
-    /// Bytes of the file so far, with its head.
+    /// The size of the file so far, including its head.
     pub(crate) fn file_bytes(&self) -> u64 {
         self.taken_bytes + (HEAD_PAGES * PAGE_SIZE + self.buffer.len()) as u64
     }
@@ -64,8 +68,8 @@ impl PageWriter {
         TreeWriter::default().finish(self, entries)
     }
 
-    /// Ends the file with the names and root pages of its buckets. Returns the file's head, which
-    /// precedes all other pages.
+    /// Completes the file by writing the root bucket, which lists the name and the root page of
+    /// each bucket. Returns the file's head, which must precede all other pages.
     pub(crate) fn finish(&mut self, mut buckets: Vec<(&'static str, u64)>) -> Bytes {
         buckets.sort_unstable();
         let entry = |(name, root): (&'static str, u64)| {
@@ -96,8 +100,8 @@ impl PageWriter {
         head.into()
     }
 
-    /// Writes a page, with overflow pages if the nodes don't fit, and returns its number. `data`
-    /// begins with their keys and values.
+    /// Writes `nodes` as a page, with overflow pages if they don't fit, and returns the page's
+    /// number. `data` must begin with the keys and values of the nodes.
     fn write_page(&mut self, kind: u16, flags: u32, nodes: &[Node], data: &[u8]) -> u64 {
         let number = self.file_bytes() / PAGE_SIZE as u64;
         let bytes = nodes.iter().map(Node::bytes).sum::<usize>();
@@ -110,7 +114,9 @@ impl PageWriter {
         let end = self.buffer.len() + pages * PAGE_SIZE;
         let out = &mut self.buffer;
         out.extend(page_header(number, kind, nodes.len(), pages - 1));
-        // From an element to its key and value, which follow all elements.
+
+        // The offset from an element to its key and value. The keys and values follow all the
+        // elements.
         let mut offset = nodes.len() * ELEMENT_BYTES;
         for &Node { key_bytes, value_bytes, child } in nodes {
             if kind == LEAF_PAGE {
@@ -139,7 +145,8 @@ fn page_header(page: u64, kind: u16, entries: usize, overflow_pages: usize) -> [
     page_header
 }
 
-/// An entry of a leaf page, or the first key and the number of a branch page's child.
+/// An entry of a page. In a leaf page, it describes a key and a value. In a branch page, it
+/// describes a child page by the child's first key and page number.
 struct Node {
     key_bytes: usize,
     value_bytes: usize,
@@ -156,14 +163,18 @@ impl Node {
 #[derive(Default)]
 struct Level {
     nodes: Vec<Node>,
-    /// Their keys and values in a row, unless the writer is dry.
+    /// The keys and values of the nodes, concatenated. It is empty in a dry run.
     data: Vec<u8>,
+    /// The space that the nodes need in a page, including their elements.
     bytes: usize,
 }
 
 impl Level {
-    /// The number of nodes for a page: as many as fit, but at least two, and two must remain. bbolt
-    /// panics when it rebalances below a branch page that has only one child.
+    /// Returns the number of nodes for the next page, or `None` unless the level has at least four
+    /// nodes and needs more than `min_bytes`.
+    ///
+    /// A page takes as many nodes as fit, but it takes at least two and leaves at least two. The
+    /// reason is that bbolt panics when it rebalances below a branch page that has only one child.
     fn full_page(&self, min_bytes: usize) -> Option<usize> {
         if self.nodes.len() < 4 || PAGE_HEADER_BYTES + self.bytes <= min_bytes {
             return None;
@@ -179,14 +190,15 @@ impl Level {
 /// A tree that is being written.
 #[derive(Default)]
 pub(crate) struct TreeWriter {
-    /// The flags of its entries.
+    /// The flags of the tree's leaf entries.
     flags: u32,
-    /// The leaves come first.
+    /// The levels of the tree, starting with the leaves.
     levels: Vec<Level>,
 }
 
 impl TreeWriter {
-    /// Appends an entry, whose key must be greater than all before. `write` appends its value.
+    /// Appends an entry, whose key must be greater than all earlier keys. `write` must append the
+    /// entry's value, of `value_bytes` bytes, to the given buffer.
     pub(crate) fn push_with(
         &mut self,
         pages: &mut PageWriter,
@@ -206,10 +218,12 @@ impl TreeWriter {
         self.push_with(pages, &key, value.len(), |data| data.extend_from_slice(&value));
     }
 
-    /// Appends the last entries. Returns the number of the root page.
+    /// Appends the last entries, and writes all remaining pages. Returns the number of the root
+    /// page.
     pub(crate) fn finish(&mut self, pages: &mut PageWriter, entries: impl IntoIterator<Item = Entry>) -> u64 {
         entries.into_iter().for_each(|entry| self.push(pages, entry));
         self.levels.resize_with(self.levels.len().max(1), Level::default);
+
         let mut depth = 0;
         loop {
             self.write_full_pages(pages, depth, PAGE_SIZE);
@@ -222,7 +236,8 @@ impl TreeWriter {
         }
     }
 
-    /// Returns where the node's key and value go.
+    /// Adds a node to the level `depth`. Returns the buffer to which its key and value must be
+    /// appended.
     fn add(&mut self, depth: usize, node: Node) -> &mut Vec<u8> {
         self.levels.resize_with(self.levels.len().max(depth + 1), Level::default);
         let level = &mut self.levels[depth];
@@ -237,8 +252,8 @@ impl TreeWriter {
         }
     }
 
-    /// Writes the first nodes of a level, and adds their page to the level above. Returns its
-    /// number.
+    /// Writes the first `count` nodes of a level as a page, and adds that page to the level above.
+    /// Returns the page's number.
     fn write_page(&mut self, pages: &mut PageWriter, depth: usize, count: usize) -> u64 {
         let Level { nodes, data, bytes } = &mut self.levels[depth];
         let child = pages.write_page(
@@ -247,11 +262,13 @@ impl TreeWriter {
             &nodes[..count],
             data,
         );
+
         let key_bytes = nodes.first().map_or(0, |first| first.key_bytes);
         let key = data.get(..key_bytes).unwrap_or_default().to_vec();
         let written: usize = nodes.drain(..count).map(|node| node.bytes()).sum();
         *bytes -= written;
         data.drain(..data.len().min(written - count * ELEMENT_BYTES));
+
         self.add(depth + 1, Node { key_bytes, value_bytes: 0, child }).extend(key);
         self.write_full_pages(pages, depth + 1, 2 * PAGE_SIZE);
         child

@@ -1,6 +1,9 @@
-//! etcd's MoveLeader. Its target is a gateway, whereas proposers lead. So it hands the lead to the
-//! proposer of the target's server. For a separate gateway it takes one on the same host, and makes
-//! the target the member that all gateways report as the leader.
+//! Serves etcd's MoveLeader RPC.
+//!
+//! The request's target is a gateway, but in Synod only proposers can lead. So leadership is
+//! transferred to the proposer in the target's server. If the target is a separate gateway,
+//! leadership goes to a proposer on the same host, and the target becomes the member that all
+//! gateways report as the leader.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,9 +19,10 @@ use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::settings::address;
 
-/// How long the handover is tried on quick disks.
+/// The timeout of a leadership transfer if the disks are fast.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The replies of a quorum that it waits for: to the open slots, to Phase 1, and to a first slot.
+/// The number of times that a transfer waits for a quorum's disks: for the open slots, for Phase 1,
+/// and for the new leader's first slot.
 const QUORUM_REPLIES: u32 = 3;
 
 impl CallContext {
@@ -42,6 +46,9 @@ impl CallContext {
             |error: &dyn std::error::Error| EtcdError::Other(tonic::Status::unavailable(error.to_string()));
         let cluster = current_cluster(membership.cluster()).await;
         let leader = synod_operator::current_leader(&cluster).await;
+
+        // Find the proposer in the target's server, or else the proposers on the target's host that
+        // don't belong to another member.
         let members = membership.proposers();
         let mut near = Vec::from_iter(
             members.iter().filter(|(_, member)| **member == id).map(|(proposer, _)| *proposer),
@@ -51,6 +58,8 @@ impl CallContext {
             near.retain(|proposer| !members.contains_key(proposer));
         }
 
+        // While another member's proposer leads, that member is reported as the leader. The request
+        // can then succeed only if leadership can move.
         if near.is_empty() && leader.is_some_and(|leader| members.contains_key(&leader)) {
             return Err(bad_target());
         }
@@ -76,7 +85,7 @@ async fn resolve(address: &str) -> BTreeSet<IpAddr> {
     lookup_host(address).await.into_iter().flatten().map(|found| found.ip().to_canonical()).collect()
 }
 
-/// The proposers on the host of these URLs.
+/// Returns the proposers that run on the host of these URLs.
 async fn proposers_at(cluster: &Cluster, urls: &[String]) -> Vec<ProposerId> {
     let mut host = BTreeSet::new();
     let mut found = Vec::new();

@@ -1,17 +1,23 @@
-//! The Snapshot call: all keys, leases and users in a file that `etcdctl snapshot restore` accepts.
-//! For Synod it is a whole backup too. It has every acknowledged write (S10), unless this member
-//! is cut off: that may be the last survivor, and its file is marked as stale. Either way, all of
-//! it is the state of one slot.
+//! Serves the Snapshot RPC, which downloads all keys, leases and users as a file that
+//! `etcdctl snapshot restore` accepts. The file is also a complete backup for Synod.
 //!
-//! The file is streamed, so its size doesn't matter. Its head names its last pages, so a first pass
-//! lays it out from the keys and the sizes of their values, and only the second reads the values.
-//! Both continue one list, which outlasts a compaction. The learner's reading, the gateway's
-//! writing and the checksum overlap, as the stages of a pipeline.
+//! The file always shows the state at one slot. It normally contains every write that was
+//! acknowledged before the request (rule S10). The exception is a member that is cut off from the
+//! cluster. Such a member may be the last survivor, so it still provides a file, but marks the file
+//! as stale.
 //!
-//! etcd sorts its records by the revision that wrote them, but takes a key's revisions from the
-//! record itself. The file is compacted, so a record's place only tells a watch whether it changed
-//! at the last revision. All other records are filed under the revision before, in the order of
-//! their keys, and nothing has to be sorted.
+//! The file is streamed, so its size is unlimited. Its head is sent first, but refers to its last
+//! pages. A first pass therefore computes the layout from the keys and the sizes of their values,
+//! and only the second pass reads the values. Both passes continue the same list, which survives a
+//! compaction. Reading from the learner, writing pages and computing the checksum overlap, as the
+//! stages of a pipeline.
+//!
+//! etcd stores its records in the order of the revisions that wrote them, but it reads a key's
+//! revisions from the record itself. The file is marked as compacted, so a record's position
+//! matters only to a watch, which learns from it whether the key changed at the last revision. All
+//! other records are stored under the previous revision in key order, so nothing has to be sorted.
+//! For example, in a snapshot at revision 900, a key that was last modified at revision 17 is
+//! stored under revision 899.
 
 mod checksum;
 mod contents;
@@ -46,13 +52,14 @@ use contents::{Contents, revision_key};
 use moment::Moment;
 use read_ahead::ReadAhead;
 
-/// How long a member must have reached neither a leader nor a quorum to give a stale snapshot.
+/// How long a member must have been without a leader and a quorum before it provides a stale
+/// snapshot.
 const CUT_OFF_TIME: Duration = Duration::from_secs(5);
-/// Bytes of the file in one response, as in etcd.
+/// The number of bytes of the file in one response, as in etcd.
 const CHUNK_BYTES: Cap<usize> = Cap::size(32 << 10, 1_000..=9_000);
-/// About so many bytes of the file are made, hashed and sent together.
+/// The approximate number of bytes of the file that are produced, hashed and sent together.
 const BATCH_BYTES: Cap<usize> = Cap::size(256 << 10, 1_000..=30_000);
-/// After so many records, the thread's other tasks have their turn.
+/// A pass yields to the thread's other tasks after this many records.
 const RECORDS_PER_TURN: usize = 256;
 
 /// Streams the file, and then its checksum, in batches of responses.
@@ -66,11 +73,13 @@ pub(crate) async fn snapshot(
     }))
 }
 
-/// Fails unless the caller has root's rights. Returns how the state can be read.
+/// Fails unless the user has root's permissions. Returns the consistency with which the state can
+/// be read, which is `Stale` if this member is cut off from the cluster.
 async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
     let is_cut_off = || ctx.membership.poller().is_cut_off_for(CUT_OFF_TIME);
     let cut_off = async {
-        // A quorum gets its chance, even if no proposer runs.
+        // First give the quorum read some time, because it can succeed even if no proposer is
+        // running.
         sleep(POLL_INTERVAL).await;
         while !is_cut_off() {
             sleep(POLL_INTERVAL / 4).await;
@@ -90,11 +99,11 @@ async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
     if is_root { Ok(Consistency::Stale) } else { Err(EtcdError::Denied) }
 }
 
-/// The rest of a list, page by page.
+/// The remaining pages of a list, which are fetched in the background.
 type Listed = ReadAhead<Result<VecDeque<KeyValue>, CallError>>;
 
-/// Begins to read a list. The keeper follows what is fetched, not what is sent: that is where the
-/// list continues after a client has stalled.
+/// Starts reading a list in the background. The keeper follows the pages that were fetched rather
+/// than those that were sent, because the list continues from there after a client has stalled.
 fn read_list(list: List, keeper: Option<ListKeeper>) -> Listed {
     ReadAhead::new(stream::try_unfold((list, keeper), |(mut list, keeper)| async move {
         let page = list.next_page().await?;
@@ -105,24 +114,26 @@ fn read_list(list: List, keeper: Option<ListKeeper>) -> Listed {
     }))
 }
 
-/// One pass over the keys, which yields the pages behind the file's head.
+/// One pass over the keys, which produces the pages that follow the file's head.
 struct Pass {
     contents: Arc<Contents>,
-    /// The next records, and those behind them.
+    /// The unprocessed records of the current page of the list.
     records: VecDeque<KeyValue>,
+    /// The list's later pages.
     listed: Listed,
     pages: PageWriter,
     tree: TreeWriter,
     /// The number of records in the tree.
     count: i64,
-    /// The records that the last revision wrote, which come last. One transaction bounds them.
+    /// The encoded records that the last revision wrote, which go at the end of the tree. They come
+    /// from a single transaction, so their size is bounded.
     latest: Vec<Bytes>,
     /// The file's head, once all pages are written.
     head: Option<Bytes>,
 }
 
 impl Pass {
-    /// A pass over the key `first`, and the rest of its list.
+    /// Starts a pass over the key `first` and the keys in `listed`.
     fn new(contents: Arc<Contents>, first: Option<KeyValue>, listed: Listed, pages: PageWriter) -> Pass {
         let records = VecDeque::from_iter(first);
         let tree = TreeWriter::default();
@@ -140,7 +151,8 @@ impl Pass {
         self.count += 1;
     }
 
-    /// The next pages, of about one batch. Returns `None` after the last.
+    /// Returns the file's next pages, which amount to about one batch. Returns `None` after the
+    /// last pages.
     async fn next(&mut self) -> Result<Option<Bytes>, EtcdError> {
         if self.head.is_some() {
             return Ok(None);
@@ -155,7 +167,7 @@ impl Pass {
                 }
             } else if let Some(records) = self.listed.next().await? {
                 self.records = records?;
-                // This lets the request for the following records leave.
+                // Let the read-ahead task request the list's next page.
                 yield_now().await;
             } else {
                 self.head = Some(self.finish());
@@ -164,6 +176,7 @@ impl Pass {
         Ok(Some(self.pages.take()))
     }
 
+    /// Completes the bucket of keys, and writes the other buckets. Returns the file's head.
     fn finish(&mut self) -> Bytes {
         let Pass { contents, pages, tree, latest, .. } = self;
         let keys = (0..).map(|number| revision_key(etcd_revision(contents.revision), number).to_vec().into());
@@ -174,32 +187,35 @@ impl Pass {
     }
 }
 
-/// A file that is being sent.
+/// The state of one download.
 struct Sender {
     ctx: Arc<CallContext>,
     /// The file's head, until it is sent.
     unsent_head: Option<Bytes>,
-    /// The pass that yields the rest.
+    /// The second pass, which produces the rest of the file.
     pass: Pass,
-    /// The head that was sent. The pass must end with the same.
+    /// The head that the first pass computed. The second pass must arrive at the same head.
     head: Option<Bytes>,
-    /// `None` once it is sent.
+    /// The checksum of the bytes so far. `None` once the checksum has been sent.
     checksum: Option<Checksum>,
-    /// Bytes of the file that weren't sent yet, without the checksum.
+    /// The number of bytes of the file that haven't been sent yet, excluding the checksum.
     remaining_bytes: u64,
-    /// Covers all buffers of the download.
+    /// The reservation and the share account for all buffers of the download.
     _reservation: DownloadReservation,
     _share: Share,
 }
 
 impl Sender {
-    /// Waits for memory, and lays out the file for the current revision.
+    /// Waits for memory, and runs the first pass, which computes the file's layout at the current
+    /// revision.
     async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Sender, EtcdError> {
         let mut reservation = ctx.limiter.download_reservation();
-        // Beside a list's two pages, one is read ahead. One batch is made while another is hashed.
+        // A streamed list needs two pages, and a third page is read ahead. One batch is produced
+        // while another is hashed.
         let buffer_bytes = ctx.streamed_list_bytes() / 2 * 3 + 2 * BATCH_BYTES.get();
         reservation.grow(buffer_bytes).await?;
-        // These sizes include the encoded copies, which the budget adds by itself.
+        // `buffer_bytes` includes the encoded copies. The budget already allows for those, so
+        // charge only half.
         let mut share = Share::for_stream(&ctx.limiter, buffer_bytes / 2).await?;
 
         let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;
@@ -208,7 +224,7 @@ impl Sender {
         share.add_buffer(contents.memory_bytes() / 2)?;
         reservation.grow(contents.memory_bytes()).await?;
 
-        // Meanwhile the keeper stays where the second pass will begin.
+        // During the first pass, the keeper stays at the position where the second pass will begin.
         let sizes = read_list(list.needing_only_sizes(), None);
         let mut layout = Pass::new(contents.into(), first.clone(), sizes, PageWriter::dry());
         while layout.next().await?.is_some() {}
@@ -226,7 +242,7 @@ impl Sender {
         })
     }
 
-    /// The next responses. Returns `None` after the last.
+    /// Returns the next batch of responses, or `None` after the last batch.
     async fn next(&mut self) -> Result<Option<Vec<SnapshotResponse>>, EtcdError> {
         let Some(checksum) = self.checksum.take() else { return Ok(None) };
         let batch = match self.unsent_head.take() {
@@ -234,7 +250,8 @@ impl Sender {
             None => self.pass.next().await?,
         };
 
-        // The passes differ only after a restore of the cluster: it gives one revision two states.
+        // The two passes can differ only if the cluster was restored in between, so that the same
+        // revision has different contents.
         let Some(batch) = batch else {
             if self.pass.head != self.head {
                 return Err(EtcdError::Compacted);

@@ -1,5 +1,6 @@
-//! A member's condition in etcd's terms. It is that of its server's roles, with the alarms that any
-//! learner raises. Nothing is stored, so an alarm ends with its cause.
+//! Derives a member's health and alarms in etcd's terms. They combine the state of the roles in the
+//! member's server with the alarms that any learner reports. Alarms aren't stored, so an alarm ends
+//! when its cause ends.
 
 use futures::future::OptionFuture;
 use synod_daemon::Probes;
@@ -10,18 +11,21 @@ use crate::api::etcdserverpb::AlarmType;
 
 #[derive(Debug, Default)]
 pub(crate) struct Condition {
-    /// Why the cluster can't rely on this member.
+    /// The reasons, other than alarms, why the cluster can't rely on this member.
     pub(crate) defects: Vec<String>,
     pub(crate) alarms: Vec<AlarmType>,
 }
 
 impl Condition {
+    /// Queries the roles of this gateway's server, and adds the alarms from the last poll of the
+    /// learners.
     pub(crate) async fn of(membership: &Membership) -> Condition {
         let own = OptionFuture::from(membership.probes().map(Probes::condition)).await;
         Condition::with(membership, &own.unwrap_or_default())
     }
 
-    /// The alarms of the last poll, without a question to the roles.
+    /// Returns only the alarms from the last poll of the learners, without querying the server's
+    /// roles.
     pub(crate) fn of_cluster(membership: &Membership) -> Condition {
         Condition::with(membership, &synod_daemon::Condition::default())
     }

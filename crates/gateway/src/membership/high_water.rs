@@ -1,8 +1,10 @@
 //! The high-water mark of revisions, which gives a gateway monotonic reads and read-your-writes.
 //!
-//! A member of etcd has one store, so its serializable reads see all that it has reported, on any
-//! connection. A gateway's threads read from different learners, and one may lag. So a serializable
-//! read counts only if its revision has reached this mark.
+//! An etcd member has a single store, so its serializable reads see every revision that it has
+//! reported, on any connection. A gateway's threads read from different learners, and one of those
+//! learners may lag. The gateway therefore accepts the result of a serializable read only if its
+//! revision has reached the mark. For example, after any thread has reported revision 9, a read
+//! that a learner answers at revision 7 is repeated.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,17 +22,21 @@ impl HighWaterMark {
 
     #[inline]
     pub(crate) fn raise(&self, revision: Revision) {
-        // Reads seldom raise it, and a load leaves its cache line shared.
+        // Reads seldom raise the mark. Checking with a load first keeps the cache line shared among
+        // the cores.
         if revision > self.get() {
             self.0.fetch_max(revision.0, Relaxed);
         }
     }
 
-    /// A linearizable read that began when the mark was `before` has found `current`. That is lower
-    /// only if the cluster was replaced or rolled back, and then the mark falls too.
+    /// Records that a linearizable read has found the revision `current`. `before` is the mark at
+    /// the start of that read.
+    ///
+    /// `current` can be lower than `before` only if the cluster was replaced or rolled back. In
+    /// that case, the mark is lowered too.
     pub(crate) fn confirm(&self, before: Revision, current: Revision) {
         if current < before {
-            // If the mark was raised meanwhile, it is newer than this read, and stays.
+            // If the mark was raised meanwhile, its value is newer than this read, so keep it.
             let _ = self.0.compare_exchange(before.0, current.0, Relaxed, Relaxed);
         }
         self.raise(current);

@@ -1,15 +1,18 @@
-//! What a gateway knows of the cluster: whether there is a leader, its term, which other gateways
-//! run, and how much is stored.
+//! Maintains a gateway's view of the cluster: whether there is a leader, the leader's term, which
+//! other gateways are running, and how much data is stored.
 //!
-//! The operator's status poller asks each learner and proposer for its status once a second. To
-//! learners it sends this gateway's card: its entry for the member list, a heartbeat, and the keys
-//! that sign tokens. Learners gossip each card to the other gateways. So no gateway needs to reach
-//! another, and nothing is written.
+//! The status poller of `synod-operator` requests the status of each learner and proposer once a
+//! second. With each request to a learner, it sends this gateway's *card*, which consists of the
+//! gateway's entry for the member list, a heartbeat, and the keys that sign tokens. Learners gossip
+//! each card to the other gateways. Gateways therefore don't need to reach each other, and nothing
+//! is written to the log. In addition, the gateway *probes* the cluster about once a second, with a
+//! linearizable read or an empty transaction.
 //!
-//! The term is the round of the leader's ballot plus one, since etcd's first leader has term 2.
-//! Clients such as Patroni take a response with a lower term for stale. So the term rises only
-//! after a quorum read has raised the high-water mark: a response in the new term has all earlier
-//! writes. A cluster that was loaded from an etcd counts its terms from above that etcd's.
+//! The Raft term in responses is the round of the leader's ballot plus one, because etcd's first
+//! leader has term 2. Clients such as Patroni treat a response with a lower term as stale. The term
+//! therefore rises only after a quorum read has raised the high-water mark, so that a response with
+//! the new term includes all earlier writes. In a cluster that was loaded from etcd, the terms
+//! start above that etcd's last term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -38,37 +41,40 @@ use crate::membership::high_water::HighWaterMark;
 use crate::membership::signing_keys::{KeyRing, SigningKey, is_keyless, lasting_keys};
 use crate::util::{lock, unix_seconds};
 
-/// Time between two polls of a process.
+/// The interval between two polls of a process.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a reply may take, and how long it stays valid.
 const POLL_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Consecutive failed probes after which the leader counts as gone. A single one can fail because
-/// this process was paused.
+/// The number of consecutive failed probes after which the cluster is considered to have no leader.
+/// A single probe can fail just because this process was paused.
 const FAILURE_THRESHOLD: u32 = 2;
 /// Minimum time between two discoveries of the roster, while one of its members is unreachable.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time between two lookups of the limit of a value. A request above it causes one at once.
+/// The interval between two lookups of the maximum value size. A request that exceeds the known
+/// maximum causes an immediate lookup.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a gateway counts as serving after its heartbeat last changed.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many polls the calls for a status may cause between two probes.
+/// The maximum number of extra polls that client requests may trigger between two probes.
 const MAX_EXTRA_POLLS: u64 = 32;
-/// The term of a gateway that has heard of no leader yet.
+/// The term that a gateway reports before it has learned of any leader.
 const NO_TERM: u64 = 1;
-/// The size of a store is a whole number of etcd's pages, and never 0: etcdctl divides by it.
+/// The reported database size is a multiple of etcd's page size. It is never 0, because etcdctl
+/// divides by it.
 const PAGE_BYTES: u64 = 4 << 10;
 
-/// A field of a card. The connection of a gateway that hangs, or has lost its quorum, may last, and
-/// so does its card. But this number stops rising.
+/// The fields of a card that follow the `Member` message. If a gateway hangs or loses its quorum,
+/// its connections and its card may persist, but its `probes` counter stops rising.
 #[derive(Message)]
 struct Heartbeat {
-    /// The gateway's successful probes. Earlier releases don't send it.
+    /// The number of the gateway's successful probes. Earlier releases don't send this field.
     #[prost(uint64, optional, tag = "999")]
     probes: Option<u64>,
-    /// Tells apart gateways that are one member, since they advertise one URL.
+    /// A random number that distinguishes gateways that have the same member ID because they
+    /// advertise the same URL.
     #[prost(uint64, tag = "998")]
     instance: u64,
-    /// The proposer of its server.
+    /// The proposer in the gateway's server.
     #[prost(uint32, optional, tag = "997")]
     proposer: Option<u32>,
     /// Why a certificate of this gateway is unusable, for `synod status`.
@@ -76,49 +82,51 @@ struct Heartbeat {
     certificate_fault: Option<String>,
 }
 
-/// The recent card of a gateway.
+/// The recently seen card of a gateway.
 pub(crate) struct Card {
-    /// An encoded `Member`, and more fields.
+    /// An encoded `Member`, followed by Synod's own fields.
     pub(crate) bytes: Bytes,
-    /// Whether it shows that its gateway serves.
+    /// Whether the card's heartbeat shows that the gateway is serving.
     pub(crate) is_serving: bool,
-    /// Whether its gateway has served, and wasn't seen to do so lately.
+    /// Whether the gateway has served at some time, but its heartbeat hasn't been seen to change
+    /// recently.
     pub(crate) is_stale: bool,
-    /// The gateway's random number; 0 for earlier releases.
+    /// The gateway's random instance number, or 0 for earlier releases.
     pub(crate) instance: u64,
-    /// The proposer of its server.
+    /// The proposer in the gateway's server.
     pub(crate) proposer: Option<ProposerId>,
 }
 
-/// What the learners have reported.
+/// The information that the learners have reported.
 #[derive(Default)]
 struct LearnerReports {
     /// When each card was first and last seen.
     cards: BTreeMap<Bytes, (Instant, Instant)>,
-    /// When each learner has first reported. The cards that came then may have any age.
+    /// The time of each learner's first report. The cards in that report may be of any age.
     first_reports: BTreeMap<NodeId, Instant>,
-    /// The operators' edits, which include the target of the last MoveLeader.
+    /// The operators' changes to leader placement, which include the target of the last MoveLeader.
     edits: PlacementEdits,
-    /// Bytes of keys and values.
+    /// The size of the keys and values, in bytes.
     bytes: u64,
     /// The storage quota, or 0 if there is none.
     quota_bytes: u64,
     /// The cluster of each connected learner.
     clusters: BTreeMap<NodeId, ClusterId>,
-    /// The troubles of each connected learner.
+    /// The problems that each connected learner reports.
     troubles: BTreeMap<NodeId, Vec<Trouble>>,
-    /// What slow disks add to a write, by the latest reply.
+    /// The delay that slow disks add to a write, according to the latest reply.
     disk_delay: Duration,
-    /// The cluster that has replied last.
+    /// The cluster of the learner that replied last.
     last_cluster: Option<ClusterId>,
-    /// Whether a learner has told its stage.
+    /// Whether any learner has reported its `Stage`: new, loading or serving.
     has_stage: bool,
-    /// The cluster whose lineage is final, since it serves.
+    /// The cluster that has reached the serving stage, so that its lineage is final.
     settled: Option<ClusterId>,
     /// The cluster that is known to have version 6 or later.
     upgraded: Option<ClusterId>,
     lineage: Option<Lineage>,
-    /// The latest time at which no gateway without keys was seen running, in seconds since 1970.
+    /// The latest time at which all running gateways are known to have had signing keys, in seconds
+    /// since 1970.
     all_signed_at: u64,
 }
 
@@ -131,13 +139,15 @@ impl LearnerReports {
         self.cards.keys().flat_map(|card| lasting_keys(card)).collect()
     }
 
-    /// Merges a learner's cards. Returns whether tokens have ended: a lasting key has gone, or the
-    /// last gateway without keys.
+    /// Merges the cards that a learner has reported, and drops expired cards. Returns whether some
+    /// tokens have become invalid, because a lasting key or the last gateway without signing keys
+    /// has disappeared.
     fn merge_cards(&mut self, learner: NodeId, cards: Vec<Bytes>) -> bool {
         let had_keyless = self.has_keyless_gateway();
         let now = Instant::now();
         if self.clusters.is_empty() {
-            // No learner was connected, so the other gateways need time to come back too.
+            // No learner was connected, so the other gateways also need time to reconnect. Keep
+            // their cards.
             self.cards.values_mut().for_each(|(_, seen_at)| *seen_at = now);
         }
         self.first_reports.entry(learner).or_insert(now);
@@ -150,7 +160,8 @@ impl LearnerReports {
             return has_lost_key;
         }
 
-        // A gateway without keys may have just started, and not have sent its card yet.
+        // A gateway without signing keys may have started just now and not sent its card yet, so
+        // leave a margin.
         self.all_signed_at = unix_seconds().saturating_sub(POLL_TIMEOUT.as_secs());
         had_keyless || has_lost_key
     }
@@ -167,13 +178,13 @@ impl std::fmt::Debug for LearnerReports {
 #[derive(Debug)]
 pub(crate) struct ClusterPoller {
     reports: watch::Sender<LearnerReports>,
-    /// Changes when a call wants the learners to be polled at once.
+    /// Changes when a request needs the learners to be polled immediately.
     poll_requested: watch::Sender<()>,
-    /// How often a call for a status has wanted that since the last probe.
+    /// The number of extra polls that client requests have asked for since the last probe.
     extra_polls: AtomicU64,
-    /// Wakes the discovery of the roster.
+    /// Triggers a discovery of the roster.
     roster_changed: Notify,
-    /// The cluster with the members that were discovered last.
+    /// The cluster with the most recently discovered members.
     discovered: watch::Sender<Option<Cluster>>,
     /// When a proposer last reported that it leads.
     leader_seen_at: watch::Sender<Instant>,
@@ -188,17 +199,18 @@ pub(crate) struct ClusterPoller {
     term: AtomicU64,
     /// See [`Lineage::base_round`].
     base_term: AtomicU64,
-    /// Whether the cluster may get another lineage at any moment: it is new, loading, or unknown.
+    /// Whether the cluster's lineage may still change, because the cluster is new, loading, or
+    /// unknown.
     is_unsettled: AtomicBool,
-    /// How often that round has risen.
+    /// The number of times that `round` has risen.
     leader_changes: AtomicU64,
     /// The random number on this gateway's card.
     instance: u64,
     successful_probes: AtomicU64,
     high_water: HighWaterMark,
-    /// The highest limit of a value that a lookup has found, in bytes.
+    /// The highest maximum value size that a lookup has found, in bytes.
     value_limit: AtomicU64,
-    /// The client of its probes, once it runs.
+    /// The client that sends the probes. It is set when `run` starts.
     client: OnceLock<Client>,
 }
 
@@ -239,28 +251,29 @@ impl ClusterPoller {
         &self.high_water
     }
 
-    /// The limit of a value as far as it is known; 0 before the first lookup.
+    /// The maximum size of a value as far as it is known, or 0 before the first lookup.
     #[inline]
     pub(crate) fn value_limit(&self) -> u64 {
         self.value_limit.load(Ordering::Relaxed)
     }
 
-    /// Asks the cluster for that limit.
+    /// Fetches the maximum size of a value from the cluster.
     pub(crate) async fn look_up_value_limit(&self, client: &Client) -> Result<(), CallError> {
         self.value_limit.fetch_max(client.value_limit().await?, Ordering::Relaxed);
         Ok(())
     }
 
-    /// A gateway that only reads large values must reserve memory for them too.
+    /// Periodically looks up the maximum size of a value. A gateway that only reads large values
+    /// never receives a large request, but must reserve memory for those values too.
     async fn follow_value_limit(&self, client: &Client) {
         loop {
             sleep(LIMIT_INTERVAL).await;
-            // The next round tries again.
+            // After an error, the next iteration tries again.
             let _ = self.look_up_value_limit(client).await;
         }
     }
 
-    /// The first revision that a learner can read, if one answers in time.
+    /// Returns the oldest revision that a learner can read, if a learner answers in time.
     pub(crate) async fn oldest_revision(&self, patience: Duration) -> Option<Revision> {
         let client = self.client.get()?.with_deadline(patience);
         match client.list(KeyRange::none()).at(Revision::ZERO).with(Consistency::Stale).next().await {
@@ -276,19 +289,20 @@ impl ClusterPoller {
         self.term.load(Ordering::Relaxed) + self.base_term.load(Ordering::Relaxed)
     }
 
-    /// Whether a call has to wait for [`ClusterPoller::settle`].
+    /// Whether a request has to wait for [`ClusterPoller::settle`].
     #[inline]
     pub(crate) fn is_unsettled(&self) -> bool {
         self.is_unsettled.load(Ordering::Relaxed)
     }
 
-    /// Asks whether the cluster has just been loaded: its first response needs the right term.
+    /// Checks whether the cluster has just been loaded. Loading raises the term, and even the first
+    /// response afterwards must have the right term.
     pub(crate) async fn settle(&self) {
         let first_report = async {
             let _heard = self.reports.subscribe().wait_for(|reports| reports.has_stage).await.is_ok();
             Ok(())
         };
-        // Without a leader or a reply, the call goes on with the term that is known.
+        // Without a leader or a report, the request continues with the term that is known.
         let _ = self.while_has_leader(first_report).await;
 
         if self.is_unsettled() {
@@ -296,20 +310,22 @@ impl ClusterPoller {
         }
     }
 
-    /// The revision at which the cluster was loaded, if it has gone on from there.
+    /// Returns the revision at which the cluster was loaded, provided that the cluster continued
+    /// from that revision without skipping any.
     pub(crate) fn moved_at(&self) -> Option<Revision> {
         self.reports.borrow().lineage.filter(|it| it.base_round > 0 && it.skip == 0).map(|it| it.revision)
     }
 
-    /// A learner has told its stage. One that is blank and in no cluster says nothing of the
-    /// others.
+    /// Records the stage and the lineage that a learner has reported. A blank learner that belongs
+    /// to no cluster says nothing about the other learners, so its report counts only if it is the
+    /// first.
     fn on_freshness(
         &self,
         reports: &mut LearnerReports,
         cluster: Option<ClusterId>,
         freshness: Option<Freshness>,
     ) {
-        // Learners of release 0.1.1 know no stage, and their clusters no lineage.
+        // Learners of release 0.1.1 report no stage, and their clusters have no lineage.
         let is_settled = freshness.and_then(|it| it.stage).is_none_or(|stage| stage == Stage::Serving);
         let is_first = !std::mem::replace(&mut reports.has_stage, true);
         let is_news = cluster.map_or(is_first, |cluster| reports.settled != Some(cluster));
@@ -330,7 +346,7 @@ impl ClusterPoller {
         self.instance
     }
 
-    /// Waits a moment for the first term, so that a restarted gateway doesn't look stale.
+    /// Waits briefly for the first term, so that a restarted gateway doesn't look stale to clients.
     pub(crate) async fn wait_for_term(&self) {
         drop(timeout(POLL_INTERVAL, self.round.subscribe().wait_for(|round| *round > 0)).await);
     }
@@ -339,7 +355,7 @@ impl ClusterPoller {
         &self.keys
     }
 
-    /// The keys whose tokens are valid.
+    /// Returns the signing keys whose tokens this gateway accepts.
     pub(crate) fn accepted_keys(&self) -> Vec<SigningKey> {
         let mut keys = self.keys.keys();
         keys.extend(self.reports.borrow().lasting_keys());
@@ -366,13 +382,14 @@ impl ClusterPoller {
         timeout(POLL_TIMEOUT, known).await.map_err(|_| EtcdError::NoLeader)
     }
 
-    /// Whether gateways whose release doesn't sign tokens run, and have run since a token's issue.
+    /// Whether to accept an unsigned token that was issued at the time `issued`. This requires that
+    /// gateways of a release without signing keys have been running ever since.
     pub(crate) fn accepts_unsigned(&self, issued: u64) -> bool {
         let reports = self.reports.borrow();
         reports.has_keyless_gateway() && issued >= reports.all_signed_at
     }
 
-    /// Whether all members of this cluster can read a token that carries its end.
+    /// Whether all members of `cluster` can parse a token that contains its expiry time.
     pub(crate) fn reads_token_ends(&self, cluster: ClusterId) -> bool {
         self.reports.borrow().upgraded == Some(cluster)
     }
@@ -385,7 +402,8 @@ impl ClusterPoller {
         self.leader_seen_at.borrow().elapsed() < POLL_TIMEOUT
     }
 
-    /// Whether this gateway's probes fail, and no proposer that it reaches leads either.
+    /// Whether this gateway's probes are failing, and no reachable proposer has recently reported
+    /// that it leads.
     pub(crate) fn is_leaderless(&self) -> bool {
         !self.has_leader() && !self.has_recent_leader()
     }
@@ -403,7 +421,8 @@ impl ClusterPoller {
         }
     }
 
-    /// Whether its probes fail, and it has seen no proposer lead for this long.
+    /// Whether this gateway's probes are failing, and no proposer has reported that it leads for at
+    /// least `time`.
     pub(crate) fn is_cut_off_for(&self, time: Duration) -> bool {
         !self.has_leader() && self.leader_seen_at.borrow().elapsed() >= time
     }
@@ -413,7 +432,7 @@ impl ClusterPoller {
         self.reports.borrow().quota_bytes
     }
 
-    /// The size of the store.
+    /// The database size that the gateway reports, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.reports.borrow().bytes.max(1).next_multiple_of(PAGE_BYTES)
     }
@@ -441,55 +460,60 @@ impl ClusterPoller {
         self.reports.borrow().first_reports.values().any(|first| first.elapsed() < POLL_TIMEOUT)
     }
 
-    /// The proposer that leads, or has led last.
+    /// The proposer that leads, or that led most recently.
     pub(crate) fn leading_proposer(&self) -> ProposerId {
         lock(&self.ballot).proposer
     }
 
-    /// Whether a learner has reported a trouble of this kind at its last poll.
+    /// Whether any learner reported a problem of this kind in its last poll.
     pub(crate) fn has_trouble(&self, kind: TroubleKind) -> bool {
         self.reports.borrow().troubles.values().flatten().any(|trouble| trouble.kind == kind)
     }
 
-    /// The member that etcd's MoveLeader has named last.
+    /// The target of the last MoveLeader request.
     pub(crate) fn named_leader(&self) -> Option<u64> {
         self.reports.borrow().edits.leading_gateway()
     }
 
-    /// Discovers the processes anew.
+    /// Triggers a new discovery of the cluster's processes.
     pub(crate) fn on_roster_changed(&self) {
         self.roster_changed.notify_one();
     }
 
-    /// The same, at a limited rate (A8), and waits a moment for the result.
+    /// Triggers a new discovery, and waits briefly for its result. The rate is limited (rule A8: no
+    /// user can take all the time).
     pub(crate) async fn rediscover(&self) {
         if self.extra_polls.fetch_add(1, Ordering::Relaxed) < MAX_EXTRA_POLLS {
             let mut discovered = self.discovered.subscribe();
             self.on_roster_changed();
-            // After a timeout, the members that are known must do.
+            // After a timeout, continue with the members that are already known.
             let _ = timeout(POLL_INTERVAL / 2, discovered.changed()).await;
         }
     }
 
-    /// The cluster of the `file`, with the members that were discovered last.
+    /// Returns the cluster that the cluster file describes, but with the most recently discovered
+    /// members.
     pub(crate) fn with_members(&self, file: &ScopedCluster) -> ScopedCluster {
         self.discovered.borrow().as_ref().map_or_else(|| file.clone(), |cluster| file.with_cluster(cluster))
     }
 
-    /// Where the gateway of an `entry` of the cluster file belongs, unless its host has left.
+    /// Returns the address at which the gateway `entry` of the cluster file is expected, given the
+    /// current members. Returns `None` if its host's roles have left the cluster, or don't show
+    /// where the gateway is.
     pub(crate) fn gateway_address(&self, file: &Cluster, entry: &str) -> Option<String> {
         gateway_address(file, self.discovered.borrow().as_ref().unwrap_or(file), entry)
     }
 
-    /// Polls the learners at once, and waits a moment for the first reply.
+    /// Polls the learners immediately, and waits briefly for the first reply.
     pub(crate) async fn refresh(&self) {
         let mut reports = self.reports.subscribe();
         self.poll_requested.send_replace(());
-        // After a timeout, the last reports must do.
+        // After a timeout, continue with the last reports.
         let _ = timeout(POLL_INTERVAL, reports.changed()).await;
     }
 
-    /// Like [`ClusterPoller::refresh`], at a limited rate: each poll wakes every process (A8).
+    /// Like [`ClusterPoller::refresh`], but rate-limited, because each poll wakes every polled
+    /// process (rule A8: no user can take all the time).
     pub(crate) async fn refresh_unless_busy(&self) {
         if self.extra_polls.fetch_add(1, Ordering::Relaxed) < MAX_EXTRA_POLLS {
             self.refresh().await;
@@ -505,7 +529,7 @@ impl ClusterPoller {
         let (rosters, clusters) = futures::channel::mpsc::unbounded();
         let discover = async {
             let mut known = file.clone();
-            // No send fails, since the receiver lives as long as this future.
+            // Sending can't fail, because the receiver lives as long as this future.
             let _ = rosters.unbounded_send(file.clone());
             loop {
                 if let Some(members) = known.discover_members(POLL_TIMEOUT).await {
@@ -538,14 +562,15 @@ impl ClusterPoller {
         );
     }
 
-    /// What slow disks add to a write.
+    /// The delay that slow disks add to a write.
     pub(crate) fn disk_delay(&self) -> Duration {
         self.reports.borrow().disk_delay
     }
 
-    /// How long a linearizable read may take that is late after `usual` on quick disks.
+    /// Returns the timeout of a linearizable read, given its `usual` timeout on fast disks.
     pub(crate) fn read_timeout(&self, usual: Duration) -> Duration {
-        // Under load, a new segment of a journal takes six syncs in a row.
+        // The delay counts several times because, under load, starting a new journal segment takes
+        // six consecutive syncs.
         usual + 3 * self.disk_delay()
     }
 
@@ -559,8 +584,9 @@ impl ClusterPoller {
             let mark = self.high_water.get();
             let client = client.with_deadline(self.read_timeout(POLL_TIMEOUT));
 
-            // A read needs a quorum, but no leader. If no proposer reports that it leads, perhaps
-            // only learners can reach the leader: an empty transaction finds out.
+            // A read needs a quorum, but no leader, so it is enough only while a proposer reports
+            // that it leads. Otherwise there may be a leader that only the learners can reach. An
+            // empty transaction needs a leader, so it shows whether there is one.
             let current = if self.has_recent_leader() {
                 client.record("", Consistency::Linearizable).await.map(|read| Some(read.value.revision))
             } else {
@@ -568,7 +594,7 @@ impl ClusterPoller {
             };
             if let Ok(Some(current)) = current {
                 self.high_water.confirm(mark, current);
-                // The read vouches only for the round that was known when it began.
+                // The read confirms only the round that was known when the read began.
                 if round == *rounds.borrow() {
                     self.term.store(round + 1, Ordering::Relaxed);
                 }
@@ -590,26 +616,26 @@ impl ClusterPoller {
         }
     }
 
-    /// A process has reported a leader's ballot.
+    /// Records a leader's ballot that a process has reported.
     fn on_leader(&self, ballot: Ballot) {
         let mut highest = lock(&self.ballot);
         *highest = ballot.max(*highest);
 
         let round = ballot.round;
-        // As a restarted member of etcd does, a gateway begins with a term that may be old.
+        // Like a restarted etcd member, a gateway starts with a term that may be outdated.
         let _ = self.term.compare_exchange(NO_TERM, round + 1, Ordering::Relaxed, Ordering::Relaxed);
         let is_new = self.round.send_if_modified(|known| std::mem::replace(known, round.max(*known)) < round);
         self.leader_changes.fetch_add(is_new.into(), Ordering::Relaxed);
     }
 }
 
-/// Consumes the replies to the status poller.
+/// Sends the status poller's requests, and handles the replies.
 struct Polls<'a> {
     poller: &'a ClusterPoller,
     cluster: &'a ScopedCluster,
     member: &'a [u8],
     proposer: Option<ProposerId>,
-    /// The processes whose last poll has succeeded, each with whether it leads.
+    /// The processes whose last poll succeeded. The value says whether the process is the leader.
     connected: Mutex<BTreeMap<NodeId, bool>>,
     node_failed: Notify,
 }
@@ -617,7 +643,8 @@ struct Polls<'a> {
 impl Polls<'_> {
     async fn poll_once(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         let poller = self.poller;
-        // Only learners keep cards, and the roles of a server report on its gateway themselves.
+        // Only learners keep cards. In a server, the roles themselves report the gateway's
+        // certificate faults.
         let reports_fault = matches!(node, NodeId::Learner(_)) && self.proposer.is_none();
         let fault = reports_fault.then(|| synod_link::gateway_certificate_fault(self.cluster)).flatten();
         let heartbeat = Heartbeat {
@@ -678,7 +705,8 @@ impl Polls<'_> {
 
 impl PollHandler for Polls<'_> {
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
-        // It may enter another cluster, which must not get this one's signing keys (S13).
+        // A process that belongs to no cluster yet may join a different cluster, so it must not
+        // receive this cluster's signing keys (rule S13: only the intended cluster answers).
         if connection.profile().is_none() && self.poller.reports.borrow().last_cluster.is_some() {
             return Err(RpcError::Closed);
         }
@@ -688,13 +716,14 @@ impl PollHandler for Polls<'_> {
             let requested = self.poller.poll_requested.subscribe();
             self.poll_once(node, connection).await?;
 
-            // A learner names its cluster only in its hello, and may not have known it then.
+            // A learner names its cluster only in its greeting, and may not have known the cluster
+            // then. Reconnect to find out.
             if matches!(node, NodeId::Learner(_)) && connection.cluster().is_none() {
                 return Err(RpcError::Closed);
             }
 
-            // New keys are sent at once, because a learner keeps the last card of a gateway that
-            // dies.
+            // If the signing keys have changed, poll again immediately to publish them. A learner
+            // keeps the last card of a gateway that dies, so that card should be current.
             if keys == self.poller.keys.keys() && !requested.has_changed().unwrap_or(false) {
                 return Ok(());
             }
@@ -721,13 +750,13 @@ impl PollHandler for Polls<'_> {
             sleep(POLL_INTERVAL / 10).await;
         }
 
-        // During an election, the new term is due at any moment.
+        // During an election, a new term may begin at any moment, so poll the proposers more often.
         let is_candidate = matches!(node, NodeId::Proposer(_)) && {
             let connected = lock(&self.connected);
             connected.contains_key(&node) && !connected.values().any(|leads| *leads)
         };
         let interval = if is_candidate { POLL_INTERVAL / 10 } else { host::coalesced(POLL_INTERVAL) };
-        // A request ends the pause early.
+        // A requested poll ends the pause early.
         let _ = timeout(interval, requested.changed()).await;
     }
 }

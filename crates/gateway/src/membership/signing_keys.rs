@@ -1,13 +1,15 @@
-//! The keys that sign tokens. They exist only in memory, so no backup, archive or disk has them.
+//! Manages the keys that sign authentication tokens. The keys exist only in memory, so no backup,
+//! archive or disk contains them.
 //!
-//! Each gateway generates a key at its start, and lists the keys that it knows on its card.
-//! Learners gossip the cards, including that of the gateway that left last. Every gateway keeps the
-//! oldest few keys that it has seen and signs with the oldest, so all of them converge on one key,
-//! and a restarted gateway gets that key back. Keys are lost only if all gateways and learners
-//! stop.
+//! Each gateway generates a key at startup. It lists all keys that it knows on its *card*, the
+//! record with which it registers at the learners. Learners gossip the cards, including the card of
+//! the gateway that left last. Every gateway keeps the oldest few keys that it has seen, and signs
+//! with the oldest. All gateways thus converge on one key, and a restarted gateway gets that key
+//! back. The keys are lost only when no running gateway or learner knows them.
 //!
 //! With etcd's `--auth-token jwt`, a gateway signs with a *lasting* key, which it derives from the
-//! operator's file. Others accept that only while it is on a card, so a new file ends its tokens.
+//! operator's key file. Other gateways accept that key only while it is on a running gateway's
+//! card. Replacing the file on all members therefore revokes the tokens.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,15 +21,17 @@ use sha2::{Digest, Sha256};
 
 use crate::util::lock;
 
-/// Maximum number of keys. More than one has signed tokens only if gateways started while they were
-/// partitioned from each other.
+/// The maximum number of keys that a gateway keeps. Tokens have been signed with more than one key
+/// only if gateways started while they were partitioned from each other.
 const MAX_KEYS: usize = 4;
 
-/// The creation time in microseconds, big-endian, and then 24 random bytes. So keys sort by age.
+/// A key consists of its creation time in microseconds, big-endian, followed by 24 random bytes.
+/// Keys therefore sort by age, oldest first.
 pub(crate) type SigningKey = [u8; 32];
 
-/// What follows etcd's `Member` on a card. Whoever decodes a `Member` skips this field. It must be
-/// the last one, because learners recognize a card with keys by its end.
+/// The signing keys on a card, in a field that follows etcd's `Member` message. Decoding the card
+/// as a `Member` skips this field. The field must be last, because learners recognize a card with
+/// keys by its final bytes.
 #[derive(Message)]
 struct CardKeys {
     #[prost(bytes = "vec", repeated, tag = "1001")]
@@ -37,7 +41,8 @@ struct CardKeys {
 /// The signing keys that a gateway knows. There is always at least one.
 pub(crate) struct KeyRing(Mutex<BTreeSet<SigningKey>>);
 
-/// The lasting key for this secret. Its time is zero, so it is the oldest.
+/// Derives the lasting key from `secret`. Its creation time is zero, so it sorts before all
+/// generated keys.
 pub(crate) fn lasting_key(secret: &[u8]) -> SigningKey {
     let mut key: SigningKey =
         Sha256::new().chain_update("synod tokens").chain_update(secret).finalize().into();
@@ -49,7 +54,7 @@ fn is_lasting(key: &SigningKey) -> bool {
     key[..8] == [0; 8]
 }
 
-/// The lasting keys on the card of a running gateway.
+/// Returns the lasting keys on the card of a running gateway.
 pub(crate) fn lasting_keys(card: &[u8]) -> impl Iterator<Item = SigningKey> + use<> {
     card_keys(card).into_iter().flatten().filter(is_lasting)
 }
@@ -67,21 +72,21 @@ impl KeyRing {
         lock(&self.0).insert(key);
     }
 
-    /// All keys, the signing key first.
+    /// Returns all keys. The first key is the one that signs new tokens.
     pub(crate) fn keys(&self) -> Vec<SigningKey> {
         lock(&self.0).iter().copied().collect()
     }
 
-    /// An encoded `Member`, followed by the keys.
+    /// Returns this gateway's card, which is the encoded `member` followed by the keys.
     pub(crate) fn card(&self, member: &[u8]) -> Bytes {
         let keys = self.keys().into_iter().map(Vec::from).collect();
         [member, &CardKeys { keys }.encode_to_vec()].concat().into()
     }
 
-    /// Merges the keys on another gateway's card.
+    /// Adds the keys on another gateway's card, except for lasting keys.
     pub(crate) fn merge(&self, card: &[u8]) {
         let mut keys = lock(&self.0);
-        // A zero byte marks the card of a gateway that has left.
+        // A leading zero byte marks the card of a gateway that has left.
         keys.extend(
             card_keys(card.strip_prefix(&[0]).unwrap_or(card))
                 .into_iter()

@@ -1,8 +1,9 @@
-//! The responses of one watch stream that the client hasn't read.
+//! Queues the responses of one watch stream until they are written to the client. The queue lets
+//! the small responses of hundreds of watchers go out in one write.
 //!
-//! The queue is bounded in bytes, and they count against the caller's memory quota until they are
-//! written (I14). So the small responses of hundreds of watchers leave in one write. Beyond the
-//! quota a stream has one response at a time, and a large one needs an [`Overdraft`].
+//! The queue's size is limited in bytes. Responses also count against the tenant's memory quota
+//! until they are written (rule I14: memory stays within its limits). Once the quota is exhausted,
+//! a stream can queue only one response at a time, and a large response needs an [`Overdraft`].
 
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, ready};
@@ -23,27 +24,28 @@ use crate::limits::response_budget::Share;
 use crate::read_progress::{MAX_STALL, ReadProgress};
 use crate::util::lock;
 
-/// The capacity of a queue. A larger response is queued alone.
+/// The capacity of a queue. A larger response must wait until the queue is empty.
 const QUEUE_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
-/// Memory that a response takes beside its encoded fields.
+/// The memory that a response needs in addition to its encoded fields.
 pub(super) const RESPONSE_OVERHEAD_BYTES: usize = 512;
 
-/// Responses that must not be interleaved with others, or the stream's error.
+/// A group of responses that must not be interleaved with other responses, or the error that ends
+/// the stream.
 type Fragments = Result<Vec<WithTail<WatchResponse>>, Status>;
 
 /// The watch or its stream has ended.
 pub(super) struct Closed;
 
-/// The right to exceed the memory quota with one response. A stream has at most one, and a caller a
-/// few.
+/// A permit to exceed the memory quota with one response. A stream has at most one such permit, and
+/// a tenant has a few.
 pub(super) struct Overdraft {
     _of_stream: OwnedMutexGuard<()>,
     _of_caller: Option<OwnedSemaphorePermit>,
 }
 
-/// What pays for the memory of a response.
+/// How the memory of a response is accounted for.
 pub(super) enum Charge {
-    /// Nothing yet: the response is small.
+    /// The response is small, and hasn't been charged yet.
     None,
     Reservation {
         _held: Reservation,
@@ -54,7 +56,7 @@ pub(super) enum Charge {
     },
 }
 
-/// What a response holds until it is written.
+/// The queue space and the memory that a response holds until it is written.
 struct Held {
     space: OwnedSemaphorePermit,
     _charge: Charge,
@@ -64,15 +66,16 @@ struct Held {
 pub(super) struct ResponseSender {
     queue: mpsc::UnboundedSender<Box<(Fragments, Held)>>,
     limiter: Arc<CallerLimiter>,
-    /// One permit for each free byte.
+    /// The queue's free space, with one permit per byte.
     free_bytes: Arc<Semaphore>,
     overdraft: Arc<tokio::sync::Mutex<()>>,
-    /// Since when the connection has had responses that it hasn't written.
+    /// The time at which the connection received the batch that it is still writing, if there is
+    /// such a batch.
     writing_since: Arc<Mutex<Option<Instant>>>,
 }
 
-/// Creates a queue, and the stream of its responses in batches. A batch counts as written when the
-/// next one is asked for.
+/// Creates a queue. Returns its sender, and a stream of its responses in batches. A batch counts as
+/// written when the stream is polled for the next batch.
 pub(super) fn response_queue(
     limiter: &Arc<CallerLimiter>,
 ) -> (ResponseSender, impl Stream<Item = Fragments> + use<>) {
@@ -115,7 +118,8 @@ pub(super) fn response_queue(
 }
 
 impl ResponseSender {
-    /// Waits until the response fits, and queues it. A dropped stream frees all its bytes.
+    /// Waits until the queue has space for the responses, and queues them. If the stream is
+    /// dropped, all its space is freed, so the wait ends.
     pub(super) async fn send(
         &self,
         fragments: Result<Vec<WatchResponse>, Status>,
@@ -125,7 +129,7 @@ impl ResponseSender {
         self.send_with_tails(fragments.map(|all| all.into_iter().map(whole).collect()), charge).await
     }
 
-    /// The same for responses whose events may be encoded already.
+    /// Like `send`, but for responses whose events may already be encoded.
     pub(super) async fn send_with_tails(
         &self,
         fragments: Fragments,
@@ -139,15 +143,18 @@ impl ResponseSender {
             if reservation.grow_for_watch(bytes) {
                 charge = Charge::Reservation { _held: reservation };
             } else {
+                // The quota is exhausted. Claim the whole queue, so that the stream holds only this
+                // response.
                 bytes = QUEUE_BYTES.get();
             }
         }
+
         let space = Arc::clone(&self.free_bytes).acquire_many_owned(bytes.min(QUEUE_BYTES.get()) as u32);
         let held = Held { space: space.await.map_err(|_| Closed)?, _charge: charge };
         self.queue.send(Box::new((fragments, held))).map_err(|_| Closed)
     }
 
-    /// An overdraft, if one is free, and the client has read everything.
+    /// Returns an overdraft permit, if one is free and all queued responses have been written.
     pub(super) fn try_overdraft(&self) -> Option<Overdraft> {
         let of_stream = Arc::clone(&self.overdraft).try_lock_owned().ok()?;
         drop(self.free_bytes.try_acquire_many(QUEUE_BYTES.get() as u32).ok()?);
@@ -155,7 +162,7 @@ impl ResponseSender {
         Some(Overdraft { _of_stream: of_stream, _of_caller: Some(of_caller) })
     }
 
-    /// Waits until the client has read everything, and then for an overdraft.
+    /// Waits until all queued responses have been written, and then waits for an overdraft permit.
     pub(super) async fn overdraft(&self) -> Overdraft {
         let of_stream = Arc::clone(&self.overdraft).lock_owned().await;
         drop(self.free_bytes.acquire_many(QUEUE_BYTES.get() as u32).await);
@@ -163,8 +170,8 @@ impl ResponseSender {
         Overdraft { _of_stream: of_stream, _of_caller: of_caller }
     }
 
-    /// Completes if the client has stopped reading, and other responses may wait for the memory
-    /// that it holds.
+    /// Completes when the client has stopped reading while other responses may be waiting for the
+    /// memory that this stream holds.
     pub(super) async fn stalled(&self, progress: Option<&ReadProgress>) {
         loop {
             sleep(MAX_STALL / 2).await;

@@ -1,4 +1,5 @@
-//! Turns a watch's events into responses, and cuts them where etcd does.
+//! Converts a watch's events into `WatchResponse` messages, and splits them at the same points as
+//! etcd does.
 
 use bytes::Bytes;
 use prost::Message;
@@ -14,18 +15,19 @@ use crate::shared_watch::Changes;
 
 /// Maximum number of revisions in one response, as for etcd's unsynced watchers.
 const MAX_REVISIONS: usize = 1_000;
-/// The size that a fragment stays below, for clients that ask for fragments: etcd's limit of a
-/// request, with gRPC's overhead.
+/// The size limit of a fragment, for clients that request fragments. It equals etcd's request size
+/// limit plus its allowance for gRPC overhead.
 const FRAGMENT_BYTES: Cap<usize> = Cap::size(2 << 20, 1..=200);
-/// The same for all other clients, which accept 4 MiB.
+/// The size limit of a response for all other clients, which accept messages of up to 4 MiB.
 const RESPONSE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=400);
-/// Maximum memory of events that are encoded once for all watchers. They need no cut.
+/// The maximum memory size of a batch of events that is encoded once for all watchers. Such a batch
+/// is small enough that it needs no splitting.
 const MAX_SHARED_BYTES: usize = 32 << 10;
-/// The number of the field `events`.
+/// The protobuf field number of `WatchResponse::events`.
 const EVENTS_FIELD: u32 = 11;
 
-/// The responses for events in the order of their revisions. There is none if filters drop them
-/// all.
+/// Builds the responses for `events`, which must be in revision order. `empty` supplies the header
+/// and the watch ID. There are no responses if the request's filters drop all events.
 pub(super) fn cut_responses(
     events: Vec<WatchEvent>,
     request: &WatchCreateRequest,
@@ -45,18 +47,20 @@ pub(super) fn cut_responses(
             wanted.push(etcd_event(event, request.prev_kv));
         }
     }
+
     push_fragments(wanted, request.fragment, empty, &mut responses);
     responses
 }
 
-/// The memory of these events.
+/// Returns the memory size of these events.
 pub(super) fn memory_bytes(events: &[WatchEvent]) -> usize {
     let values =
         |event: &WatchEvent| event.before.iter().chain(&event.after).map(|it| it.value.len()).sum::<usize>();
     events.iter().map(|event| size_of::<WatchEvent>() + event.key.len() + values(event)).sum()
 }
 
-/// The field `events` of a response with all these changes, unless they are many.
+/// Returns the encoded `events` field of a response that contains all these changes, or `None` if
+/// they exceed `MAX_SHARED_BYTES`. The first call caches the result for the other watchers.
 pub(super) fn encoded_events(Changes { events, encoded }: &Changes, with_previous: bool) -> Option<Bytes> {
     let encode = || {
         let events = events.iter().map(|event| etcd_event(event.clone(), with_previous)).collect();
@@ -65,8 +69,11 @@ pub(super) fn encoded_events(Changes { events, encoded }: &Changes, with_previou
     encoded.get_or_init(|| (memory_bytes(events) <= MAX_SHARED_BYTES).then(encode)).clone()
 }
 
-/// Appends the fragments of one response. Clients that know fragments reassemble them, even if they
-/// haven't asked for any. For the others, a revision is split only if it is too large.
+/// Appends one response to `responses`, split into fragments if it is too large.
+///
+/// Clients that support fragments reassemble them, even if they haven't requested any. Other
+/// clients see each fragment as a response. So unless `wants_fragments` is set, the events of one
+/// revision are split only if that revision alone is too large.
 fn push_fragments(
     events: Vec<api::Event>,
     wants_fragments: bool,
@@ -97,7 +104,7 @@ fn push_fragments(
     }
 }
 
-/// An event as etcd's message.
+/// Converts an event into etcd's message.
 fn etcd_event(event: WatchEvent, with_previous: bool) -> api::Event {
     let WatchEvent { revision, key, before, after } = event;
     let record = |record| key_value(StoredKeyValue { key: key.clone(), record });

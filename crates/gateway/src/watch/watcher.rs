@@ -1,5 +1,5 @@
-//! One watcher: it fetches events from the cluster, and sends them in responses of a size that
-//! clients accept.
+//! The task that serves one watch of a watch stream. It fetches events from the cluster, and sends
+//! them in responses of a size that clients accept.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,20 +26,22 @@ use crate::metrics::activity::{Counted, OPEN_WATCHES, SENT_EVENTS, SLOW_WATCHES}
 use crate::origin::Origin;
 use crate::shared_watch::{Changes, Events, SharedWatch};
 
-/// Maximum number of batches of history, about 1 MiB each, in a watch's first response.
+/// The maximum number of batches from the history, of about 1 MiB each, in a watch's first
+/// response.
 const CATCH_UP_BATCHES: Cap<usize> = Cap::size(16, 1..=3);
 
-/// How often the start of a history is sought while that start keeps moving.
+/// The maximum number of attempts to find the start of the history, if that start keeps moving.
 const START_ATTEMPTS: usize = 3;
 
-/// What each response costs its caller in fair scheduling, for the next fetch from the cluster.
+/// The cost of each response in fair scheduling. It accounts for the next fetch from the cluster.
 const REFETCH_COST_BYTES: usize = 8 << 10;
 
-/// Progress notifications are due at only this many moments of each interval.
+/// Progress notifications are due only at this many evenly spaced times, or ticks, per interval.
 const NOTIFY_TICKS: u128 = 10;
 
-/// When a watcher that stays silent gets a progress notification: after the interval, rounded up to
-/// a tick, so that any number of watchers share a few quorum reads. etcd adds up to a tenth too.
+/// Returns the time of the next progress notification for a watcher that sends no events until
+/// then. This is one interval from now, rounded up to a tick, so that any number of watchers share
+/// a few quorum reads. etcd also adds up to a tenth of the interval.
 fn next_notification(ctx: &CallContext) -> Instant {
     let interval = ctx.membership.settings().watch_progress_notify_interval;
     let tick_us = (interval.as_micros() / NOTIFY_TICKS).max(1);
@@ -47,16 +49,16 @@ fn next_notification(ctx: &CallContext) -> Instant {
     Instant::now() + interval + Duration::from_micros((due_us.next_multiple_of(tick_us) - due_us) as u64)
 }
 
-/// A command from the session to one watcher.
+/// A command from the stream's `WatchSession` to one watcher.
 pub(super) enum WatcherCommand {
     /// Send every event up to this revision, and then pause. The reply is the revision up to which
-    /// all is sent, which is higher if the watcher was already beyond it.
+    /// all events have been sent. That revision is higher if the watcher was already further ahead.
     Pause(Revision, oneshot::Sender<Revision>),
     Resume,
 }
 
-/// An error as a watch's `cancel_reason`, in the form in which Go prints gRPC errors. A denial is
-/// logged.
+/// Formats an error as a watch's `cancel_reason`, in the way that Go prints gRPC errors. Also logs
+/// the error if it is a denial.
 pub(super) fn cancel_reason(ctx: &CallContext, origin: &Origin, error: EtcdError) -> String {
     let status = Status::from(error);
     origin.log_denial(ctx.user(), &status);
@@ -75,7 +77,7 @@ pub(super) struct Watcher {
     sender: ResponseSender,
     request: WatchCreateRequest,
     changes: SharedWatch,
-    /// Events that are fetched and not yet sent.
+    /// The events that have been fetched but not yet sent.
     events: Vec<WatchEvent>,
     /// Only events after this revision are requested.
     after: Revision,
@@ -83,10 +85,10 @@ pub(super) struct Watcher {
     fetched: Revision,
     /// Every event up to this revision has been sent.
     sent: Revision,
-    /// When it has been silent for long enough to get a progress notification. Events that a filter
-    /// drops don't count.
+    /// The time of the next progress notification. Sending events postpones it, but events that a
+    /// filter drops don't.
     notify_at: Instant,
-    /// The number of its responses with events.
+    /// The number of responses with events that the watcher has sent.
     responses: usize,
     _open: Counted,
 }
@@ -128,7 +130,8 @@ impl Watcher {
         self.after
     }
 
-    /// Most watches are idle, so their rare steps are boxed.
+    /// Serves the watch until it ends. Most watches are idle, so the futures of their rare steps
+    /// are boxed to keep the task small.
     pub(super) async fn run(
         mut self: Box<Self>,
         now: Revision,
@@ -167,7 +170,8 @@ impl Watcher {
         }
     }
 
-    /// Sends the events up to `now`: in one response, unless they are many.
+    /// Sends the events up to revision `now`. They go into a single response, unless there are too
+    /// many.
     async fn catch_up(&mut self, now: Revision) -> Result<(), Closed> {
         if self.request.start_revision == 1 {
             // Revision 1 has no events, so only a range read shows whether it was compacted.
@@ -176,8 +180,10 @@ impl Watcher {
             }
         }
 
-        // Previous records from before a compaction are gone. Kubernetes then lists again. This is
-        // asked first, since no events may wait without a reservation (I14).
+        // If the revision before the watch's start is compacted, the events of the first revision
+        // lose their previous records, and Kubernetes then lists again. Check this before fetching,
+        // because events must not be held during a wait without a memory reservation (rule I14:
+        // memory stays within its limits).
         let hides_previous =
             self.request.prev_kv && self.after < now && self.compaction_of(self.after).await.is_some();
 
@@ -198,19 +204,23 @@ impl Watcher {
         self.send_all().await
     }
 
-    /// The error of a read at this revision, if it is compacted.
+    /// Returns the `Compacted` error of a read at `revision`, or `None` if the read reports no such
+    /// error.
     async fn compaction_of(&self, revision: Revision) -> Option<CallError> {
         let read = self.ctx.client.list(KeyRange::none()).at(revision).with(Consistency::Stale).next().await;
         read.err().filter(|error| matches!(error, CallError::Failed(Failure::Compacted { .. })))
     }
 
-    /// The first revision from which a watch succeeds, if `oldest` is the first that can be read.
+    /// Returns the first revision at which a watch can start, given that `oldest` is the first
+    /// revision that can be read.
     ///
-    /// A compaction keeps the changes of its own revision. A history that begins with a state, as
-    /// after a restore, a join or a trim, has only those after it. Learners report both alike, so
-    /// this tries a watch.
+    /// After a compaction, the history still has the changes of revision `oldest` itself. After a
+    /// restore, a join or a trim, the history begins with the state at `oldest`, and has only the
+    /// later changes. Learners report both cases in the same way, so this function tries a watch to
+    /// tell them apart.
     async fn first_watchable(&self, oldest: Revision) -> Revision {
-        // Nothing is known of another history, so the search begins with the first change of all.
+        // `oldest` is 0 if the watch's revision belongs to another cluster's history. The search
+        // then starts at the very first change.
         let mut first = oldest.max(Revision(1));
         for _ in 0..START_ATTEMPTS {
             let mut watch = self.ctx.client.watch(KeyRange::none()).after(Revision(first.0 - 1));
@@ -223,12 +233,13 @@ impl Watcher {
         first.next()
     }
 
-    /// Sends newly fetched events.
+    /// Sends newly fetched events, using the shared encoding if possible.
     async fn buffer_and_send(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         let Some((tail, charge)) = changes.as_ref().ok().and_then(|changes| self.as_shared(changes)) else {
             Box::pin(self.buffer(changes)).await?;
             return Box::pin(self.send_all()).await;
         };
+
         SENT_EVENTS.add(changes.map_or(0, |changes| changes.events.len()));
         self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;
         self.fetched = self.changes.revision();
@@ -238,14 +249,16 @@ impl Watcher {
         self.sender.send_with_tails(Ok(vec![WithTail { head: self.empty_response(), tail }]), charge).await
     }
 
-    /// The encoding that the watchers of one poll share, if it is this one's whole next response,
-    /// and fits the quota.
+    /// Returns the encoded events that all watchers of a poll share, and the charge for their
+    /// memory. Returns `None` unless these events are exactly this watcher's next response, and fit
+    /// into the memory limits.
     fn as_shared(&self, changes: &Changes) -> Option<(Bytes, Charge)> {
         let has_whole_revisions =
             self.events.is_empty() && changes.events.last()?.revision <= self.changes.revision();
         if !has_whole_revisions || !self.request.filters.is_empty() {
             return None;
         }
+
         let tail = encoded_events(changes, self.request.prev_kv)?;
         let mut reservation = self.ctx.limiter.empty_reservation();
         if tail.len() > SMALL_MESSAGE_BYTES {
@@ -257,15 +270,18 @@ impl Watcher {
         fits.then_some((tail, Charge::Reservation { _held: reservation }))
     }
 
-    /// Buffers fetched events. After an error, it reports the error and ends the watch.
+    /// Buffers fetched events. If the fetch failed, reports the error to the client and ends the
+    /// watch.
     async fn buffer(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         match changes {
             Ok(changes) => self.events.extend_from_slice(&changes.events),
-            // Another history is reported as a compaction too, after which etcd's clients read
-            // everything again.
+            // This error also occurs if the cluster was replaced, so that the watch's revision
+            // belongs to another history. etcd clients react to a compaction by reading everything
+            // again.
             Err(CallError::Failed(Failure::Compacted { oldest })) => {
                 let compact_revision = etcd_revision(Box::pin(self.first_watchable(oldest)).await);
-                // The header has no revision, since the client has seen none.
+                // The header's revision is 0, because this response doesn't advance the client to
+                // any revision.
                 let header =
                     self.empty_response().header.map(|header| ResponseHeader { revision: 0, ..header });
                 let canceled =
@@ -280,7 +296,7 @@ impl Watcher {
                 return Err(Closed);
             }
             Err(error) => {
-                // The watch ends whether or not the client is still there to hear why.
+                // The watch ends even if the error can't be sent because the client has gone.
                 let _ = self.sender.send(Err(EtcdError::from(error).into()), Charge::None).await;
                 return Err(Closed);
             }
@@ -290,8 +306,9 @@ impl Watcher {
         Ok(())
     }
 
-    /// Sends every event up to a revision, and none beyond. Each batch is sent
-    /// before the next is fetched, since the watcher may lag by gigabytes (I14).
+    /// Sends every event up to revision `up_to`, and no later events. The watcher may lag by
+    /// gigabytes, so each batch is sent before the next is fetched (rule I14: memory stays within
+    /// its limits).
     async fn advance_to(&mut self, up_to: Revision) -> Result<(), Closed> {
         loop {
             let is_fetched = self.fetched >= up_to;
@@ -307,7 +324,8 @@ impl Watcher {
 
     /// Fetches the next events, or else learns up to which revision there are none.
     async fn fetch_batch(&mut self) -> Result<(), Closed> {
-        // A poll that waits at the learner has brought no backlog.
+        // A watcher whose poll is waiting at the learner has no backlog, so it needs no permit to
+        // read the history.
         let permit =
             if self.changes.is_polling() { None } else { self.ctx.limiter.begin_history_fetch().await };
         let changes = self.changes.next_batch_or_progress().await;
@@ -333,9 +351,10 @@ impl Watcher {
         }
     }
 
-    /// Sends all buffered events. A watch that starts at a future revision has none yet.
+    /// Sends all buffered events. A watch that starts at a future revision has nothing to send yet.
     async fn send_all(&mut self) -> Result<(), Closed> {
-        // More events may arrive while dropped ones are fetched again.
+        // If events are dropped for lack of memory and fetched again, later events may arrive with
+        // them.
         while self.fetched > self.after {
             self.send_up_to(self.fetched).await?;
             if self.sent >= self.fetched {
@@ -345,9 +364,9 @@ impl Watcher {
         Ok(())
     }
 
-    /// Reserves memory for the buffered events until they are written. A watcher that gets none
-    /// drops its events, waits for an overdraft and for the response budget, and fetches them
-    /// again.
+    /// Reserves memory for the buffered events until they are written. If no memory is available,
+    /// the watcher drops its events, waits for an overdraft permit and for a share of the response
+    /// budget, and then fetches the events again.
     async fn reserve_events(&mut self, up_to: Revision) -> Result<Charge, Closed> {
         let Some(first) = self.events.first().filter(|first| first.revision <= up_to) else {
             return Ok(Charge::None);
@@ -363,7 +382,7 @@ impl Watcher {
             self.changes.rewind(self.fetched);
             let _slow = SLOW_WATCHES.enter();
             let overdraft = Box::pin(self.sender.overdraft()).await;
-            // Unlike a request, a watch waits for as long as it takes.
+            // Unlike a request, a watch waits for memory without a time limit.
             let share = loop {
                 if let Ok(share) = Box::pin(Share::for_stream(&self.ctx.limiter, bytes)).await {
                     break share;
@@ -379,6 +398,8 @@ impl Watcher {
         Ok(charge)
     }
 
+    /// Charges `bytes` to the response budget, and to the memory quota or an overdraft permit.
+    /// Returns `None` if that isn't possible without waiting.
     fn try_charge(&self, bytes: usize) -> Option<Charge> {
         let mut share = Share::new(&self.ctx.limiter);
         share.add_buffer(bytes).ok()?;
@@ -390,11 +411,13 @@ impl Watcher {
         Some(Charge::Overdraft { _held: self.sender.try_overdraft()?, _share: share })
     }
 
-    /// Sends the buffered events up to this revision.
+    /// Sends the buffered events up to revision `up_to`.
     async fn send_up_to(&mut self, up_to: Revision) -> Result<(), Closed> {
-        // The events of one revision are sent together.
+        // The events of one revision are sent together, so stop at the last revision that is
+        // completely fetched.
         let up_to = up_to.min(self.fetched);
         let charge = self.reserve_events(up_to).await?;
+
         let count = self.events.partition_point(|event| event.revision <= up_to);
         self.sent = self.sent.max(up_to);
         let later = self.events.split_off(count);
@@ -403,6 +426,7 @@ impl Watcher {
         if responses.is_empty() {
             return Ok(());
         }
+
         SENT_EVENTS.add(responses.iter().map(|response| response.events.len()).sum());
         self.responses += responses.len();
         self.postpone_progress();

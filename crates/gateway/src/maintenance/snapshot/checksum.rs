@@ -1,8 +1,9 @@
-//! The SHA-256 that ends a snapshot. It costs more than all else that is done with a byte, so it is
-//! computed on another thread, while the worker sends that byte and serves other callers.
+//! Computes the SHA-256 checksum at the end of a snapshot file. Hashing costs more than all other
+//! work on the file's bytes. It therefore runs on another thread, while the worker thread sends
+//! those bytes and serves other clients.
 //!
-//! On processors without SHA instructions, the TLS library's assembly is about twice as fast as the
-//! `sha2` crate.
+//! The module uses the TLS library's SHA-256. On processors without SHA instructions, that
+//! library's assembly code is about twice as fast as the `sha2` crate.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use tokio::task::JoinError;
 
 use crate::error::EtcdError;
 
-/// The checksum of the parts so far. The last of them may still be in work.
+/// The checksum of the parts appended so far. The last part may still be being hashed.
 pub(super) struct Checksum(BoxFuture<'static, Result<Context, JoinError>>);
 
 impl Checksum {
@@ -21,7 +22,8 @@ impl Checksum {
         Checksum(ready(Ok(Context::new(&SHA256))).boxed())
     }
 
-    /// Waits for the part before, and begins with this one. So it holds only one part (I14).
+    /// Waits until the previous part is hashed, and then starts hashing `part`. The checksum thus
+    /// holds only one part at a time (rule I14: memory stays bounded).
     pub(super) async fn append(self, part: Bytes) -> Result<Checksum, EtcdError> {
         let mut context = self.context().await?;
         let job = host::spawn_blocking(move || {

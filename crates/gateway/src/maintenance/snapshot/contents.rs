@@ -1,4 +1,5 @@
-//! The buckets of a snapshot beside that of the keys: etcd's, and one that only Synod reads.
+//! Builds all buckets of a snapshot file except the bucket of keys. These are etcd's buckets for
+//! leases, users, roles and metadata, and one bucket that only Synod reads.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +18,10 @@ use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, etcd_revision, permission};
 use crate::maintenance::bbolt::Entry;
 
-/// The most users that one line of the log names.
+/// The maximum number of users that one log message names.
 const MAX_LOGGED_USERS: usize = 100;
 
-/// What a file has beside the keys.
+/// The contents of a snapshot file other than its keys.
 pub(super) struct Contents {
     pub(super) revision: Revision,
     pub(super) buckets: Vec<(&'static str, Vec<Entry>)>,
@@ -39,9 +40,12 @@ impl Contents {
             raised_value_bytes,
             lineage,
         } = state;
+
         let rights = Rights { seal: None, ..rights };
         let [auth, roles, users] = auth_buckets(bcrypt_hashes(ctx, &rights, etcd_passwords), rights.clone());
 
+        // etcd stores a lease's TTL in whole seconds, so Synod's bucket records the exact TTLs that
+        // would be rounded.
         let odd_ttls = leases.iter().filter(|(_, ttl_ms)| *ttl_ms % 1_000 != 0);
         let facts = GatewayFacts {
             revision,
@@ -73,7 +77,8 @@ impl Contents {
             ("auth", auth),
             ("authRoles", roles),
             ("authUsers", users),
-            // It must stay empty: a restore knows by its entries that etcd has run on the file.
+            // This bucket must stay empty. A restore concludes from an entry in it that etcd has
+            // run on the file.
             ("cluster", Vec::new()),
             ("lease", leases.into_iter().map(lease_entry).collect()),
             ("members", Vec::new()),
@@ -84,14 +89,16 @@ impl Contents {
         Contents { revision, buckets }
     }
 
-    /// The memory that the buckets take, here and as pages.
+    /// Returns the memory that the buckets need, counting both their entries here and their copies
+    /// in pages.
     pub(super) fn memory_bytes(&self) -> usize {
         let entries = self.buckets.iter().flat_map(|(_, entries)| entries);
         entries.map(|(key, value)| 2 * (size_of::<Entry>() + key.len() + value.len())).sum()
     }
 }
 
-/// etcd's backend key for a change: its revision, and its index within that revision.
+/// Returns etcd's backend key for a change, which consists of the revision and the change's index
+/// within that revision.
 pub(super) fn revision_key(revision: i64, number: i64) -> [u8; 17] {
     let mut name = [b'_'; 17];
     name[..8].copy_from_slice(&revision.to_be_bytes());
@@ -105,7 +112,8 @@ fn lease_entry((lease, ttl_ms): (LeaseId, u64)) -> Entry {
     (Bytes::copy_from_slice(&id.to_be_bytes()), lease.encode_to_vec().into())
 }
 
-/// The hashes that etcd can read, by user. Logs the users that lack one.
+/// Returns each user's bcrypt hash, which is the only kind of password hash that etcd can verify.
+/// Logs the users who have a password but no such hash.
 fn bcrypt_hashes(ctx: &CallContext, rights: &Rights, stored: Vec<EtcdPassword>) -> BTreeMap<String, Secret> {
     let stored = BTreeMap::from_iter(stored.into_iter().map(|EtcdPassword { id, hash }| (id, hash)));
     let mut hashes = BTreeMap::new();
@@ -130,7 +138,7 @@ fn bcrypt_hashes(ctx: &CallContext, rights: &Rights, stored: Vec<EtcdPassword>) 
     hashes
 }
 
-/// The buckets `auth`, `authRoles` and `authUsers`.
+/// Returns the entries of the buckets `auth`, `authRoles` and `authUsers`.
 fn auth_buckets(mut hashes: BTreeMap<String, Secret>, rights: Rights) -> [Vec<Entry>; 3] {
     let auth = vec![
         ("authEnabled".into(), vec![u8::from(rights.login)].into()),

@@ -1,4 +1,5 @@
-//! The moment that a snapshot shows: the state at one slot, and the list of that slot's keys.
+//! Fixes the point in time that a snapshot shows. It reads the cluster's leases, users and other
+//! state at one slot, and starts a list of the keys at the same slot.
 
 use std::time::Duration;
 
@@ -11,26 +12,30 @@ use crate::context::CallContext;
 use crate::error::EtcdError;
 use crate::list_keeper::ListKeeper;
 
-/// As long as a backup waits for a learner that is busy with others, or with a large delete.
+/// How long to wait for a learner that is busy with other transfers or with a large delete. A
+/// backup waits equally long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The cluster's state at one slot.
 pub(super) struct Moment {
     pub(super) state: StateAtSlot,
-    /// The first key, and the list of the others.
+    /// The first key. `list` yields the other keys.
     pub(super) first: Option<KeyValue>,
     pub(super) list: List,
     pub(super) keeper: ListKeeper,
 }
 
 impl Moment {
-    /// The caller must have root's rights. If a moment can't be read, a later one is tried.
+    /// Reads the state at the current slot. If that fails, retries at a later slot. The requesting
+    /// user must have root's permissions.
     pub(super) async fn read(ctx: &CallContext, consistency: Consistency) -> Result<Moment, EtcdError> {
         let began = Instant::now();
         loop {
             match Box::pin(Moment::read_once(ctx, consistency)).await {
                 Ok(moment) => return Ok(moment),
-                // The client has retried already. Only a compaction calls for a later moment.
+                // The Synod client has already retried this error. Only a compaction is worth
+                // another attempt at a later slot.
                 Err(StateFetchError::Call(error))
                     if !matches!(error, CallError::Failed(Failure::Compacted { .. })) =>
                 {
@@ -47,7 +52,8 @@ impl Moment {
     }
 
     async fn read_once(ctx: &CallContext, consistency: Consistency) -> Result<Moment, StateFetchError> {
-        // The size of the state isn't known yet, so a caller reads only a few at once (I14).
+        // The size of the state isn't known yet, so each tenant may run only a few such reads at
+        // once (rule I14: memory stays within its limits).
         let _job = ctx.limiter.begin_job().await;
         let (fetch, list) = StateFetch::begin(&ctx.client, consistency).await?;
 

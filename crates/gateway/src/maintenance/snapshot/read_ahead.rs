@@ -1,5 +1,6 @@
-//! Double buffering: a task fetches the next page of a list while the last one is worked on, so
-//! that learner and gateway don't wait for each other. It is never more than one page ahead (I14).
+//! Double buffering for snapshot downloads. A task fetches the next page of a list while the
+//! previous page is being processed, so that the learner and the gateway don't wait for each other.
+//! The task is never more than one page ahead (rule I14: memory stays bounded).
 
 use std::pin::pin;
 
@@ -10,9 +11,10 @@ use tokio::task::JoinHandle;
 
 use crate::error::EtcdError;
 
-/// The pages of a stream. Dropping this ends the task.
+/// The pages of a stream, fetched by a background task. Dropping this value stops the task.
 pub(super) struct ReadAhead<T> {
-    /// The end is a message too, so that a task that has died can't pass for a complete list.
+    /// The end of the stream is sent explicitly as `None`, so that a task that has died can't be
+    /// mistaken for a complete list.
     pages: mpsc::Receiver<Option<T>>,
     task: JoinHandle<()>,
 }
@@ -29,8 +31,8 @@ impl<T: Send + 'static> ReadAhead<T> {
         ReadAhead { pages, task }
     }
 
-    /// Returns `None` after the last page. The task shares this thread, so it asks for the
-    /// following page only once the caller yields.
+    /// Returns the next page, or `None` after the last page. The background task runs on the same
+    /// thread, so it requests the following page only once the calling task yields.
     pub(super) async fn next(&mut self) -> Result<Option<T>, EtcdError> {
         self.pages.recv().await.ok_or_else(|| EtcdError::internal("the task that reads the keys has ended"))
     }
