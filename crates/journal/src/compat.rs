@@ -1,4 +1,5 @@
-//! The names of earlier releases. They keep programs compiling; no code of ours uses them.
+//! Backward compatibility: aliases that keep the public names of earlier releases compiling. No
+//! other code of this workspace uses them.
 
 use crate::io_errors::ErrorClass;
 use crate::{BatchLocation, Disk, Error, Journal};

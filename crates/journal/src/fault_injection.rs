@@ -1,13 +1,14 @@
-//! A fault-injecting disk, for tests with whole processes. It buffers all data that isn't synced,
-//! so killing the process loses what a power loss would lose. On demand it is full, slow, or lies
-//! about its syncs.
+//! A fault-injecting disk, for tests that run real processes. It buffers all unsynced data in
+//! memory, so killing the process loses the same data as a power failure would. On demand, the disk
+//! is also full or slow, or reports syncs that it hasn't done.
 //!
-//! Exists only in builds with debug assertions; it never ships. Faults are injected into a
-//! directory if a file `DIR.harsh` lies beside it when it is opened. The file's words say how the
-//! disk behaves ([`DiskFaults`]), and are read again before each write. The process itself sees
-//! everything that it wrote, as on any disk. Changes of names since the last sync of the directory
-//! are buffered too: after a kill, files have their old names. Absent on purpose: writes that reach
-//! the disk in part. [`crate::memory`] has those.
+//! This module exists only in builds with debug assertions, and never ships. Faults are injected
+//! into a directory `DIR` if the file `DIR.harsh` exists when the directory is opened. The words in
+//! that file select the faults ([`DiskFaults`]), and are read again before each write.
+//!
+//! The process itself sees everything that it has written, as on any disk. Creating, renaming and
+//! removing files is buffered too, until the directory is synced. So after a kill, files have their
+//! old names. Torn writes are deliberately left out, because [`crate::memory`] simulates them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,19 +22,20 @@ use crate::{Capacity, Disk, DiskFile, Error, directory};
 /// Prefix of the temporary name of a file whose creation isn't synced.
 const UNSYNCED_PREFIX: &str = "held-";
 
-/// The faults that a [`FaultyDisk`] injects, besides losing unsynced data at a kill.
+/// The faults that a [`FaultyDisk`] injects, in addition to losing unsynced data when the process
+/// is killed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaults {
     /// `full`: no file can grow.
     pub is_full: bool,
-    /// `lies`: a sync does nothing, and says that it did.
+    /// `lies`: a sync does nothing, but reports success.
     pub lies: bool,
-    /// `slow=20`: milliseconds that each sync takes longer.
+    /// `slow=20`: the extra time that each sync takes, in milliseconds.
     pub slow_ms: u64,
 }
 
 impl DiskFaults {
-    /// Reads the words; unknown ones are ignored.
+    /// Parses the words of a `.harsh` file. Unknown words are ignored.
     pub fn read(text: &str) -> DiskFaults {
         let has = |word| text.split_whitespace().any(|found| found == word);
         let slow = text.split_whitespace().find_map(|word| word.strip_prefix("slow=")?.parse().ok());
@@ -44,17 +46,19 @@ impl DiskFaults {
 /// Returns the current faults. It is called before each write.
 type FaultSource = Arc<dyn Fn() -> DiskFaults + Send + Sync>;
 
-/// A disk that injects faults, or passes all operations through if none were asked for.
+/// A disk that injects faults, or passes all operations through if no faults were requested.
 pub struct FaultyDisk<D> {
     disk: D,
+    /// `None` if this disk injects no faults.
     unsynced: Option<Unsynced>,
 }
 
+/// The changes that haven't been synced, and that a kill therefore loses.
 struct Unsynced {
     fault_source: FaultSource,
-    /// Changes of names since the last sync of the directory.
+    /// The files that were created, renamed or removed since the last sync of the directory.
     name_changes: Vec<NameChange>,
-    /// Files created so far.
+    /// The number of files created so far, which makes their temporary names unique.
     created: u64,
     /// The buffered writes, by file.
     writes: BTreeMap<String, Writes>,
@@ -69,13 +73,13 @@ enum NameChange {
 /// Offset and bytes of a write.
 type Write = (u64, Vec<u8>);
 
-/// Writes to a file that aren't synced, in order.
+/// The unsynced writes to one file, in order.
 #[derive(Clone, Debug, Default)]
 struct Writes(Arc<Mutex<Vec<Write>>>);
 
 impl Writes {
     fn lock(&self) -> MutexGuard<'_, Vec<Write>> {
-        // A panic elsewhere does no harm: the list is whole after every change.
+        // A poisoned lock is harmless, because the list is consistent after every change.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -84,35 +88,39 @@ impl FaultyDisk<directory::Directory> {
     /// Opens a directory like [`directory::Directory::open`]. Injects faults if `DIR.harsh` exists.
     ///
     /// # Errors
-    /// The same.
+    /// If the directory can't be opened, or the files whose creation was never synced can't be
+    /// removed.
     pub fn open(path: impl Into<PathBuf>) -> std::result::Result<Self, Error> {
         let path = path.into();
         let mut file = path.clone().into_os_string();
         file.push(".harsh");
         let injects_faults = Path::new(&file).exists();
         let fault_source = move || DiskFaults::read(&std::fs::read_to_string(&file).unwrap_or_default());
+
         let disk = directory::Directory::open(path.clone())?;
         if !injects_faults {
             return Ok(FaultyDisk { disk, unsynced: None });
         }
+
         let failed = |source| Error::Directory { directory: path, source: Arc::new(source) };
         FaultyDisk::over(disk, Arc::new(fault_source)).map_err(failed)
     }
 
-    /// Where the directory is.
+    /// The path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.disk.path()
     }
 
-    /// Another handle, which injects no faults, and sees only what is synced.
+    /// Another handle to the directory. The new handle injects no faults, and sees only synced
+    /// data.
     #[doc(hidden)]
     #[must_use]
     pub fn share(&self) -> Self {
         FaultyDisk { disk: self.disk.share(), unsynced: None }
     }
 
-    /// Whether there is another handle.
+    /// Whether another handle to the directory exists.
     #[doc(hidden)]
     #[must_use]
     pub fn is_shared(&self) -> bool {
@@ -127,7 +135,8 @@ impl FaultyDisk<directory::Directory> {
 }
 
 impl<D: Disk> FaultyDisk<D> {
-    /// Wraps a disk. Files whose names were never synced are lost.
+    /// Wraps a disk. Removes the files whose creation an earlier process never synced, as a power
+    /// failure would.
     fn over(mut disk: D, fault_source: FaultSource) -> Result<Self> {
         for name in disk.names()?.into_iter().filter(|name| name.starts_with(UNSYNCED_PREFIX)) {
             disk.remove(&name)?;
@@ -139,7 +148,7 @@ impl<D: Disk> FaultyDisk<D> {
 }
 
 impl Unsynced {
-    /// Each file's name, with the name that it has on the disk.
+    /// Maps each file name that the process sees to the file's name on the underlying disk.
     fn names(&self, on_disk: Vec<String>) -> BTreeMap<String, String> {
         let mut names: BTreeMap<_, _> = on_disk.into_iter().map(|name| (name.clone(), name)).collect();
         for change in &self.name_changes {
@@ -188,6 +197,7 @@ impl<D: Disk> Disk for FaultyDisk<D> {
         let Some(unsynced) = &mut self.unsynced else {
             return Ok(FaultyFile { file: self.disk.create(name)?, unsynced: None });
         };
+
         let mut names = unsynced.names(self.disk.names()?);
         let on_disk = names.remove(name).unwrap_or_else(|| {
             unsynced.created += 1;
@@ -238,7 +248,7 @@ impl<D: Disk> Disk for FaultyDisk<D> {
     }
 }
 
-/// An open file of a [`FaultyDisk`] disk.
+/// An open file of a [`FaultyDisk`].
 pub struct FaultyFile<F> {
     file: F,
     unsynced: Option<(Writes, FaultSource)>,
@@ -255,7 +265,8 @@ fn end(offset: u64, bytes: &[u8]) -> u64 {
 }
 
 impl<F: DiskFile> FaultyFile<F> {
-    /// How the disk behaves for a write up to `end`; `None` if it injects no faults.
+    /// The faults for a write that ends at the offset `end`, or `None` if this file injects no
+    /// faults. Fails if the disk is full and the write would extend the file.
     fn faults(&self, end: u64) -> Result<Option<DiskFaults>> {
         let Some((_, fault_source)) = &self.unsynced else { return Ok(None) };
         let faults = fault_source();
@@ -291,6 +302,8 @@ impl<F: DiskFile> DiskFile for FaultyFile<F> {
         if end(offset, buffer) > size {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
+        // Read the synced data, and then apply the buffered writes on top of it.
         let readable = (on_disk.saturating_sub(offset) as usize).min(buffer.len());
         self.file.read_at(offset, &mut buffer[..readable])?;
         buffer[readable..].fill(0);
@@ -318,7 +331,8 @@ impl<F: DiskFile> DiskFile for FaultyFile<F> {
         if let Some(DiskFaults { lies, slow_ms, .. }) = self.faults(offset + bytes(parts))? {
             std::thread::sleep(Duration::from_millis(slow_ms));
             let has_buffered = self.unsynced.as_ref().is_some_and(|(writes, _)| !writes.lock().is_empty());
-            // Older writes are still buffered: written later, they would overwrite this one.
+            // If older writes are still buffered, buffer this write too. Otherwise the next sync
+            // would overwrite it with the older data.
             if lies || has_buffered {
                 self.buffer_write(offset, parts);
             }

@@ -1,9 +1,10 @@
-//! Classification of I/O errors, and retries of transient ones. The journal, the engines, the
-//! daemons and the gateway all use it.
+//! Classification of I/O errors, and retries of transient errors. The journal, the storage engines,
+//! the daemons and the gateway all use this module.
 //!
-//! An error of the operating system never proves corruption: only bytes that were read do. A failed
-//! read changes nothing, so it is tried again. After a failed write or sync nobody knows what the
-//! disk holds, so the process ends (S3), and its next start finds out.
+//! An error from the operating system never proves corruption. Only bytes that were actually read
+//! can prove it. A failed read changes nothing, so it is retried. After a failed write or sync, the
+//! content of the disk is unknown. So the process exits (S3: a failed sync is never retried), and
+//! its next start examines the disk.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -16,21 +17,23 @@ use tracing::{info, warn};
 /// The first delay between two attempts. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
-/// A lasting error is logged again after this many attempts.
+/// A persistent error is logged again after this many attempts.
 const LOG_EVERY_ATTEMPTS: u64 = 15;
 
-/// The system, or the process, is out of file descriptors. The numbers are the same on every Unix.
+/// The error number for a system that is out of file descriptors. This number and the next are the
+/// same on every Unix.
 const ENFILE: i32 = 23;
+/// The error number for a process that is out of file descriptors.
 const EMFILE: i32 = 24;
 
-/// The class of an error, which says how to react to it.
+/// The class of an error, which determines how to react to the error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorClass {
     /// A transient error: retry.
     Passing,
     /// A fatal error: this process must exit, but a restart may succeed.
     Restart,
-    /// Corruption: the bytes that were read aren't those that were written.
+    /// Corruption: the bytes that were read differ from the bytes that were written.
     Damaged,
     /// Misconfiguration: the data is intact, but doesn't match how this process was started.
     Wrong,
@@ -41,7 +44,8 @@ impl ErrorClass {
     #[must_use]
     pub fn of_read(error: &io::Error) -> ErrorClass {
         use ErrorKind::{InvalidFilename, InvalidInput, IsADirectory, NotADirectory, PermissionDenied};
-        // A volume that isn't mounted looks like these too. But usually an operator must act.
+        // An unmounted volume can cause these errors too, but usually they last until an operator
+        // acts.
         let permanent = [PermissionDenied, NotADirectory, IsADirectory, InvalidFilename, InvalidInput];
         if is_missing(error) || permanent.contains(&error.kind()) {
             ErrorClass::Restart
@@ -57,14 +61,14 @@ impl ErrorClass {
     }
 }
 
-/// Whether the disk or the quota is used up.
+/// Whether the disk is full, or the disk quota is used up.
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-/// Whether a new file is refused for the moment, though nothing broke: the disk is full or
-/// read-only, or no file descriptor is left.
+/// Whether a file can't be created or written at the moment, although nothing is broken: the disk
+/// is full or read-only, or no file descriptor is left.
 #[must_use]
 pub fn is_resource_exhausted(error: &io::Error) -> bool {
     is_full(error)
@@ -72,14 +76,15 @@ pub fn is_resource_exhausted(error: &io::Error) -> bool {
         || matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
-/// Whether a file, or its end, wasn't found. The data is lost, or its volume isn't mounted.
+/// Whether a file wasn't found, or ended too early. Either the data is lost, or its volume isn't
+/// mounted.
 #[must_use]
 pub fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
 }
 
-/// Whether this error, or one of its causes, is a transient failure to open or read a file. The
-/// file and its name may then well be right.
+/// Whether this error, or one of its causes, is a transient failure to open or read a file. Such an
+/// error is no evidence that the file's content or path is wrong.
 #[must_use]
 pub fn is_transient(error: &(dyn Error + 'static)) -> bool {
     let causes = std::iter::successors(Some(error), |error| (*error).source());
@@ -94,12 +99,12 @@ pub fn is_transient(error: &(dyn Error + 'static)) -> bool {
 pub struct ClassifiedError {
     /// The error's class.
     pub meaning: ErrorClass,
-    /// What happened.
+    /// The error message.
     pub text: String,
 }
 
 impl ClassifiedError {
-    /// Makes an error of this class.
+    /// Creates an error with the class `meaning` and the message `text`.
     pub fn new(meaning: ErrorClass, text: impl Display) -> ClassifiedError {
         ClassifiedError { meaning, text: text.to_string() }
     }
@@ -139,6 +144,8 @@ pub fn retry_transient<T, E: Display>(
     }
 }
 
+/// Logs the error now and then, and sleeps before the next attempt. Returns the length of the
+/// sleep.
 #[cold]
 fn back_off(failures: u64, error: &dyn Display) -> Duration {
     if failures.is_multiple_of(LOG_EVERY_ATTEMPTS) {

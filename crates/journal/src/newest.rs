@@ -1,9 +1,11 @@
-//! The mark of the newest segment: an empty file whose name has that segment's number (I12).
+//! Detects the loss of the journal's newest segment (I12: corruption is detected). The *mark* is an
+//! empty file whose name contains that segment's number.
 //!
-//! A segment's head shows which older ones must exist, but nothing in them shows that a newer one
-//! does. The mark follows once a segment is durable, and before any batch in it is acknowledged.
-//! So it is never ahead. It may be behind or absent: after a crash, on a full disk, or after a
-//! release that doesn't know it. Each start brings it up to date.
+//! A segment's header shows which older segments must exist, but nothing in the older segments
+//! shows that a newer one exists. The mark is moved after a new segment is durable, and before any
+//! batch in that segment is acknowledged. So the mark is never ahead of the journal. It may be
+//! behind or absent after a crash, on a full disk, or after running a release that doesn't maintain
+//! the mark. Each start brings the mark up to date.
 
 use crate::format::segment_name;
 use crate::io_errors::{is_full, is_transient};
@@ -15,7 +17,7 @@ fn mark_name(segment: u64) -> String {
     format!("{PREFIX}{segment:016x}")
 }
 
-/// The segment that the mark among these files names.
+/// The number of the segment that the mark names, if `names` contains a mark.
 pub(crate) fn marked(names: &[String]) -> Option<u64> {
     let number = |name: &String| {
         u64::from_str_radix(name.strip_prefix(PREFIX)?, 16)
@@ -25,7 +27,7 @@ pub(crate) fn marked(names: &[String]) -> Option<u64> {
     names.iter().filter_map(number).max()
 }
 
-/// Fails if the `last` segment that is present isn't the newest.
+/// Fails if the mark names a segment that is newer than `last`, the last segment that is present.
 pub(crate) fn check(marked: Option<u64>, last: Option<u64>) -> Result<(), Error> {
     match marked {
         Some(segment) if marked > last => Err(Error::Missing { name: segment_name(segment) }),
@@ -38,14 +40,18 @@ pub(crate) fn advance<D: Disk>(disk: &mut D, marked: &mut Option<u64>, segment: 
     if *marked == Some(segment) {
         return Ok(());
     }
+
     let name = mark_name(segment);
     let moved = match marked.map(|earlier| disk.rename(&mark_name(earlier), &name)) {
         Some(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => disk.create(&name).map(drop),
         Some(renamed) => renamed,
         None => disk.create(&name).map(drop),
     };
+
     match moved {
-        // The segment has its space, and may free more.
+        // Continue with an outdated mark if the disk is full: the segment already has its space,
+        // and using it may free more. A transient failure to create the first mark is tolerated
+        // too.
         Err(error) if is_full(&error) || marked.is_none() && is_transient(&error) => Ok(()),
         Err(error) => Err(Error::io("create", &name, error)),
         Ok(()) => {

@@ -1,7 +1,9 @@
-//! Verifies a segment while the journal is in use (I12).
+//! Scrubbing: verifies the checksums of a segment while the journal is in use (I12: corruption is
+//! detected).
 //!
-//! Recovery has to infer where the entries end. A running journal knows that, so any entry that is
-//! missing before that place is corruption, and nothing behind it is read.
+//! Recovery has to infer where a segment's entries end, but a running journal knows where they end.
+//! So any missing or invalid entry before that position is corruption, and nothing after that
+//! position is read.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -9,16 +11,18 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::format::{Entry, HEAD_BYTES, HEADER_BYTES, Head, align, segment_name};
 
-/// A head's blob is far smaller. The limit keeps a corrupt length from exhausting memory.
+/// The limit for the blob in a segment's header. Real blobs are far smaller. The limit keeps a
+/// corrupt length from exhausting memory.
 const MAX_BLOB_BYTES: u64 = 16 << 20;
 
-/// What a needed segment must contain.
+/// Describes how far the entries of a segment that is still needed must reach.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentExtent {
     pub(crate) segment: u64,
-    /// The batch after its last one.
+    /// The number of the batch that follows this segment's last batch.
     pub(crate) next_batch: u64,
-    /// The end of the active segment's entries. Later batches depend on the seals up to here.
+    /// For the active segment, the offset at which its entries end. The seals up to this offset
+    /// must be intact, because later batches are written after them. 0 for an older segment.
     pub(crate) end_offset: u64,
 }
 
@@ -29,16 +33,16 @@ impl SegmentExtent {
         self.segment
     }
 
-    /// The name of its file.
+    /// The name of the segment's file.
     #[must_use]
     pub fn name(&self) -> String {
         segment_name(self.segment)
     }
 
-    /// Checks the segment's file, which has this length.
+    /// Verifies the segment's `file`, which has `length` bytes.
     ///
     /// # Errors
-    /// `InvalidData` or `UnexpectedEof` if it is corrupt, or the error of a read.
+    /// `InvalidData` or `UnexpectedEof` if the segment is corrupt, or the error of a failed read.
     pub fn verify(&self, file: &mut dyn Read, length: u64) -> io::Result<()> {
         let head = self.read_head(file)?;
         if length < head.prepared_bytes {
@@ -75,7 +79,7 @@ impl SegmentExtent {
         Ok(())
     }
 
-    /// Reads up to the first entry.
+    /// Reads and verifies the segment's header, and leaves `file` at the first entry.
     fn read_head(&self, file: &mut dyn Read) -> io::Result<Head> {
         let mut fixed = [0; HEAD_BYTES];
         file.read_exact(&mut fixed)?;

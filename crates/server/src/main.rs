@@ -1,5 +1,5 @@
 //! `synod-server`: a host's acceptor, proposer, learner and gateway in one process. This file turns
-//! its flags into a plan, which the gateway's `composition` runs.
+//! the program's flags into a `ServerPlan`, which `synod_gateway::composition` then runs.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -22,7 +22,7 @@ use synod_protocol::{ClientId, Cluster};
 use tracing::{info, warn};
 
 const PROGRAM: &str = "synod-server";
-/// The ports of the cluster that runs without a file.
+/// The addresses of the local cluster that runs when no cluster file is given.
 const LOCAL_ADDRESS: &str = "127.0.0.1:7101";
 const LOCAL_GATEWAY: &str = "127.0.0.1:2379";
 
@@ -86,6 +86,7 @@ fn main() -> ExitCode {
     if let Some(arguments) = like_etcd::etcd_arguments(std::env::args()) {
         return like_etcd::main(PROGRAM, &arguments);
     }
+
     let mut flags = Flags::parse();
     log::detach();
     run_program(PROGRAM, async {
@@ -107,6 +108,8 @@ fn main() -> ExitCode {
             return Ok(());
         }
 
+        // Without a cluster file, run a local cluster. Its directory stays locked as long as
+        // `_claim` lives.
         let _claim =
             if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster().await?) } else { None };
         let (cluster, settings) = flags.load()?;
@@ -118,10 +121,11 @@ fn main() -> ExitCode {
 }
 
 impl Flags {
-    /// Writes the file of a cluster on loopback. The `synod` command finds it while the result
-    /// lives.
+    /// Switches these flags to a cluster of one host on loopback, and writes that cluster's file if
+    /// it doesn't exist yet. Returns the lock on the cluster's directory. The `synod` command finds
+    /// the cluster for as long as that lock is held.
     async fn use_local_cluster(&mut self) -> Result<File> {
-        // These flags show that a cluster file was meant, and forgotten.
+        // These flags suggest that the operator meant to pass a cluster file, and forgot it.
         if self.selection.names_roles()
             || self.new_cluster
             || self.acceptor_dir.is_some()
@@ -129,18 +133,22 @@ impl Flags {
         {
             return Err(ClusterFileError::Unnamed.into());
         }
+
         let directory = self.data_dir.clone().or_else(local_cluster::server_directory);
         let directory =
             directory.ok_or_else(|| Failure::configuration("this user has no home: set --data-dir"))?;
         let claim = local_cluster::claim(&directory)
             .with_context(|| format!("cannot use {}", directory.display()))?;
         let claim = claim.with_context(|| format!("a cluster runs in {} already", directory.display()))?;
+
         let file = directory.join(local_cluster::FILE);
         if !file.exists() {
+            // Directories of roles, such as `a1`, also suggest a forgotten cluster file.
             let mut names = directory.read_dir()?.flatten().map(|entry| entry.file_name());
             if names.any(|name| synod_operator::membership::parse_node(&name.to_string_lossy()).is_ok()) {
                 return Err(ClusterFileError::Unnamed.into());
             }
+
             let address = self.selection.listen().unwrap_or(LOCAL_ADDRESS).replace("0.0.0.0:", "127.0.0.1:");
             let gateways = Vec::from_iter(self.selection.gateway_or(LOCAL_GATEWAY));
             let text = format!(
@@ -148,15 +156,19 @@ impl Flags {
                 tables((1, 1, 1), |_| address.clone())
             );
             Cluster::parse(&text, &[]).map_err(Failure::configuration)?;
-            // The file outlasts this start, and must not name another cluster's ports.
+
+            // Later starts reuse the file, so it must not contain ports that another cluster is
+            // using.
             let listen = self.selection.listen().unwrap_or(LOCAL_ADDRESS);
             composition::check_port(listen, "--listen").await?;
             for gateway in gateways.iter().filter(|gateway| !gateway.contains("://")) {
                 composition::check_port(gateway, "--gateway").await?;
             }
+
             replace(&file, text.as_bytes(), Readers::All)
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
+
         info!("serves a cluster of one host, whose file is {}", file.display());
         self.cluster.cluster = Some(file);
         self.data_dir = Some(directory);
@@ -164,6 +176,8 @@ impl Flags {
         Ok(claim)
     }
 
+    /// Loads the cluster file with the overrides from flags and environment variables, and applies
+    /// its process-wide settings.
     fn load(&self) -> Result<(Cluster, FileSettings)> {
         let command = Flags::command();
         let variables = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str());
@@ -171,7 +185,7 @@ impl Flags {
         let (mut overrides, unknown) =
             synod_daemon::tuning_overrides(&self.set, &known, std::env::vars_os()).map_err(Failure::from)?;
         if let Some(value) = self.heal_after.clone().filter(|value| !value.is_empty()) {
-            // It may come from the environment, so `--set` takes precedence.
+            // The value may come from the environment, so `--set` must take precedence over it.
             let source_name = "--heal-after or SYNOD_HEAL_AFTER".into();
             overrides.insert(0, Override { source_name, key: FileSettings::HEAL_KEY.into(), value });
         }
@@ -193,6 +207,8 @@ impl Flags {
         RoleFinder::new(cluster.clone(), self.selection.clone(), directories).await
     }
 
+    /// Checks the listen addresses and certificates of the roles that were `found` for this host,
+    /// and builds the server's plan.
     fn plan(&self, cluster: &Cluster, settings: &FileSettings, found: HostRoles) -> Result<ServerPlan> {
         let HostRoles { roles, gateway } = found;
         for role in &roles {
@@ -206,6 +222,7 @@ impl Flags {
             synod_link::check_gateway_credentials(cluster)?;
         }
 
+        // Forming the cluster requires a client certificate if the cluster uses TLS.
         let mut is_new_cluster = self.new_cluster;
         if is_new_cluster && let Err(error) = synod_link::certificate_expiry(cluster, ClientId(0).into()) {
             warn!(%error, "leaves it to a server with client.pem to form the cluster");

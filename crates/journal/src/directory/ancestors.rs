@@ -1,7 +1,8 @@
 //! Finds out which directory on the path to a data directory has been moved or replaced.
 //!
-//! A server keeps the directories of all its roles in one parent. If that parent is replaced, an
-//! operator who puts back only one role's directory can lose acknowledged writes.
+//! The error message must name that directory. A server keeps the directories of all its roles in
+//! one parent directory. If the parent is replaced, an operator who restores only one role's
+//! directory can lose acknowledged writes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -11,19 +12,22 @@ use std::sync::Arc;
 /// The device and inode number of a directory.
 type Identity = (u64, u64);
 
-/// The directories above a data directory, as they were when it was opened.
+/// The directories above a data directory, with the identities that they had when the data
+/// directory was opened.
 #[derive(Clone, Debug)]
 pub struct Ancestors(Arc<[(PathBuf, Identity)]>);
 
 impl Ancestors {
-    /// Records the ancestors of `directory`. Those that can't be examined are skipped.
+    /// Records the ancestors of `directory`. Ancestors whose metadata can't be read are skipped.
     #[must_use]
     pub fn of(directory: &Path) -> Ancestors {
         let ancestors = directory.ancestors().skip(1);
         Ancestors(ancestors.filter_map(|path| Some((path.into(), identity(path)?))).collect())
     }
 
-    /// Tells the operator that `directory` is no longer at its path, and what to put back.
+    /// An error message for the operator, which says that `directory` isn't at its path any more,
+    /// and which directory to restore. If ancestors have changed too, the message names the
+    /// outermost of them.
     #[must_use]
     pub fn describe_loss(&self, directory: &Path) -> String {
         let directory = directory.display();
