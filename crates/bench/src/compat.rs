@@ -1,5 +1,5 @@
-//! The names of release 15f95a26, for programs that were written against it. No other code of this
-//! workspace uses them.
+//! Backward compatibility: aliases that keep the public names of release 15f95a26 compiling. No
+//! other code of this workspace uses them.
 //!
 //! A module `in_x` holds the old names of the module `x`, which still exists and re-exports them.
 
@@ -217,7 +217,8 @@ impl Count {
     pub const HEAD: &str = Count::HEADER;
 }
 
-/// The released type implements `Drop`. Its process handle does the killing.
+/// The released type implements `Drop`, so this empty implementation has to stay. The process is
+/// killed when its inner handle is dropped.
 impl Drop for Process {
     fn drop(&mut self) {}
 }

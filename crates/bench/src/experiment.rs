@@ -1,4 +1,5 @@
-//! The experiments. Each answers one question, and has its own flag of `synod-bench`.
+//! The experiments of `synod-bench`. Each experiment answers one question, and is selected by its
+//! own flag.
 //!
 //! | module | flag | question |
 //! |---|---|---|
@@ -31,11 +32,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-/// Removes the data of a cluster after a successful measurement. After a failure the data stays,
-/// for inspection.
+/// Removes the cluster's data in `dir` if the measurement has succeeded, and passes `outcome` on.
+/// After a failure, the data is kept for inspection.
 ///
 /// # Errors
-/// The measurement's error, or that the data can't be removed.
+/// If the measurement has failed, or the data can't be removed.
 pub fn remove_data_on_success<T>(outcome: Result<T>, dir: &Path) -> Result<T> {
     match outcome {
         Ok(outcome) => {

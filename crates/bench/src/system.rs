@@ -1,4 +1,4 @@
-//! The systems under test, and the one interface through which the load reaches each of them.
+//! The systems under test, and the common interface through which a load sends them requests.
 
 pub mod bare;
 pub mod etcd;
@@ -12,7 +12,7 @@ use synod_client::{Client, KeyRange};
 use bare::Bare;
 use etcd::Connection;
 
-/// Keys in a list.
+/// The maximum number of keys that one list request returns.
 const LIST_LIMIT: u64 = 100;
 
 /// One connection or session with a measured system.
@@ -22,7 +22,7 @@ pub enum Service {
     Synod(Client),
     /// A connection to an etcd member.
     Etcd(Connection),
-    /// The end of a bare pipeline.
+    /// The client's end of a bare pipeline, which only sends and syncs the bytes of puts.
     Bare(Bare),
 }
 
@@ -35,6 +35,7 @@ impl Service {
         }
     }
 
+    /// A compare-and-swap: a transaction that overwrites `key` if it exists.
     pub(crate) async fn swap(&self, key: Bytes, value: Bytes) -> Result<()> {
         let Service::Synod(client) = self else { bail!("`swaps` are measured with Synod alone") };
         let exists = Predicate::Version(Comparison::Greater, 0);

@@ -1,10 +1,11 @@
-//! The throughput of an aged or degraded cluster, relative to a fresh one. Each condition has a
-//! cluster of its own. It is measured alternately with a fresh cluster while the other is paused,
-//! so drift in the machine's speed affects both.
+//! Measures the throughput of an aged or degraded cluster, relative to a fresh cluster. Each
+//! condition gets its own cluster. That cluster and the fresh one are measured alternately, each
+//! while the other is paused, so that drift in the machine's speed affects both.
 //!
-//! A slow acceptor's process is paused for 20 ms out of every 25 ms. One thread votes, writes and
-//! syncs, so a disk with such slow syncs would stall it in the same way. There is no verdict: every
-//! figure is a percentage of the fresh cluster's.
+//! To imitate a slow acceptor, its process is paused for 20 ms out of every 25 ms. A single thread
+//! votes, writes and syncs, so a disk with equally slow syncs would stall the acceptor in the same
+//! way. The experiment has no pass mark: it only reports percentages of the fresh cluster's
+//! throughput.
 
 mod other_clients;
 
@@ -33,14 +34,14 @@ use other_clients::OtherClients;
 
 /// How long a slow acceptor is paused, and how long it then runs, in each cycle.
 const SLOW_DUTY_CYCLE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(5));
-/// Time that a learner is down.
+/// How long the learner is down before it catches up.
 const LEARNER_DOWNTIME: Duration = Duration::from_secs(20);
 /// Timeout for a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Under load, a learner counts as caught up if it lags another by at most this many slots.
 const MAX_LAG_SLOTS: u64 = 500;
-/// Keys of a fresh cluster.
+/// The number of keys in a fresh cluster.
 const FRESH_KEYS: usize = 10_000;
 
 /// What might slow a cluster down.
@@ -70,18 +71,18 @@ pub enum Condition {
 /// Settings of the measurement.
 #[derive(Clone, Debug)]
 pub struct DegradationConfig {
-    /// The calls in flight, value size and topology. Its number of keys applies to
+    /// The requests in flight, the value size and the topology. The number of keys applies only to
     /// [`Condition::Keys`] and [`Condition::Listing`].
     pub case: Case,
-    /// Sessions that the callers share.
+    /// The number of sessions over which the puts are spread.
     pub sessions: usize,
-    /// Open sessions, watchers or leases.
+    /// The number of additional sessions, watchers or leases.
     pub others: usize,
-    /// Time that puts go on in [`Condition::Time`].
+    /// How long puts run before the measurement in [`Condition::Time`].
     pub age: Duration,
-    /// Time before each measurement, after a paused cluster continues.
+    /// The warm-up time before each measurement, after a paused cluster has resumed.
     pub warm_up: Duration,
-    /// Time of one measurement.
+    /// The duration of one measurement.
     pub window: Duration,
     /// How often each cluster is measured. The medians are printed.
     pub rounds: u32,
@@ -97,17 +98,18 @@ pub struct Compared {
     pub case: Case,
     /// Puts per second.
     pub ops_per_s: f64,
-    /// Puts per second of a fresh cluster in the same minutes.
+    /// Puts per second of the fresh cluster that was measured alternately.
     pub fresh_ops_per_s: f64,
-    /// Percentage of the fresh cluster's rate in the same round: the median.
+    /// The median over all rounds of the rate as a percentage of the fresh cluster's rate.
     pub percent: f64,
-    /// Lowest and highest percentage of a round.
+    /// The lowest and the highest percentage of any round.
     pub percent_range: (f64, f64),
     /// Other observations.
     pub note: String,
 }
 
 impl Compared {
+    /// Summarizes `rounds`, each of which has the degraded and the fresh cluster's puts per second.
     fn of(condition: Condition, case: Case, rounds: &[(f64, f64)], note: String) -> Compared {
         let percents: Vec<f64> = rounds.iter().map(|(degraded, fresh)| 100.0 * degraded / fresh).collect();
         let (min, max) =
@@ -133,7 +135,7 @@ impl Compared {
     }
 }
 
-/// A cluster with its callers.
+/// A cluster with the client sessions that send its load.
 struct LoadedCluster {
     synod: Synod,
     services: Vec<Service>,
@@ -152,7 +154,8 @@ impl LoadedCluster {
         Ok(LoadedCluster { synod, services, case: Case { keys, ..config.case } })
     }
 
-    /// Its puts per second and their latency, while the other cluster is paused.
+    /// Measures this cluster while `other` is paused. Returns the puts per second, and their
+    /// latency as text.
     async fn rate(&self, config: &DegradationConfig, other: &LoadedCluster) -> Result<(f64, String)> {
         other.synod.pause();
         let background = BackgroundLoad::start(&self.services, &self.case);
@@ -165,7 +168,7 @@ impl LoadedCluster {
     }
 }
 
-/// Measures one condition in new clusters, with their data in `folder`.
+/// Measures one condition in new clusters, with their data in `dir`.
 ///
 /// # Errors
 /// If a cluster can't be started, or doesn't answer.
@@ -189,6 +192,8 @@ async fn measure(
     if condition == Condition::CatchingUp {
         return measure_catch_up(config, &mut degraded).await;
     }
+
+    // Establish the condition.
     let started_at = Instant::now();
     let mut guard: ConditionGuard = ConditionGuard::default();
     let mut note = match condition {
@@ -228,8 +233,8 @@ async fn measure(
             let filled = load::fill(&degraded.services, keys, degraded.case.value_bytes).await;
             filled.context("the keys could not be put first")?;
             let filled = started_at.elapsed();
-            // Keys put in order lie in order in memory. In real clusters they don't, so put random
-            // ones too.
+            // Keys that were put in order are also stored in order in memory, unlike in a real
+            // cluster. So overwrite random keys too.
             BackgroundLoad::start(&degraded.services, &degraded.case).wait_for_replies(keys as u64).await?;
             format!(
                 "{keys} keys put in {filled:.0?}, then as many random ones of them in {:.0?}",
@@ -242,6 +247,8 @@ async fn measure(
             format!("{} puts in {:.0?}", background.answered(), started_at.elapsed())
         }
     };
+
+    // Measure both clusters in each round, and alternate which cluster goes first.
     let fresh = LoadedCluster::start(config, FRESH_KEYS, bin_dir, &dir.join("fresh")).await?;
     let mut rounds = Vec::new();
     for round in 0..config.rounds {
@@ -257,6 +264,7 @@ async fn measure(
         };
         rounds.push(if round % 2 == 0 { (first, second) } else { (second, first) });
     }
+
     match (&mut guard.others, condition) {
         (Some(others), Condition::Watchers) => {
             let each = config.others.div_ceil(keys) as u64;
@@ -265,6 +273,7 @@ async fn measure(
         (Some(others), Condition::Listing) => note = format!("{note}; {} listed meanwhile", others.events()),
         _ => {}
     }
+
     let rates = Vec::from_iter(rounds.iter().map(|(degraded, fresh)| (degraded.0, fresh.0)));
     rounds.sort_by(|(one, _), (other, _)| one.0.total_cmp(&other.0));
     if let Some(((_, latency), (_, fresh))) = rounds.get(rounds.len() / 2) {
@@ -281,7 +290,7 @@ struct ConditionGuard {
     others: Option<OtherClients>,
 }
 
-/// An acceptor that is paused again and again.
+/// The task that repeatedly pauses and resumes an acceptor. It stops when this is dropped.
 struct SlowAcceptorTask(JoinHandle<()>);
 
 impl Drop for SlowAcceptorTask {
@@ -310,6 +319,7 @@ async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedClust
         degraded.case.shape.learners > 1,
         "a learner catches up from another one: use at least --learners 2"
     );
+
     let joiner = LearnerId(degraded.case.shape.learners as u16);
     let peer = LearnerId(1);
     let background = BackgroundLoad::start(&degraded.services, &degraded.case);
@@ -319,6 +329,7 @@ async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedClust
         let before = background.rate(config.window).await?;
         degraded.synod.stop(ProcessKind::Learner, joiner.0.into())?;
         sleep(LEARNER_DOWNTIME).await;
+
         let (started_at, answered) = (Instant::now(), background.answered());
         background.reset_gap();
         degraded.synod.start_process(ProcessKind::Learner, joiner.0.into())?;
@@ -333,6 +344,7 @@ async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedClust
                 "{joiner} doesn't answer after {CATCH_UP_TIMEOUT:?}"
             );
         };
+
         while !is_caught_up(&degraded.synod, joiner, peer).await {
             ensure!(
                 started_at.elapsed() < CATCH_UP_TIMEOUT,
@@ -340,11 +352,13 @@ async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedClust
             );
             sleep(Duration::from_millis(50)).await;
         }
+
         let took = started_at.elapsed();
         let during = (background.answered() - answered) as f64 / took.as_secs_f64();
         rounds.push((during, before));
         notes.push(format!("{lag} slots in {took:.1?} ({})", background.latency()));
     }
+
     let note = format!("down for {LEARNER_DOWNTIME:?}, then level after {}", notes.join(", "));
     Ok(Compared::of(Condition::CatchingUp, degraded.case, &rounds, note))
 }

@@ -1,9 +1,9 @@
-//! Failover time: the longest gap between two answers to a load of puts, around a `kill -9` of the
-//! leader.
+//! Measures the failover time: under a load of puts, the longest gap between two replies after a
+//! `kill -9` of the leader.
 //!
-//! The killed process is started again before the next one is killed. With etcd, callers use all
-//! members, and give up a put after half a second: otherwise a caller would wait for seconds at a
-//! dead leader.
+//! The killed process is restarted before the next leader is killed. With etcd, the clients use all
+//! members, and abandon a put after half a second. Otherwise a client would wait for a dead leader
+//! for several seconds.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::system::Service;
 use crate::system::etcd::Etcd;
 use crate::system::synod::Synod;
 
-/// Time under load before the first kill, and after a killed process has started again.
+/// The time under load before the first kill, and after each restart of a killed process.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Minimum time under load after a kill.
 const MIN_OBSERVATION: Duration = Duration::from_secs(2);
@@ -39,9 +39,9 @@ pub struct FailoverGaps {
     pub case: Case,
     /// Number of leaders killed.
     pub kills: usize,
-    /// Median time without an answered write, in milliseconds.
+    /// The median over all kills of the longest time without an answered write, in milliseconds.
     pub median_ms: f64,
-    /// Shortest and longest of these times.
+    /// The shortest and the longest of those times.
     pub range_ms: (f64, f64),
     /// Puts that failed or whose outcome is unknown.
     pub failed: u64,
@@ -86,8 +86,10 @@ pub async fn synod(
     if case.shape.proposers < 2 {
         bail!("no proposer is left to lead: use more acceptors, which brings more proposers");
     }
+
     let mut synod = Synod::start(&case.shape, bin_dir, &dir).await?;
     let services: Vec<Service> = (0..sessions).map(|_| Service::Synod(synod.client())).collect();
+
     let result = async {
         let background = BackgroundLoad::start(&services, &case);
         let mut gaps = Vec::new();
@@ -102,6 +104,7 @@ pub async fn synod(
         }
         Ok(FailoverGaps::of("synod", case, &gaps, background.failed()))
     };
+
     let result = result.await;
     drop(synod);
     remove_data_on_success(result, &dir)
@@ -115,6 +118,7 @@ pub async fn etcd(case: Case, sessions: usize, kills: u32, dir: PathBuf) -> Resu
     let mut etcd = Etcd::start(case.shape.acceptors, &dir).await?;
     let services: Vec<Service> =
         (0..sessions).map(|_| Service::Etcd(etcd.connect_to_all(ETCD_PUT_TIMEOUT))).collect();
+
     let result = async {
         let background = BackgroundLoad::start(&services, &case);
         let mut gaps = Vec::new();
@@ -129,6 +133,7 @@ pub async fn etcd(case: Case, sessions: usize, kills: u32, dir: PathBuf) -> Resu
         }
         Ok(FailoverGaps::of(&format!("etcd {}", etcd.version), case, &gaps, background.failed()))
     };
+
     let result = result.await;
     drop(etcd);
     remove_data_on_success(result, &dir)

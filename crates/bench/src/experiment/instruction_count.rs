@@ -1,10 +1,10 @@
-//! Instructions and allocations for a put and a get, by role.
+//! Counts the instructions and allocations that a put and a get cost in each role.
 //!
-//! Timings hide a regression of a few percent; counts don't. The real programs run under callgrind,
-//! so their I/O code is counted too, and the programs of any commit can be measured. The counts are
-//! repeatable because nothing races: there is one process of each role, the client sends a round of
-//! calls only when the previous round has ended, and timers are long. The kernel's work isn't
-//! counted.
+//! Timings are too noisy to show a regression of a few percent, but counts show it. The real
+//! programs run under callgrind, so their I/O code is counted too, and the programs of any commit
+//! can be measured. The counts are repeatable because there are no races: each role has one
+//! process, the client sends a round of requests only when the previous round has ended, and timers
+//! are long. The kernel's work isn't counted.
 
 mod callgrind;
 
@@ -25,31 +25,32 @@ use crate::process::write_file;
 use crate::system::synod::create_cluster;
 use callgrind::Profiler;
 
-/// What `--count --json` printed for the programs of commit 0ec2317.
+/// The baseline: the output of `--count --json` for the programs of commit 0ec2317.
 const RECORDED: &str = include_str!("instruction_count/0ec2317.jsonl");
 const ROLES: [&str; 4] = ["client", "proposer", "acceptor", "learner"];
-/// Each case: the call, calls at once, and rounds.
+/// Each case has the kind of request, the number of requests per round, and the number of rounds.
 const CASES: [(&str, u64, u64); 4] =
     [("put", 64, 800), ("get", 64, 800), ("put", 1, 3_000), ("get", 1, 3_000)];
-/// Rounds before each case, in which buffers reach their sizes.
+/// The warm-up rounds before each case, in which buffers grow to their final sizes.
 const WARM_UP_ROUNDS: u64 = 400;
-/// Long timers, and caches that are full after the warm-up, as in a cluster that has run for long.
+/// Makes timers long, and caches so small that the warm-up fills them, as in a long-running
+/// cluster.
 const TUNING: &str = "[tuning]\nelection_timeout_ms = 5000\nhistory_bytes = 1048576\n\
                       learner_tail_bytes = 1048576\nacceptor_cache_bytes = 1048576\n";
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What one call costs one role.
+/// The cost of one request in one role.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Count {
     /// `put` or `get`.
     pub call: String,
-    /// Number of calls that the client has in flight.
+    /// The number of requests that the client has in flight.
     pub at_once: u64,
     /// The role.
     pub role: String,
-    /// Instructions outside the kernel, of all its threads.
+    /// The user-space instructions of all threads of the role's process.
     pub instructions: f64,
-    /// Calls of `malloc` and its like.
+    /// Calls of `malloc` and related functions.
     pub allocations: f64,
 }
 
@@ -58,7 +59,7 @@ impl Count {
     pub const HEADER: &str =
         "call  at once  role      instructions   0ec2317    change  allocations   0ec2317";
 
-    /// A line with this count beside the recorded one.
+    /// A table row that compares this count with the recorded baseline.
     pub fn row(&self) -> String {
         let Count { call, at_once, role, instructions, allocations } = self;
         let mut recorded = RECORDED.lines().filter_map(|line| serde_json::from_str::<Count>(line).ok());
@@ -72,28 +73,31 @@ impl Count {
     }
 }
 
-/// Counts the programs in `bin_dir`, with their data in `folder`. Leaves a profile for each count
-/// in `profiles`, for `callgrind_annotate`.
+/// Measures the programs in `bin_dir`, with their data in `dir`. Writes a profile for each count
+/// into the directory `profiles`, for use with `callgrind_annotate`.
 ///
 /// # Errors
-/// If valgrind or a program is missing, or a call fails.
+/// If valgrind or a program is missing, or a request fails.
 pub async fn run(bin_dir: &Path, dir: &Path, profiles: &Path) -> Result<Vec<Count>> {
     for directory in [dir, profiles] {
         std::fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
     }
+
     let mut cluster = ProfiledCluster::start(bin_dir, dir).await?;
     let mut counts = Vec::new();
     for (call, at_once, rounds) in CASES {
         cluster.run_rounds(format!("{call} {at_once} {WARM_UP_ROUNDS}\n")).await?;
         let found = cluster.run_rounds(format!("{call} {at_once} {rounds}\n")).await?;
         let per_request = |total: u64| (100.0 * total as f64 / (at_once * rounds) as f64).round() / 100.0;
-        // A get doesn't pass a proposer.
+
+        // A get doesn't involve a proposer.
         for (role, profile) in
             ROLES.into_iter().zip(found).filter(|(role, _)| (call, *role) != ("get", "proposer"))
         {
-            // `callgrind_annotate` misreads a call that began before the previous dump.
+            // `callgrind_annotate` misreads a function call that began before the previous dump.
             let readable = profile.replace("\ncalls=0 ", "\ncalls=1 ");
             write_file(&profiles.join(format!("{call}-{at_once}-{role}")), &readable)?;
+
             let (instructions, allocations) = callgrind::totals(&profile)?;
             let (instructions, allocations) = (per_request(instructions), per_request(allocations));
             counts.push(Count { call: call.into(), at_once, role: role.into(), instructions, allocations });
@@ -105,15 +109,15 @@ pub async fn run(bin_dir: &Path, dir: &Path, profiles: &Path) -> Result<Vec<Coun
 /// A client and one daemon of each role, all under callgrind. Dropping this kills them.
 struct ProfiledCluster {
     client: Child,
-    /// In the order of [`ROLES`].
+    /// One profiler for each process, in the order of [`ROLES`].
     profilers: Vec<Profiler>,
     _daemons: Vec<OwnedProcess>,
     _ports: Ports,
 }
 
 impl ProfiledCluster {
-    /// Starts the processes in `dir`, and forms the cluster. They get relative paths, so that the
-    /// counts don't depend on where `dir` is.
+    /// Starts the processes in `dir`, and forms the cluster. The processes get relative paths, so
+    /// that the counts don't depend on the location of `dir`.
     async fn start(bin_dir: &Path, dir: &Path) -> Result<ProfiledCluster> {
         const NO_VALGRIND: &str = "cannot start valgrind, which does the counting: install it";
         let mut ports = Ports::default();
@@ -137,12 +141,13 @@ impl ProfiledCluster {
             daemons.push(OwnedProcess::spawn(&mut command).context(NO_VALGRIND)?);
             profilers.push(profiler);
         }
+
         local.form(FORMATION_TIMEOUT).await?;
         Ok(ProfiledCluster { client, profilers, _daemons: daemons, _ports: ports })
     }
 
-    /// Sends the client a line that names a call, the calls per round, and the number of rounds.
-    /// Returns each process's profile when the client has finished.
+    /// Sends the client a line with the kind of request, the requests per round, and the number of
+    /// rounds. Returns each process's profile when the client has finished.
     async fn run_rounds(&mut self, line: String) -> Result<Vec<String>> {
         let pipes = self.client.stdin.as_mut().zip(self.client.stdout.as_mut());
         let (input, output) = pipes.expect("both are pipes");

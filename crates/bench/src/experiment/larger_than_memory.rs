@@ -1,9 +1,12 @@
 //! Measures the disk engine with ten times more data than memory.
 //!
-//! `RLIMIT_DATA` limits each learner's memory to a tenth of the data. So that the page cache
-//! doesn't help out, the learners' files are evicted from it ten times a second, which needs no
-//! root. First each kind of call is measured, and a watch. Then a few background clients put
-//! continuously, and show the impact of a backup, large commands, restarts and a join.
+//! `RLIMIT_DATA` limits each learner's memory to a tenth of the data. The page cache must not hide
+//! the disk reads, so the learners' files are evicted from it ten times a second. This doesn't
+//! require root.
+//!
+//! The experiment first measures each kind of request, and a watch. Then a few background clients
+//! send puts continuously, to show the impact of a backup, large deletes, restarts, and a learner
+//! that joins.
 
 mod sync_probe;
 
@@ -30,22 +33,23 @@ use sync_probe::SyncProbe;
 
 /// Time between two status requests, and between two evictions from the page cache.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Callers that put while something else happens.
+/// The number of clients that send puts during maintenance work.
 const BACKGROUND_CLIENTS: usize = 8;
 /// Maximum number of keys that one delete removes.
 const MAX_DELETED_KEYS: usize = 542_000;
 /// Maximum number of keys of one lease.
 const MAX_LEASED_KEYS: usize = 100_000;
-/// Memory that a learner gets however little data there is.
+/// The minimum memory limit of a learner, however little data there is.
 const MIN_MEMORY_BYTES: u64 = 200_000_000;
 
-/// Runs the measurement in a new cluster with its data in `folder`, and prints the results.
+/// Runs the measurement in a new cluster with its data in `dir`, and prints the results.
 ///
 /// # Errors
-/// If a call or a step fails, or a learner takes too much memory.
+/// If a request or a step fails, or a learner uses too much memory.
 pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, dir: &Path) -> Result<()> {
     ensure!(case.shape.learners > 1, "a learner joins from another one: use at least --learners 2");
     ensure!(case.keys >= 100_000, "too little data: try --keys 3000000 --value-bytes 1000");
+
     case.shape.engine = Engine::Disk;
     let memory_limit_bytes = memory_limit_bytes(&case);
     let (cache, buffer) = (memory_limit_bytes / 5, (memory_limit_bytes / 40).max(1 << 20));
@@ -56,13 +60,16 @@ pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, dir: &Path) -
         10 * memory_limit_bytes,
         buffers.concat()
     );
+
     let mut synod = Synod::tuned(&case.shape, &tuning, bin_dir, dir).await?;
     limit_learner_memory(&synod, &case)?;
     let _eviction =
         evict_page_cache((1..=case.shape.learners).map(|id| dir.join(format!("l{id}"))).collect());
+
     let (services, started_at) = ([Service::Synod(synod.client())], Instant::now());
     load::fill(&services, case.keys, case.value_bytes).await.context("the keys could not be put first")?;
     println!("{} keys put in {:.1?}: {}", case.keys, started_at.elapsed(), space_report(&synod, dir));
+
     for (name, case) in [
         ("gets, warm", Case { case: RequestKind::Gets, keys: 1_000, ..case }),
         ("gets, cold", Case { case: RequestKind::Gets, ..case }),
@@ -76,6 +83,7 @@ pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, dir: &Path) -
         let rate = done.ok as f64 / window.as_secs_f64();
         println!("{name:<14} {rate:>7.0} ops/s; p50 {p50:.1} ms, p99 {p99:.1} ms, max {max:.1} ms");
     }
+
     watch(&synod, case, 2 * window).await?;
     run_maintenance(&mut synod, case, window, bin_dir, dir).await
 }
@@ -94,11 +102,13 @@ fn limit_learner_memory(synod: &Synod, case: &Case) -> Result<()> {
     Ok(())
 }
 
-/// Watches all keys while some are overwritten. Prints how far the watch is behind in the end.
+/// Watches all keys while some of them are overwritten. Prints how long after the last put the
+/// watch catches up.
 async fn watch(synod: &Synod, case: Case, window: Duration) -> Result<()> {
     let client = synod.client();
     let mut last_revision = client.put("first", "").await?.value;
     let mut watch = synod.client().watch(KeyRange::all()).after(last_revision);
+
     let follow = async {
         loop {
             let event = watch.next().await?;
@@ -109,6 +119,8 @@ async fn watch(synod: &Synod, case: Case, window: Duration) -> Result<()> {
             }
         }
     };
+
+    // A final put of the key `first` ends the watch.
     let write = async {
         let case = Case { in_flight: 4 * BACKGROUND_CLIENTS, keys: 10_000, ..case };
         let load = BackgroundLoad::start(&[Service::Synod(client.clone())], &case);
@@ -117,12 +129,13 @@ async fn watch(synod: &Synod, case: Case, window: Duration) -> Result<()> {
         client.put("first", "").await?;
         Ok((rate, latency, Instant::now()))
     };
+
     let (followed, (rate, latency, written)) = tokio::try_join!(follow, write)?;
     println!("watched puts   {rate:>7.0} ops/s; {latency}; the watch ends {:.1?} later", followed - written);
     Ok(())
 }
 
-/// Removes very many keys with one delete, and with the end of one lease.
+/// Measures the removal of many keys: first by one range delete, and then by revoking one lease.
 async fn remove(
     client: &Client,
     numbers: std::ops::Range<usize>,
@@ -144,6 +157,7 @@ async fn remove(
     report_impact("list of those", background, dir, async { Ok(client.list(keys).limit(1).next().await?) })
         .await?;
     report_impact("afterwards", background, dir, background.rate(5 * window)).await?;
+
     let lease = client.grant(Duration::from_secs(3_600)).await?;
     let leased: Vec<_> = numbers.take(MAX_LEASED_KEYS).collect();
     for chunk in leased.chunks(250) {
@@ -154,6 +168,7 @@ async fn remove(
         });
         client.txn(puts.fold(Txn::new(), Txn::then)).await?;
     }
+
     let revoke = async {
         client.revoke(lease).await?;
         background.rate(window).await
@@ -177,19 +192,22 @@ async fn run_maintenance(
         ensure!(output.status.success(), "synod {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     };
-    // The last keys are deleted. The background clients put the keys before them, and share the
-    // deleting client's session, as at a gateway.
+
+    // The keys from `first` on will be deleted, and the background clients put the keys before
+    // them. Those clients share the deleting client's session, as they would at a gateway.
     let (client, first) = (synod.client(), case.keys - MAX_DELETED_KEYS.min(case.keys / 2));
     let background = &BackgroundLoad::start(
         &[Service::Synod(client.clone())],
         &Case { in_flight: BACKGROUND_CLIENTS, keys: first, ..case },
     );
+
     report_impact("nothing", background, dir, background.rate(window)).await?;
     let backup = dir.join("backup");
     report_impact("backup", background, dir, command(&["backup", &backup.to_string_lossy()])).await?;
     println!("{}", space_report(synod, dir));
     remove(&client, first..case.keys, background, window, dir).await?;
     println!("{}", space_report(synod, dir));
+
     report_impact("restart l1", background, dir, restart(synod, 1, None, &case)).await?;
     report_impact("restart l2", background, dir, restart(synod, 2, None, &case)).await?;
     let old = Revision(case.keys as u64 * 3 / 4);
@@ -200,19 +218,23 @@ async fn run_maintenance(
     background.all_succeeded()
 }
 
-/// Kills and restarts a learner, and waits until it has caught up. With `wipe_in`, its data
-/// directory there is moved away first.
+/// Kills and restarts a learner, and waits until it has caught up. If `wipe_in` is set, the
+/// learner's data directory is first moved out of the way, so that the learner starts empty.
+/// `wipe_in` is the parent of that directory.
 async fn restart(synod: &mut Synod, id: u16, wipe_in: Option<&Path>, case: &Case) -> Result<()> {
-    // The background clients run on this thread, so it must not block until the process is gone.
+    // Dropping the process blocks until it has exited. That must not happen on this thread, because
+    // the background clients run here.
     let killed = synod
         .processes
         .extract_if(.., |process| (process.part, process.id) == (ProcessKind::Learner, id.into()))
         .next();
     tokio::task::spawn_blocking(|| drop(killed)).await?;
+
     if let Some(dir) = wipe_in {
         // Deleting the directory would keep the disk busy.
         std::fs::rename(dir.join(format!("l{id}")), dir.join("lost"))?;
     }
+
     synod.start_process(ProcessKind::Learner, id.into())?;
     limit_learner_memory(synod, case)?;
     let caught_up = wait_for_learner(synod, LearnerId(id), POLL_INTERVAL, |status| {
@@ -232,6 +254,7 @@ async fn report_impact<T>(
     let sync_probe = SyncProbe::start(dir);
     background.reset_gap();
     work.await?;
+
     let took = started_at.elapsed();
     let rate = (background.answered() - before) as f64 / took.as_secs_f64();
     let latency = background.latency();
@@ -258,7 +281,7 @@ fn evict_page_cache(directories: Vec<PathBuf>) -> Sender<()> {
     handle
 }
 
-/// All files below `path`. Some may be gone already.
+/// All files below `path`. Some of them may have been deleted by the time they are used.
 fn files(path: &Path) -> Vec<PathBuf> {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().flat_map(|entry| files(&entry.path())).collect(),
@@ -266,7 +289,7 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// A line on the learners' disk space and memory.
+/// A line of text about the learners' disk space and memory.
 fn space_report(synod: &Synod, dir: &Path) -> String {
     let bytes = |name| files(&dir.join(name)).iter().flat_map(std::fs::metadata).map(|file| file.len()).sum();
     let [all, history, peak] =

@@ -1,12 +1,20 @@
-//! A learner's recovery time, and the slowdown of puts during a snapshot transfer to an empty
-//! learner, with many keys.
+//! Measures, in a store with many keys, how long a learner takes to recover, and how much puts slow
+//! down while an empty learner fetches a snapshot.
 //!
-//! First, a learner is killed and restarted from its checkpoints. Then puts run continuously. They
-//! begin with as many random puts as there are keys, because keys that were put in order lie in
-//! that order in memory, unlike in a real cluster. The phases are: all learners are caught up; one
-//! is killed, and its directory removed; it starts empty, and fetches a snapshot and then the log;
-//! it writes its first checkpoint; afterwards. For each phase this prints the throughput, its worst
-//! window, and the CPU and disk usage. The load has only puts.
+//! First, a learner is killed, and restarts from its checkpoints. Then a load of puts runs
+//! continuously. The load begins with as many puts to random keys as there are keys, because keys
+//! that were put in order are also stored in order in memory, unlike in a real cluster. These
+//! phases follow:
+//!
+//! 1. All learners are caught up.
+//! 2. One learner has been killed, and its directory removed.
+//! 3. That learner starts empty, and fetches a snapshot.
+//! 4. It catches up on the log.
+//! 5. It writes its first checkpoint.
+//! 6. The join is over.
+//!
+//! For each phase, the experiment prints the mean and the worst throughput, and the CPU and disk
+//! usage.
 
 mod phase;
 
@@ -45,15 +53,15 @@ const MAX_LAG_SLOTS: u64 = 500;
 pub struct JoinConfig {
     /// The topology, the puts in flight, and the number of keys that are put first.
     pub case: Case,
-    /// Sessions that share the puts.
+    /// The number of sessions over which the puts are spread.
     pub sessions: usize,
-    /// Length of the phases that have no end of their own: before the join, and after it.
+    /// The length of the phases that don't end by themselves: the phases before and after the join.
     pub window: Duration,
-    /// Maximum percentage by which the rate of puts may fall; no limit if absent.
+    /// The maximum percentage by which the rate of puts may fall. `None` means no limit.
     pub most_dip_percent: Option<u8>,
 }
 
-/// Runs the measurement in a new cluster with its data in `folder`, and prints the result.
+/// Runs the measurement in a new cluster with its data in `dir`, and prints the result.
 ///
 /// # Errors
 /// If the cluster can't be started, a put fails, a learner doesn't recover, or the rate of puts
@@ -62,6 +70,7 @@ pub async fn run(join: &JoinConfig, bin_dir: &Path, dir: &Path) -> Result<()> {
     ensure!(join.case.shape.learners > 1, "a learner joins from another one: use at least --learners 2");
     let mut synod = Synod::start(&join.case.shape, bin_dir, dir).await?;
     let services: Vec<Service> = (0..join.sessions).map(|_| Service::Synod(synod.client())).collect();
+
     let started_at = Instant::now();
     load::fill(&services, join.case.keys, join.case.value_bytes)
         .await
@@ -72,11 +81,12 @@ pub async fn run(join: &JoinConfig, bin_dir: &Path, dir: &Path) -> Result<()> {
         join.case.value_bytes,
         started_at.elapsed()
     );
+
     measure_restart(&mut synod, join).await?;
     measure_join(&mut synod, join, &services, dir).await
 }
 
-/// The learner that is killed and joins, and one that stays.
+/// The learner that is killed and joins again, and a learner that keeps running.
 fn learners(join: &JoinConfig) -> (LearnerId, LearnerId) {
     (LearnerId(join.case.shape.learners as u16), LearnerId(1))
 }
@@ -85,12 +95,14 @@ async fn measure_restart(synod: &mut Synod, join: &JoinConfig) -> Result<()> {
     let (joiner, peer) = learners(join);
     let wanted = wait_for_learner(synod, peer, POLL_INTERVAL, |_| true).await?.applied;
     wait_for_learner(synod, joiner, POLL_INTERVAL, |status| status.applied >= wanted).await?;
+
     synod.stop(ProcessKind::Learner, joiner.0.into())?;
     let started_at = Instant::now();
     synod.start_process(ProcessKind::Learner, joiner.0.into())?;
     let first = wait_for_learner(synod, joiner, POLL_INTERVAL, |_| true).await?;
     let answered = started_at.elapsed();
     let status = wait_for_learner(synod, joiner, POLL_INTERVAL, |status| status.applied >= wanted).await?;
+
     println!(
         "{joiner} killed with -9 and started again, {} keys: answers after {answered:.2?} (slot {} of {wanted}, from its checkpoint), serves \
          after {:.2?}",
@@ -111,7 +123,8 @@ async fn measure_join(synod: &mut Synod, join: &JoinConfig, services: &[Service]
     check_dip(join, &phases)
 }
 
-/// The learner is killed, loses its disk, and joins again, while puts go on.
+/// Kills a learner, removes its data, and lets it join again under `load`. Returns the measurements
+/// of each phase.
 async fn phases(
     synod: &mut Synod,
     join: &JoinConfig,
@@ -140,6 +153,7 @@ async fn phases(
     })
     .await?;
     recorder.end(synod, "snapshot transfer");
+
     loop {
         let peer_applied = wait_for_learner(synod, peer, LOADED_POLL_INTERVAL, |_| true).await?.applied;
         if wait_for_learner(synod, joiner, LOADED_POLL_INTERVAL, |_| true).await?.applied.0 + MAX_LAG_SLOTS
@@ -152,6 +166,7 @@ async fn phases(
     }
     recorder.end(synod, "log catch-up");
     let took = process.elapsed();
+
     wait_for_learner(synod, joiner, LOADED_POLL_INTERVAL, |status| status.synced.0 > 0).await?;
     recorder.end(synod, "first checkpoint");
     let synced = process.elapsed();
@@ -163,12 +178,13 @@ async fn phases(
     Ok(recorder.phases)
 }
 
-/// The phases so far. Each is printed when it ends.
+/// Records the phases, and prints each phase when it ends.
 struct PhaseRecorder<'a> {
     joiner: LearnerId,
     dir: &'a Path,
     load: &'a BackgroundLoad,
-    /// The start of the current phase: the totals, and how many seconds the load had run.
+    /// The sample at the start of the current phase, and the number of seconds for which the load
+    /// had run by then.
     started_at: Option<(Sample, usize)>,
     phases: Vec<Phase>,
 }
@@ -195,7 +211,7 @@ impl PhaseRecorder<'_> {
     }
 }
 
-/// Fails if the rate fell too far in a phase of the join, or after it.
+/// Fails if the rate of puts fell by more than the limit in a phase during or after the join.
 fn check_dip(join: &JoinConfig, phases: &[Phase]) -> Result<()> {
     let (Some(before), Some(max)) = (phases.first(), join.most_dip_percent) else { return Ok(()) };
     for phase in phases.iter().skip(2).filter(|phase| phase.is_long()) {
@@ -225,6 +241,7 @@ pub(crate) async fn wait_for_learner(
             None
         }
     });
+
     if let Some(status) = status.await {
         return Ok(status);
     }

@@ -1,11 +1,11 @@
-//! The noisy-neighbour experiment, which tests fair scheduling: the latency of an ordinary client
-//! beside a noisy neighbour, and the servers' peak memory.
+//! The noisy-neighbour experiment, which tests fair scheduling. It measures the latency of an
+//! ordinary client while a neighbour tries to exhaust a resource, and the servers' peak memory.
 //!
-//! The ordinary client alternates puts and gets, with one call in flight. Each kind of noisy load
-//! gets a new cluster. There the ordinary client runs alone. Then the neighbour runs, while the
-//! ordinary client takes each phase in turn, several times, so that a drift of the machine's
-//! speed affects all alike. With Synod's client they are two users; at a gateway they are two
-//! addresses.
+//! The ordinary client alternates puts and gets, with one request in flight. Each kind of noisy
+//! load gets a new cluster, in which the ordinary client first runs alone. Then the neighbour runs,
+//! while the ordinary client cycles through the phases several times, so that drift in the
+//! machine's speed affects all phases alike. With Synod's own client, the ordinary client and the
+//! neighbour are two users. At a gateway, they are two network addresses.
 
 mod fixtures;
 mod gateway_client;
@@ -34,32 +34,38 @@ pub use workloads::NeighbourLoad;
 
 /// Warm-up time before the ordinary client is measured.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// A phase's window is divided into this many turns.
+/// The measuring time of each phase is divided into this many turns.
 const TURNS: u32 = 5;
-/// The ordinary client's pause between calls in [`Phase::Rare`].
+/// The ordinary client's pause between requests in [`Phase::Rare`].
 const LOW_RATE_INTERVAL: Duration = Duration::from_millis(40);
-/// The aims: the parts of its rate that the neighbour keeps beside a steady and a rare ordinary
-/// client, and the ordinary one's p99 in milliseconds.
+/// The target for the share of its rate that the neighbour keeps in `Phase::Steady`.
 const MIN_KEPT_STEADY: f64 = 0.70;
+/// The target for the share of its rate that the neighbour keeps in `Phase::Rare`.
 const MIN_KEPT_RARE: f64 = 0.85;
+/// The target for the ordinary client's p99 latency, in milliseconds.
 const MAX_P99_MS: f64 = 20.0;
 
 /// What the ordinary client does while the neighbour runs.
 #[derive(Clone, Copy)]
 enum Phase {
+    /// The client sends nothing.
     Idle,
+    /// The client sends requests continuously.
     Steady,
+    /// The client pauses between requests.
     Rare,
-    /// The control: steady calls to another cluster, which shares only the machine.
+    /// The control: the client sends requests continuously to another cluster on the same machine.
     Elsewhere,
 }
 
 const PHASES: [Phase; 4] = [Phase::Idle, Phase::Steady, Phase::Rare, Phase::Elsewhere];
 
-/// Measures these kinds, or all, with data in `folder`, and prints a row for each.
+/// Measures the given `kinds` of load, or all kinds if the list is empty, and prints a row for
+/// each. The clusters keep their data in `dir`.
 ///
 /// # Errors
-/// If a call of the ordinary caller fails, or a process takes more than three times `held_bytes`.
+/// If a request of the ordinary client fails, or a process uses more than three times `held_bytes`
+/// of memory.
 pub async fn run(
     kinds: &[NeighbourLoad],
     shape: &Topology,
@@ -81,8 +87,8 @@ pub async fn run(
     Ok(())
 }
 
-/// Creates both users. Each may read and write the keys that begin with its name, and the
-/// neighbour gets 4 MB of data.
+/// Creates both users. Each user may read and write the keys that begin with the user's name. Also
+/// stores 4 MB of data for the neighbour.
 async fn prepare(operator: &Client) -> Result<()> {
     for name in ["ordinary", "greedy"] {
         for change in [
@@ -113,8 +119,12 @@ async fn measure(
     let (_, elsewhere) = Ordinary::prepare(&mut control, neighbour).await?;
     let ((port, ordinary), cluster) =
         (Ordinary::prepare(&mut synod, neighbour).await?, synod.cluster.clone());
+
+    // Each result has the latencies of puts, and those of gets.
     let [mut alone, mut shared, mut ignored]: [[Vec<Duration>; 2]; 3] = Default::default();
     ordinary.run(window, Duration::ZERO, &mut alone).await?;
+
+    // The neighbour runs on its own thread.
     let (calls, (stop, stopped)) = (Arc::new(AtomicU64::new(0)), oneshot::channel::<()>());
     let counted = Arc::clone(&calls);
     let thread = tokio::task::spawn_blocking(move || {
@@ -125,9 +135,12 @@ async fn measure(
             }
         })
     });
-    // The neighbour is faster until its watches exist and its queues are full.
+
+    // Wait for a steady state, because the neighbour is faster until its watches exist and its
+    // queues are full.
     tokio::time::sleep(window / 2).await;
     ordinary.run(SETTLE_TIME, Duration::ZERO, &mut ignored).await?;
+
     let (turn, mut totals) = (window / TURNS, [(0, Duration::ZERO); PHASES.len()]);
     for _ in 0..TURNS {
         for (phase, (count, elapsed)) in PHASES.into_iter().zip(&mut totals) {
@@ -142,11 +155,13 @@ async fn measure(
             *elapsed += started_at.elapsed();
         }
     }
+
     let [rate_alone, rate_shared, rate_at_low_load, rate_elsewhere] =
         totals.map(|(count, elapsed)| count as f64 / neighbour.counts_per_call() / elapsed.as_secs_f64());
     let [alone, shared] = [alone, shared].map(|times| times.map(Latency::of));
     drop(stop);
     thread.await??;
+
     let peaks @ [proposer, learner, gateway] =
         [ProcessKind::Proposer, ProcessKind::Learner, ProcessKind::Gateway].map(|kind| {
             let of_kind = synod.processes.iter().filter(|process| process.part == kind);
@@ -164,12 +179,14 @@ async fn measure(
             [rate_shared, rate_at_low_load].map(|rate| rate / rate_alone)
         )
     );
+
     let max = 3 * (synod.cluster.tuning.held_bytes >> 20);
     ensure!(peaks.iter().all(|peak| *peak <= max), "a process took more than {max} MiB");
     Ok(())
 }
 
-/// Says which aims a row meets.
+/// Describes which targets a row misses, if any. `p99_ms` has the latencies of puts and gets.
+/// `steady` and `rare` are the shares of its rate that the neighbour has kept.
 fn verdict(p99_ms: [f64; 2], [steady, rare]: [f64; 2]) -> String {
     let aims = [
         ("p99", p99_ms.iter().all(|p99| *p99 < MAX_P99_MS)),
@@ -201,7 +218,8 @@ enum Ordinary {
 }
 
 impl Ordinary {
-    /// Prepares a cluster, and warms the client up. Returns it with the gateway's port.
+    /// Prepares a cluster, and warms up the ordinary client. Returns the gateway's port and the
+    /// client.
     async fn prepare(synod: &mut Synod, neighbour: NeighbourLoad) -> Result<(u16, Ordinary)> {
         prepare(&synod.client()).await?;
         let port = synod.start_gateway()?;
@@ -214,7 +232,8 @@ impl Ordinary {
         Ok((port, ordinary))
     }
 
-    /// Makes a put and a get after each `pause`, for `window`. Appends their latencies to `times`.
+    /// Repeats a pause of `pause`, a put and a get, until `window` has passed. Appends the puts'
+    /// latencies to `times[0]`, and the gets' latencies to `times[1]`.
     async fn run(&self, window: Duration, pause: Duration, times: &mut [Vec<Duration>; 2]) -> Result<()> {
         let end = Instant::now() + window;
         loop {

@@ -1,8 +1,9 @@
-//! The impact of reconfiguration on clients: all acceptors, learners and proposers are replaced one
-//! by one, acceptors are removed and added, and every process moves to another address.
+//! Measures the impact of reconfiguration on clients. All acceptors, learners and proposers are
+//! replaced one by one, acceptors are removed and added, and every process moves to another
+//! address.
 //!
-//! Before each reconfiguration, the same load is measured without one, as a baseline. The load has
-//! only puts.
+//! The load consists only of puts. Before each reconfiguration, the load is measured on the
+//! undisturbed cluster, as a baseline.
 
 use std::path::Path;
 use std::time::Duration;
@@ -34,12 +35,12 @@ pub struct Impact {
     pub seconds: f64,
     /// Throughput during the reconfiguration, in percent of the baseline.
     pub percent: f64,
-    /// The longest time without an answered put, from the start of the reconfiguration until one
-    /// window after it, in milliseconds.
+    /// The longest time without an answered put, in milliseconds. It is measured from the start of
+    /// the reconfiguration until one measuring window after its end.
     pub gap_ms: f64,
-    /// The longest such time in the baseline window, in milliseconds.
+    /// The longest time without an answered put during the baseline measurement, in milliseconds.
     pub usual_gap_ms: f64,
-    /// Puts that failed or whose outcome is unknown, since the beginning.
+    /// The puts that have failed or whose outcome is unknown, since the start of the experiment.
     pub failed: u64,
 }
 
@@ -88,21 +89,26 @@ struct Reconfigurer<T> {
 impl<T: FnMut(&Impact) -> Result<()>> Reconfigurer<T> {
     async fn reconfigure_all(&mut self, case: &Case) -> Result<()> {
         self.load.rate(self.window).await?;
+
         let count = case.shape.acceptors;
         for old in 1..=count {
             self.replace(ProcessKind::Acceptor, old, old + count).await?;
         }
+
         if count > 3 {
             let min = self.synod.cluster.quorums.failures_survived() - 1;
             let leave = [count + 1, count + 2].map(|id| (ProcessKind::Acceptor, id));
             let remove = leave.map(|(kind, id)| node(kind, id)).into();
             let edit = Edit { remove, survive: Some(min), ..Edit::default() };
             self.change("two acceptors leave", &edit, &leave).await?;
-            // The new acceptors get new ids: a removed acceptor's disk no longer counts.
+
+            // The new acceptors get new ids, because a removed acceptor's disk doesn't count any
+            // more.
             let add = [2 * count + 1, 2 * count + 2].map(|id| self.join(ProcessKind::Acceptor, id));
             let add = add.into_iter().collect::<Result<_>>()?;
             self.change("two acceptors join", &Edit { add, ..Edit::default() }, &[]).await?;
         }
+
         for old in 1..=case.shape.learners {
             self.replace(ProcessKind::Learner, old, old + case.shape.learners).await?;
         }
@@ -115,6 +121,7 @@ impl<T: FnMut(&Impact) -> Result<()>> Reconfigurer<T> {
         Ok(())
     }
 
+    /// Starts a new process at a free address, and returns that address for the reconfiguration.
     fn join(&mut self, kind: ProcessKind, id: usize) -> Result<MemberAddress> {
         let address = self.synod.relocate(kind, id)?;
         self.synod.start_process(kind, id)?;
@@ -141,8 +148,8 @@ impl<T: FnMut(&Impact) -> Result<()>> Reconfigurer<T> {
         self.report_impact(name, before).await
     }
 
-    /// Moves every process of a kind to another address, and restarts it there, one after the
-    /// other.
+    /// Moves each process of this kind to another address and restarts it there, one process at a
+    /// time.
     async fn move_all(&mut self, kind: ProcessKind) -> Result<()> {
         let running = self.synod.processes.iter().filter(|process| process.part == kind);
         let running: Vec<usize> = running.map(|process| process.id).collect();
@@ -188,7 +195,7 @@ impl<T: FnMut(&Impact) -> Result<()>> Reconfigurer<T> {
     }
 }
 
-/// The load just before a reconfiguration.
+/// The measurements just before a reconfiguration.
 struct BaselineLoad {
     rate: f64,
     gap: Duration,

@@ -1,6 +1,8 @@
-//! The server's CPU time for requests of many shapes, at a size N and at ten times that size.
+//! Measures how a server's CPU time per request grows with the amount of data or the number of
+//! clients. Each *shape* (a kind of request, with its setup) is measured at a size N and at 10 N.
 //!
-//! Each measurement starts one new member with etcd's flags: Synod with either engine, or etcd.
+//! Each measurement starts a new cluster of one member, with etcd's flags. The member is Synod with
+//! either storage engine, or etcd.
 
 mod member;
 mod requests;
@@ -16,7 +18,7 @@ use super::remove_data_on_success;
 use member::{Cost, Member, Server};
 use shapes::{SHAPES, Shape};
 
-/// The limit for one measurement, including its preparation.
+/// The timeout of one measurement, including its preparation.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The costs of one shape at N and 10 N. A measurement that failed is `None`.
@@ -31,10 +33,10 @@ pub struct Costs {
 }
 
 impl Costs {
-    /// The head of a Markdown table.
+    /// The header of a Markdown table of costs.
     pub const HEADER: &str = "| shape | N | CPU ms per call: memory | disk | etcd | wall ms per call: memory | disk | etcd |\n|---|---|---|---|---|---|---|---|";
 
-    /// A row of that table.
+    /// One row of the table that begins with `HEADER`.
     pub fn row(&self) -> String {
         let cells = |pick: fn(Cost) -> f64| {
             let text = |cost: Option<Cost>| cost.map_or("failed".into(), |cost| format!("{:.2}", pick(cost)));
@@ -53,7 +55,8 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 /// Measures the named shapes, or all if none is named.
 ///
 /// # Errors
-/// At once if a server doesn't start, and at the end if a measurement has failed.
+/// Fails at once if a server doesn't start. If a measurement fails, the remaining measurements
+/// still run, and the error is returned at the end.
 pub async fn run(
     names: &[String],
     bin_dir: &Path,

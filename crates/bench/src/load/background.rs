@@ -1,5 +1,5 @@
-//! A closed-loop load of puts that runs in the background while something happens to the cluster.
-//! Its throughput, its latency and its longest stall can be read at any time.
+//! A closed-loop load of puts that runs in the background while an experiment disturbs the cluster.
+//! The load's throughput, latency and longest stall can be read at any time.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -15,17 +15,17 @@ use crate::case::Case;
 use crate::load::{self, MAX_LATENCY_US};
 use crate::system::Service;
 
-/// Delay before a caller retries after a failed put.
+/// The delay before a client retries after a failed put.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 const SECOND: Duration = Duration::from_secs(1);
-/// Maximum time without an answered put.
+/// The maximum time without an answered put, after which a measurement fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Callers that put random keys until this is dropped.
+/// Clients that put random keys until this is dropped.
 #[derive(Debug)]
 pub struct BackgroundLoad {
     stats: Arc<Mutex<Stats>>,
-    /// The callers' tasks; they end when this is dropped.
+    /// The clients' tasks, which end when this is dropped.
     _callers: JoinSet<()>,
 }
 
@@ -36,16 +36,17 @@ struct Stats {
     first_failure: Option<String>,
     /// When a put was last answered.
     last: Instant,
-    /// The longest time between two answers since the last reset.
+    /// The longest time between two replies since the last reset.
     longest: Duration,
     /// Latency of each put that was answered since the last reset, in microseconds.
     latencies: Histogram<u64>,
-    /// The total of answered puts, sampled once a second since the start.
+    /// The running total of answered puts, sampled once a second since the start.
     seconds: Vec<u64>,
 }
 
 impl BackgroundLoad {
-    /// Starts the callers of `case`.
+    /// Starts one client for each request in flight of `case`. The clients are spread over
+    /// `services`.
     pub fn start(services: &[Service], case: &Case) -> BackgroundLoad {
         let stats = Arc::new(Mutex::new(Stats {
             ok: 0,
@@ -56,6 +57,7 @@ impl BackgroundLoad {
             latencies: Histogram::new_with_max(MAX_LATENCY_US, 3).expect("the bounds are valid"),
             seconds: Vec::new(),
         }));
+
         let caller = |number: usize| {
             let (service, stats) = (services[number % services.len()].clone(), Arc::clone(&stats));
             put_forever(service, *case, number as u64, stats)
@@ -69,7 +71,8 @@ impl BackgroundLoad {
         lock(&self.stats)
     }
 
-    /// Puts per second, measured for `window`, or until a stall that fills it has ended.
+    /// Measures the puts per second over `window`. If no put is answered in that time, the
+    /// measurement continues until the stall has ended.
     ///
     /// # Errors
     /// If no put is answered for a minute.
@@ -82,20 +85,20 @@ impl BackgroundLoad {
         Ok((self.stats().ok - before) as f64 / started_at.elapsed().as_secs_f64())
     }
 
-    /// Puts answered so far.
+    /// The number of puts that have been answered so far.
     pub fn answered(&self) -> u64 {
         self.stats().ok
     }
 
-    /// The total of answered puts, sampled once a second since the start.
+    /// The running total of answered puts, sampled once a second since the start.
     pub fn seconds(&self) -> Vec<u64> {
         self.stats().seconds.clone()
     }
 
-    /// Waits until `wanted` puts were answered.
+    /// Waits until a total of `wanted` puts have been answered.
     ///
     /// # Errors
-    /// If a put failed, or none is answered for too long.
+    /// If a put has failed, or no put is answered for a minute.
     pub async fn wait_for_replies(&self, wanted: u64) -> Result<()> {
         while self.answered() < wanted {
             self.rate(SECOND).await?;
@@ -104,8 +107,10 @@ impl BackgroundLoad {
         Ok(())
     }
 
+    /// Checks that all puts so far have succeeded.
+    ///
     /// # Errors
-    /// If a put failed, or its outcome is unknown.
+    /// If a put has failed, or its outcome is unknown.
     pub fn all_succeeded(&self) -> Result<()> {
         match self.failed() {
             0 => Ok(()),
@@ -118,7 +123,7 @@ impl BackgroundLoad {
         self.stats().failed
     }
 
-    /// Begins a new measurement of the latency, and of the longest time without an answer.
+    /// Begins a new measurement of the latency, and of the longest time without a reply.
     pub fn reset_gap(&self) {
         let mut stats = self.stats();
         (stats.last, stats.longest) = (Instant::now(), Duration::ZERO);
@@ -132,8 +137,8 @@ impl BackgroundLoad {
         format!("p50 {p50:.1} ms, p99 {p99:.1} ms")
     }
 
-    /// The longest time without an answer since the last [`BackgroundLoad::reset_gap`]. Waits for
-    /// at least `min`, and then until puts are answered again.
+    /// The longest time without a reply since the last [`BackgroundLoad::reset_gap`]. This first
+    /// waits for `min`, and then until another put is answered.
     ///
     /// # Errors
     /// If no put is answered for a minute.
@@ -187,7 +192,7 @@ fn lock(stats: &Mutex<Stats>) -> MutexGuard<'_, Stats> {
 }
 
 impl Stats {
-    /// Counts an answer, and returns its time.
+    /// Records a successful put that was sent at `called_at`. Returns the current time.
     fn answered(&mut self, called_at: Instant) -> Instant {
         let now = Instant::now();
         self.latencies.saturating_record((now - called_at).as_micros() as u64);

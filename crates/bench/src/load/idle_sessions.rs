@@ -1,5 +1,5 @@
-//! Idle sessions. They are kept open by helper processes, because each session has two connections,
-//! and a process has a limit on open files.
+//! Opens many idle client sessions, as a background load. Helper processes keep the sessions open,
+//! because each session has two connections, and a process has a limit on open files.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,15 +19,16 @@ use crate::system::synod::Synod;
 
 /// Sessions per process.
 const SESSIONS_PER_PROCESS: usize = 2_000;
-/// Sessions opened at once.
+/// The number of sessions that a helper process opens concurrently.
 const CONCURRENCY: usize = 100;
 /// Timeout for opening all sessions.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Starts processes that open `sessions` sessions together, and waits until all are open.
+/// Starts helper processes that open `sessions` sessions in total, and waits until all sessions are
+/// open.
 ///
 /// # Errors
-/// If they aren't all open in time.
+/// If the sessions aren't all open in time.
 pub async fn start(synod: &Synod, sessions: usize, dir: &Path) -> Result<Vec<Process>> {
     let executable = std::env::current_exe().context("cannot find this executable")?;
     let mut processes = Vec::new();
@@ -43,6 +44,7 @@ pub async fn start(synod: &Synod, sessions: usize, dir: &Path) -> Result<Vec<Pro
             &dir.join(format!("idle-{id}.log")),
         )?);
     }
+
     let started_at = Instant::now();
     let learner = *synod.cluster.learners.keys().next().context("no learner")?;
     loop {
@@ -58,8 +60,8 @@ pub async fn start(synod: &Synod, sessions: usize, dir: &Path) -> Result<Vec<Pro
     }
 }
 
-/// The body of a helper process: opens `sessions` sessions with the cluster of that file, and keeps
-/// them until standard input ends.
+/// The main function of a helper process. It opens `sessions` sessions with the cluster whose
+/// cluster file is `cluster`, and keeps them open until standard input closes.
 ///
 /// # Errors
 /// If a session can't be opened.
@@ -67,6 +69,7 @@ pub async fn keep_open(sessions: usize, cluster: &Path) -> Result<()> {
     let text =
         std::fs::read_to_string(cluster).with_context(|| format!("cannot read {}", cluster.display()))?;
     let cluster = Cluster::parse(&text, &[])?;
+
     let mut clients: Vec<Client> = Vec::new();
     while clients.len() < sessions {
         let batch: Vec<Client> = (0..CONCURRENCY.min(sessions - clients.len()))
@@ -77,8 +80,9 @@ pub async fn keep_open(sessions: usize, cluster: &Path) -> Result<()> {
         opened.await.into_iter().collect::<Result<Vec<_>, _>>().context("a session could not be opened")?;
         clients.extend(batch);
     }
-    // Standard input is a lifeline: nothing is sent on it, and it closes when the parent process
-    // ends.
+
+    // Nothing is sent on standard input. It closes when the parent process exits, so that this
+    // process doesn't outlive its parent.
     let _ended = tokio::io::stdin().read_to_end(&mut Vec::new()).await;
     Ok(())
 }

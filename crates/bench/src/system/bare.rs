@@ -1,11 +1,11 @@
-//! A bare pipeline: the messages and syncs of puts, and nothing else. It gives an upper bound on
-//! what this machine allows.
+//! A bare pipeline: a mock system that sends the messages and does the syncs of puts, and nothing
+//! else. Its throughput is an upper bound on what this machine allows.
 //!
-//! A leader sends bytes to a quorum of acceptors, which write them durably and acknowledge their
-//! total. Then one learner gets the bytes, and answers the client. The other acceptors and learners
-//! get the same bytes in larger batches, as in Synod. Each role is a process: this program, started
-//! again. There are no frames, checksums, keys, history, checkpoints or timers, and there is no
-//! fault tolerance.
+//! A leader sends bytes to a quorum of acceptors, which write the bytes durably and acknowledge
+//! their running total. Then one learner gets the bytes, and replies to the client. The other
+//! acceptors and learners get the same bytes in larger batches, as in Synod. Each role runs in its
+//! own process, which is another instance of this program. There are no frames, checksums, keys,
+//! history, checkpoints or timers, and there is no fault tolerance.
 
 mod roles;
 
@@ -27,6 +27,7 @@ use roles::{REPLY_BYTES, Role, connect};
 /// The overhead of a put, in bytes beyond its key and value.
 const HEADER_BYTES: usize = 52;
 
+/// A put's key and value, and the channel that signals its reply.
 type Put = (Bytes, Bytes, oneshot::Sender<()>);
 
 /// The client's end of a bare pipeline.
@@ -34,12 +35,13 @@ type Put = (Bytes, Bytes, oneshot::Sender<()>);
 pub struct Bare(mpsc::UnboundedSender<Put>);
 
 impl Bare {
-    /// Starts the processes for `case`, with their files in `folder`.
+    /// Starts the processes for `case`, with their files in `dir`.
     pub(crate) async fn start(case: &Case, dir: &Path) -> Result<(Bare, Vec<Process>)> {
         ensure!(case.case == RequestKind::Puts, "a bare pipeline has only puts: leave out --case");
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let ports = free_ports(1 + case.shape.acceptors + case.shape.learners)?;
         let (acceptors, learners) = ports[1..].split_at(case.shape.acceptors);
+
         let mut processes_to_start = Vec::new();
         for port in acceptors {
             processes_to_start.push((
@@ -52,17 +54,20 @@ impl Bare {
             let put_bytes = (*port == learners[0]).then_some(HEADER_BYTES + 16 + case.value_bytes);
             processes_to_start.push((ProcessKind::Learner, *port, Role::Learner { put_bytes }));
         }
+
         let start = |(kind, port, role): (ProcessKind, u16, Role)| {
             let mut command = Command::new(std::env::current_exe()?);
             command.arg("--bare").arg(serde_json::to_string(&(port, role))?);
             Process::start(kind, port.into(), command, &dir.join(format!("{port}.log")))
         };
         let mut processes = processes_to_start.into_iter().map(start).collect::<Result<Vec<_>>>()?;
+
         // The learner treats its first connection as the client's, so connect before the leader
         // starts.
         let learner = connect(learners[0]).await?;
         let lead = Role::Leader { acceptors: acceptors.into(), learners: learners.into() };
         processes.push(start((ProcessKind::Proposer, ports[0], lead))?);
+
         let (puts, waiting) = mpsc::unbounded_channel();
         // If this task fails, the puts fail too.
         tokio::spawn(drive(waiting, connect(ports[0]).await?, learner));
@@ -76,6 +81,8 @@ impl Bare {
     }
 }
 
+/// Sends the queued puts to the leader, and completes them in order as the learner's replies
+/// arrive.
 async fn drive(
     mut puts: mpsc::UnboundedReceiver<Put>,
     mut leader: TcpStream,

@@ -1,5 +1,5 @@
-//! A Synod cluster under test: the daemons as they ship, run as a [`LocalCluster`] with their data
-//! on this host's disk.
+//! A Synod cluster under test. The real daemons run as a [`LocalCluster`], with their data on this
+//! host's disk.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::case::{Engine, Topology};
 use crate::process::{Process, ProcessKind, write_file};
 
-/// Timeout for formation, for a call, and for each wait.
+/// The timeout for formation, for a request, and for each wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time between two status requests.
@@ -25,9 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A running cluster.
 #[derive(Debug)]
 pub struct Synod {
-    /// Its processes.
+    /// The cluster's running processes.
     pub processes: Vec<Process>,
-    /// Its cluster file.
+    /// The parsed cluster file.
     pub cluster: Cluster,
     engine: Engine,
     local: LocalCluster,
@@ -35,7 +35,7 @@ pub struct Synod {
 }
 
 impl Synod {
-    /// Starts a new cluster with all its data in `folder`, forms it, and waits until it executes a
+    /// Starts a new cluster with all its data in `dir`, forms it, and waits until it has executed a
     /// command.
     ///
     /// # Errors
@@ -44,7 +44,7 @@ impl Synod {
         Synod::tuned(shape, "", bin_dir, dir).await
     }
 
-    /// The same, with `tuning` at the end of the cluster file.
+    /// Like `start`, but appends `tuning` to the cluster file.
     pub(crate) async fn tuned(shape: &Topology, tuning: &str, bin_dir: &Path, dir: &Path) -> Result<Synod> {
         let sizes = (shape.acceptors.try_into()?, shape.proposers.try_into()?, shape.learners.try_into()?);
         let mut ports = Ports::default();
@@ -52,6 +52,7 @@ impl Synod {
         if shape.encrypted {
             local.enable_tls()?;
         }
+
         let cluster = local.cluster.clone();
         let mut synod = Synod { processes: Vec::new(), cluster, engine: shape.engine, local, ports };
         for (kind, count) in [
@@ -70,12 +71,12 @@ impl Synod {
         let client = self.client();
         let first = client.put("first", "").await;
         first.context("the new cluster doesn't execute commands; see its logs")?;
-        // A session that couldn't be ended expires by itself.
+        // The error is ignored, because a session that couldn't be closed expires by itself.
         let _ended = client.close().await;
         Ok(())
     }
 
-    /// The proposer that leads.
+    /// The current leader.
     ///
     /// # Errors
     /// If no proposer leads in time.
@@ -83,22 +84,22 @@ impl Synod {
         Ok(self.local.wait_for_leader(TIMEOUT).await?.0)
     }
 
-    /// Path of its cluster file.
+    /// The path of the cluster file.
     pub fn file(&self) -> PathBuf {
         self.local.cluster_file.clone()
     }
 
-    /// Pauses all its processes until [`Synod::go_on`].
+    /// Pauses all processes of the cluster until `resume` is called.
     pub fn pause(&self) {
         self.processes.iter().for_each(Process::pause);
     }
 
-    /// Resumes all its processes.
+    /// Resumes all processes of the cluster.
     pub fn resume(&self) {
         self.processes.iter().for_each(Process::resume);
     }
 
-    /// Kills one of its processes.
+    /// Kills one process of the cluster.
     ///
     /// # Errors
     /// If there is no such process.
@@ -111,10 +112,10 @@ impl Synod {
         Ok(self.processes.remove(found.context("no such process runs")?))
     }
 
-    /// Starts a stopped process again, or a new one.
+    /// Restarts a stopped process, or starts a new process.
     ///
     /// # Errors
-    /// If it can't be started.
+    /// If the process can't be started.
     pub fn start_process(&mut self, kind: ProcessKind, id: usize) -> Result<()> {
         let mut command = self.local.command(node_id(kind, id)?, &self.ports)?;
         if kind == ProcessKind::Learner {
@@ -132,7 +133,8 @@ impl Synod {
         Ok(())
     }
 
-    /// Gives a process a new address, at which it listens from its next start on.
+    /// Assigns a process a new address, on which it listens from its next start. Returns the
+    /// address.
     ///
     /// # Errors
     /// If no port is free.
@@ -143,7 +145,7 @@ impl Synod {
     /// Writes the members of `rosters` to the cluster file, as `synod admin members --toml` does.
     ///
     /// # Errors
-    /// If it can't be written.
+    /// If the file can't be read or written.
     pub fn follow(&mut self, rosters: &Rosters) -> Result<()> {
         self.cluster = self.cluster.with_rosters(rosters, None);
         self.local.cluster = self.cluster.clone();
@@ -151,7 +153,7 @@ impl Synod {
         write_file(&self.file(), &membership::cluster_file(&text, &self.cluster)?)
     }
 
-    /// Waits until a process has ended by itself.
+    /// Waits until a process has exited by itself.
     ///
     /// # Errors
     /// If the process is still running after the timeout.
@@ -161,11 +163,11 @@ impl Synod {
         Ok(())
     }
 
-    /// Waits until a process answers, and has caught up to the slots that are chosen at this
-    /// moment.
+    /// Waits until a process responds, and has caught up with the slots that were chosen at the
+    /// time of this call.
     ///
     /// # Errors
-    /// If it takes too long.
+    /// If the process doesn't catch up in time.
     pub async fn wait_until_caught_up(&self, node: NodeId) -> Result<()> {
         let (started_at, chosen) = (Instant::now(), self.local.wait_for_leader(TIMEOUT).await?.1.chosen);
         loop {
@@ -189,7 +191,7 @@ impl Synod {
     /// Starts a gateway. Returns its port.
     ///
     /// # Errors
-    /// If it can't be started.
+    /// If the gateway can't be started.
     pub fn start_gateway(&mut self) -> Result<u16> {
         let port = self.ports.claim(1)?.start;
         self.spawn(ProcessKind::Gateway, 1, self.local.gateway_command(&format!("127.0.0.1:{port}"))?)?;
@@ -202,8 +204,8 @@ impl Synod {
     }
 }
 
-/// Lays out a cluster of so many acceptors, proposers and learners in `dir`, with `tuning` at the
-/// end of its cluster file.
+/// Creates the files of a cluster in `dir`. `sizes` has the numbers of acceptors, proposers and
+/// learners. `tuning` is appended to the cluster file.
 pub(crate) fn create_cluster(
     sizes: (u16, u16, u16),
     tuning: &str,
@@ -215,7 +217,7 @@ pub(crate) fn create_cluster(
     LocalCluster::create(&text, bin_dir, dir)
 }
 
-/// The node that the process of this kind and number runs.
+/// The node id of the process with this kind and number.
 pub(crate) fn node_id(kind: ProcessKind, id: usize) -> Result<NodeId> {
     Ok(match kind {
         ProcessKind::Acceptor => AcceptorId(id.try_into()?).into(),

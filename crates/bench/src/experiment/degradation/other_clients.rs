@@ -1,5 +1,5 @@
-//! Other clients that use the cluster while puts are measured: they watch keys, hold leases or list
-//! all keys.
+//! Additional clients for the degradation experiment. While puts are measured, these clients watch
+//! keys, hold leases or list all keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -18,9 +18,9 @@ use crate::system::synod::Synod;
 
 /// Time to live of a lease.
 const TTL: Duration = Duration::from_secs(10);
-/// Leases granted, or watches begun, at once.
+/// The number of leases that are granted concurrently, or of watches that are started concurrently.
 const CONCURRENCY: usize = 2_000;
-/// Time over which the cost of leases is measured.
+/// The time over which the CPU cost of leases is measured.
 const IDLE_WINDOW: Duration = Duration::from_secs(20);
 
 /// Clients that run until this is dropped.
@@ -30,6 +30,7 @@ pub(super) struct OtherClients {
     _leases: Vec<Lease>,
     /// Number of watch events received, or of keys listed.
     events: Arc<AtomicU64>,
+    /// The revision after which the watchers' events are counted.
     started_at: Revision,
 }
 
@@ -46,7 +47,7 @@ impl OtherClients {
         })
     }
 
-    /// Starts `count` watchers, each on one of `keys` keys. Also returns a note on their memory
+    /// Starts `count` watchers, each on one of `keys` keys. Also returns a note about their memory
     /// cost.
     pub(super) async fn watch(synod: &Synod, count: usize, keys: usize) -> Result<(OtherClients, String)> {
         let (mut others, before) = (OtherClients::new(synod).await?, usage(synod));
@@ -56,6 +57,7 @@ impl OtherClients {
         };
         let started_at = stream::iter(0..count).map(begin).buffer_unordered(CONCURRENCY);
         let watches: Vec<_> = started_at.try_collect().await.context("a watch could not begin")?;
+
         for mut watch in watches {
             let events = Arc::clone(&others.events);
             others.tasks.spawn(async move {
@@ -64,11 +66,13 @@ impl OtherClients {
                 }
             });
         }
+
         // Watches are registered in order, so once the last one gets an event, all are registered.
         let mut last = others.client.watch(KeyRange::one("last"));
         last.begin().await?;
         others.client.put("last", "").await?;
         others.started_at = last.next().await?.revision;
+
         let more_mib = usage(synod).resident_bytes.saturating_sub(before.resident_bytes) >> 20;
         Ok((others, format!("{count} watchers, for which the servers took {more_mib} MiB")))
     }
@@ -105,8 +109,8 @@ impl OtherClients {
         self.events.load(Relaxed)
     }
 
-    /// Waits until `each` watchers have received each change. Returns a note with the number of
-    /// changes and the time that this took.
+    /// Waits until the watchers have received all changes so far. `each` is the number of watchers
+    /// per key. Returns a note with the number of changes, and the time that the wait took.
     pub(super) async fn wait_until_caught_up(&mut self, each: u64) -> Result<String> {
         let since = Instant::now();
         let last = self.client.watch(KeyRange::one("first")).begin().await?;

@@ -1,5 +1,5 @@
-//! A probe of sync latency, which shows how much of a stall is due to the disk. A thread writes and
-//! syncs one block repeatedly, as an acceptor does.
+//! Measures sync latency during an experiment, to show how much of a stall is due to the disk. A
+//! thread repeatedly writes and syncs one block, as an acceptor does.
 
 use std::fs::File;
 use std::io::Result;
@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 /// Pause between two syncs.
 const SYNC_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A probe that runs until this is dropped.
+/// A probe that runs until this is dropped. Dropping the sender stops the thread, which returns the
+/// duration of its slowest sync.
 pub(super) struct SyncProbe(Sender<()>, JoinHandle<Result<Duration>>);
 
 impl SyncProbe {

@@ -1,4 +1,5 @@
-//! One phase of a join: throughput, CPU time and disk traffic between two samples.
+//! Measures one phase of the learner-join experiment: the throughput, CPU time and disk traffic
+//! between two samples.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,9 +13,9 @@ use crate::system::synod::Synod;
 
 /// Length of the sliding window in which a phase's worst throughput is measured, in seconds.
 const WORST_WINDOW_SECONDS: usize = 5;
-/// Shorter phases are over before they have a meaningful rate.
+/// A shorter phase has no meaningful rate.
 const MIN_DURATION: Duration = Duration::from_secs(5);
-/// The label of the joining learner's CPU time, beside those of [`ProcessKind::name`].
+/// The label of the joining learner's CPU time. The other labels come from [`ProcessKind::name`].
 const JOINER: &str = "joins";
 
 /// All running totals at one moment.
@@ -51,7 +52,8 @@ pub(super) struct Phase {
 }
 
 impl Phase {
-    /// `seconds` has the total of acknowledged puts at each second of the phase.
+    /// The phase between two samples. `seconds` has the running total of acknowledged puts at each
+    /// second of the phase.
     pub(super) fn between(name: &'static str, start: &Sample, end: &Sample, seconds: &[u64]) -> Phase {
         let cpu_us = end.cpu_us.iter().map(|(kind, cpu_us)| {
             (*kind, cpu_us.saturating_sub(start.cpu_us.get(kind).copied().unwrap_or(0)))
@@ -60,10 +62,12 @@ impl Phase {
             read_bytes: end.read_bytes.saturating_sub(start.read_bytes),
             written_bytes: end.written_bytes.saturating_sub(start.written_bytes),
         });
+
         let min = seconds
             .windows(WORST_WINDOW_SECONDS + 1)
             .map(|window| window[WORST_WINDOW_SECONDS] - window[0])
             .min();
+
         Phase {
             name,
             took: end.at - start.at,
@@ -74,7 +78,7 @@ impl Phase {
         }
     }
 
-    /// Whether it is long enough to have a meaningful rate.
+    /// Whether the phase is long enough to have a meaningful rate.
     pub(super) fn is_long(&self) -> bool {
         self.took >= MIN_DURATION
     }
@@ -83,7 +87,7 @@ impl Phase {
         self.puts as f64 / self.took.as_secs_f64()
     }
 
-    /// Its rate in percent of another phase's rate.
+    /// This phase's rate as a percentage of another phase's rate.
     pub(super) fn percent_of(&self, other: &Phase) -> f64 {
         100.0 * self.rate() / other.rate()
     }
@@ -102,7 +106,7 @@ impl Phase {
         )
     }
 
-    /// One line of the table. The rate is also given in percent of that of `before`.
+    /// One row of the table. It also gives the rate as a percentage of the rate in `before`.
     pub(super) fn row(&self, before: &Phase) -> String {
         let seconds = self.took.as_secs_f64();
         let kinds = [
@@ -120,11 +124,13 @@ impl Phase {
             "{:.1} = {client:.1}+{proposers:.1}+{acceptors:.1}+{others:.1}+{joins:.1}, {busy:.2} cores",
             kinds.iter().sum::<f64>()
         );
+
         let disk = self.disk.map_or("-".into(), |disk| {
             let rate = |bytes: u64| bytes as f64 / 1e6 / seconds;
             format!("{:.0}+{:.0}", rate(disk.read_bytes), rate(disk.written_bytes))
         });
         let slowest = self.slowest.map_or("-".into(), |slowest| format!("{slowest:.0}"));
+
         format!(
             "{:<18} {seconds:>8.1} {:>8.0} {:>5.0} {slowest:>9}  {costs:<57} {disk:>13}",
             self.name,

@@ -1,10 +1,11 @@
-//! The keys, values and users that both clients of the experiment work with.
+//! The keys, values and users that the clients of the noisy-neighbour experiment share.
 
 use synod_client::rights::Actor;
 use synod_client::{Client, Cluster, Options};
 
-/// The number and the prefix of the keys with values of 1 MB.
+/// The number of keys with values of 1 MB.
 pub(super) const LARGE_KEYS: u32 = 4;
+/// The prefix of the keys with values of 1 MB.
 pub(super) const LARGE_PREFIX: &str = "greedy/large/";
 pub(super) const KEY: &str = "greedy/key";
 pub(super) const VALUE: &[u8] = &[0; 256];

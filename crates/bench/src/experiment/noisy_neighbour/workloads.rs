@@ -1,4 +1,5 @@
-//! The noisy neighbour's loads. Each repeats its calls, many at once, whether or not they succeed.
+//! The loads that the noisy neighbour can generate. Each load repeats its requests, many at once,
+//! whether or not they succeed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,12 +51,14 @@ impl NeighbourLoad {
         )
     }
 
-    /// Lists that take turns all end at about the same time. So their pages are counted too.
+    /// By how much one request raises the counter of completed requests. Concurrent lists take
+    /// turns, and all end at about the same time, so counting only whole lists would give a bursty
+    /// rate. A list therefore counts once for each of its keys.
     pub(super) fn counts_per_call(self) -> f64 {
         if self == NeighbourLoad::Answers { f64::from(LARGE_KEYS) } else { 1.0 }
     }
 
-    /// Runs the load until the future is dropped. Counts successful calls in `calls`.
+    /// Runs the load until the future is dropped. Counts successful requests in `calls`.
     pub(super) async fn run(self, cluster: Cluster, port: u16, calls: Arc<AtomicU64>) -> Result<()> {
         let (client, gateway) = (client_of("greedy", &cluster), GatewayClient::connect(port).await?);
         let (shared, mut tasks) = (Arc::new((cluster, client, gateway, calls)), JoinSet::new());
@@ -67,6 +70,7 @@ impl NeighbourLoad {
             NeighbourLoad::GatewayWatches => 2,
             NeighbourLoad::None => 1,
         };
+
         for number in 0..concurrency {
             let shared = Arc::clone(&shared);
             tasks.spawn(async move {
@@ -83,6 +87,8 @@ impl NeighbourLoad {
         Ok(())
     }
 
+    /// Sends one request of this load. `number` identifies the task. In the watch loads, task 0
+    /// writes, and the other tasks watch.
     async fn call(
         self,
         number: usize,

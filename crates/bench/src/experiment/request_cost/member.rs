@@ -1,4 +1,5 @@
-//! A cluster of one member, and the CPU time that it uses.
+//! Starts the single-member cluster of the request-cost experiment, and measures the CPU time that
+//! the member uses for requests.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,11 +15,12 @@ use super::requests::{Request, put};
 use crate::process::{Process, ProcessKind, Usage, free_ports};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// A call is repeated for this long. A member gets as long to settle before that.
+/// How long a request is repeated. The member also gets this long to settle before a measurement.
 const WINDOW: Duration = Duration::from_millis(200);
-/// The largest error of [`Usage::cpu_us`]: a tick each of user and system time.
+/// The largest error of [`Usage::cpu_us`]: one clock tick of user time, and one of system time.
 const TICKS_US: u64 = 20_000;
 
+/// The server under test: Synod with the memory engine or the disk engine, or etcd.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Server {
     Memory,
@@ -26,7 +28,7 @@ pub(super) enum Server {
     Etcd,
 }
 
-/// The cost of one call.
+/// The cost of one request.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Cost {
     pub(super) cpu_ms: f64,
@@ -44,6 +46,7 @@ impl Member {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let ports = free_ports(2)?;
         let [url, peer] = [ports[0], ports[1]].map(|port| format!("http://127.0.0.1:{port}"));
+
         let synod = |engine| {
             let mut command = Command::new(bin_dir.join("synod-server"));
             command.arg("--like-etcd").env("SYNOD_ENGINE", engine);
@@ -58,6 +61,7 @@ impl Member {
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         command.arg("--data-dir").arg(dir.join("data"));
+
         let log = dir.join("log");
         let process = Process::start(ProcessKind::Member, 0, command, &log)?;
 
@@ -89,7 +93,7 @@ impl Member {
         request.send(&self.client).await
     }
 
-    /// Measures `work`, which returns the number of its calls.
+    /// Measures the cost per request of `work`, which must return the number of its requests.
     pub(super) async fn measure(&self, work: impl Future<Output = Result<usize>>) -> Result<Cost> {
         tokio::time::sleep(WINDOW).await;
         let pid = self.process.pid();
@@ -99,7 +103,8 @@ impl Member {
         let calls = work.await? as f64;
         let wall_ms = started_at.elapsed().as_secs_f64() * 1e3;
 
-        // The threads' times are precise, but only the process's time includes threads that ended.
+        // The per-thread times are precise, but miss threads that have ended. The process's time
+        // includes those threads, and so serves as a lower bound.
         let after = cpu_ns_by_thread(pid);
         let used_ns = after.iter().map(|(thread, ns)| ns.saturating_sub(*before.get(thread).unwrap_or(&0)));
         let min_us = Usage::of(pid).since(usage).cpu_us.saturating_sub(TICKS_US);
@@ -112,7 +117,8 @@ impl Member {
         self.measure(async { self.call(request).await.map(|_| 1) }).await
     }
 
-    /// Measures concurrent clients that repeat a request. `request` gets the number of the call.
+    /// Measures `clients` concurrent clients that each repeat a request. `request` builds each
+    /// request from a unique number.
     pub(super) async fn repeat<R: Request>(
         &self,
         clients: usize,

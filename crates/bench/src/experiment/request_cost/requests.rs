@@ -1,4 +1,4 @@
-//! Builds and sends etcd's requests.
+//! Helpers that build and send the etcd API requests of the request-cost experiment.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use synod_gateway::api::etcdserverpb::{
 use synod_gateway::api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use synod_gateway::etcd_client::EtcdClient;
 
-/// A request with one response.
+/// A unary gRPC request, which has one response.
 pub(super) trait Request: Message + Sized + 'static {
     type Response: Message + Default + 'static;
     const PATH: &'static str;
@@ -54,7 +54,7 @@ pub(super) fn key(prefix: &str, number: usize) -> Bytes {
     format!("{prefix}{number:08}").into()
 }
 
-/// The value is random, so it can't be compressed.
+/// A put with a random value, which can't be compressed.
 pub(super) fn put(key: impl Into<Bytes>, value_bytes: usize) -> PutRequest {
     let mut value = vec![0; value_bytes];
     rand::fill(&mut value[..]);
@@ -70,6 +70,7 @@ pub(super) fn list(prefix: impl Into<Bytes>) -> RangeRequest {
     RangeRequest { range_end: end.unwrap_or_default(), ..get(first) }
 }
 
+/// Reads the first key with this prefix.
 pub(super) fn first(prefix: &'static str) -> RangeRequest {
     RangeRequest { limit: 1, ..list(prefix) }
 }
@@ -78,12 +79,12 @@ pub(super) fn count(prefix: &'static str) -> RangeRequest {
     RangeRequest { count_only: true, ..list(prefix) }
 }
 
-/// Deletes what `keys` would read.
+/// Deletes the range that the request `keys` would read.
 pub(super) fn delete(keys: RangeRequest) -> DeleteRangeRequest {
     DeleteRangeRequest { key: keys.key, range_end: keys.range_end, prev_kv: false }
 }
 
-/// Watches what `keys` would read.
+/// Watches the range that the request `keys` would read.
 pub(super) fn watch(keys: RangeRequest) -> WatchCreateRequest {
     WatchCreateRequest { key: keys.key, range_end: keys.range_end, ..WatchCreateRequest::default() }
 }

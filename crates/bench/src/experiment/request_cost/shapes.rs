@@ -1,4 +1,5 @@
-//! The shapes of requests. Each prepares a new member for a size `n`, and measures its calls.
+//! The shapes that the request-cost experiment measures. A shape is a function that prepares a new
+//! member for a size `n`, and then measures one kind of request.
 
 use std::time::Duration;
 
@@ -19,19 +20,21 @@ use tonic::Streaming;
 use super::member::{Cost, Member};
 use super::requests::{Op, Request, count, delete, first, get, grant, key, list, put, txn, watch};
 
-/// The prefix of the keys that the measured requests are about.
+/// The prefix of the keys that the measured requests access.
 const KEYS: &str = "/keys/";
 const LEASE: i64 = 1;
 
 pub(super) struct Shape {
     pub(super) name: &'static str,
+    /// The smaller of the two sizes that are measured.
     pub(super) n: usize,
     /// What `n` counts.
     pub(super) unit: &'static str,
     pub(super) run: for<'a> fn(&'a Member, usize) -> LocalBoxFuture<'a, Result<Cost>>,
 }
 
-/// Each row has a name, N with its unit, and a function with its arguments after the member and N.
+/// Builds the list of shapes. Each row has a name, N with its unit, and the shape's function. The
+/// arguments in the row follow the member and the size, which every such function gets first.
 macro_rules! shapes {
     ($($name:literal, $n:literal $unit:literal => $run:ident($($argument:expr),*);)*) => {
         &[$(Shape {
@@ -91,7 +94,7 @@ async fn fill(member: &Member, count: usize, value_bytes: usize) -> Result<i64> 
     load(member, count, |number| put(key(KEYS, number), value_bytes)).await
 }
 
-/// Overwrites 100 unrelated keys.
+/// Writes `megabytes` of history by overwriting 100 unrelated keys.
 async fn churn(member: &Member, megabytes: usize) -> Result<i64> {
     load(member, 100 * megabytes, |number| put(key("/other/", number % 100), 10_000)).await
 }
@@ -103,7 +106,8 @@ async fn open_watches(member: &Member, watches: Vec<WatchCreateRequest>) -> Resu
     member.client().stream("/etcdserverpb.Watch/Watch", requests).await
 }
 
-/// Waits for `count` events and confirmations of new watches, in total.
+/// Waits for `count` notifications in total. Each event counts as one, and so does each
+/// confirmation of a new watch.
 async fn receive(responses: &mut Streaming<WatchResponse>, mut count: usize) -> Result<()> {
     while count > 0 {
         let response = responses.message().await?.context("the watch stream has ended")?;
@@ -113,8 +117,10 @@ async fn receive(responses: &mut Streaming<WatchResponse>, mut count: usize) -> 
     Ok(())
 }
 
+/// Reads at an old revision, after `n` MB of later changes.
 async fn old_read(member: &Member, n: usize, clients: usize, read: RangeRequest) -> Result<Cost> {
-    // Calls rotate through 64 revisions, so that a cache of recent reads doesn't hide their cost.
+    // Requests rotate through 64 revisions, so that a cache of recent reads doesn't hide their
+    // cost.
     let oldest = fill(member, 10, 100).await?;
     for _ in 0..64 {
         member.call(put("tick", 1)).await?;
@@ -123,6 +129,7 @@ async fn old_read(member: &Member, n: usize, clients: usize, read: RangeRequest)
     member.repeat(clients, |call| RangeRequest { revision: oldest + call as i64 % 64, ..read.clone() }).await
 }
 
+/// Resumes `count` watches at an old revision, after `n` MB of unrelated changes.
 async fn old_watches(member: &Member, n: usize, count: usize, keys: RangeRequest) -> Result<Cost> {
     let start_revision = fill(member, 10, 100).await? + 1;
     churn(member, n).await?;
@@ -134,7 +141,8 @@ async fn old_watches(member: &Member, n: usize, count: usize, keys: RangeRequest
     member.measure(resume).await
 }
 
-/// Lists of 50 pages with a pause after each, beside 1 MB/s of puts. The whole run is one call.
+/// Runs `n` lists of 50 pages each, with a pause after each page, during 1 MB/s of puts. The whole
+/// run counts as one request.
 async fn slow_lists(member: &Member, n: usize) -> Result<Cost> {
     const PAUSE: Duration = Duration::from_millis(100);
     fill(member, 5_000, 1_000).await?;
@@ -155,6 +163,7 @@ async fn slow_lists(member: &Member, n: usize) -> Result<Cost> {
         }
         anyhow::Ok(())
     };
+
     let write = async {
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
         loop {
@@ -164,6 +173,7 @@ async fn slow_lists(member: &Member, n: usize) -> Result<Cost> {
             }
         }
     };
+
     let both = async {
         tokio::select! {
             lists = try_join_all((0..n).map(read)) => lists.map(|_| 1),
@@ -202,6 +212,7 @@ async fn txn_deletes(member: &Member, n: usize) -> Result<Cost> {
     member.once(txn((0..100).map(delete_one))).await
 }
 
+/// Reads the first key of a queue from which `n` keys were deleted and compacted.
 async fn queue_head(member: &Member, n: usize) -> Result<Cost> {
     let mut revision = fill(member, n + 100, 100).await?;
     for head in (0..n).step_by(100) {
@@ -212,6 +223,7 @@ async fn queue_head(member: &Member, n: usize) -> Result<Cost> {
     member.repeat(1, |_| first(KEYS)).await
 }
 
+/// Repeats `request` in a store of `n` keys.
 async fn over_keys(member: &Member, n: usize, request: impl Request + Clone) -> Result<Cost> {
     fill(member, n, 1_000).await?;
     member.repeat(1, |_| request.clone()).await
@@ -229,6 +241,7 @@ fn newest_key() -> RangeRequest {
     RangeRequest { sort_order: SortOrder::Descend.into(), sort_target: SortTarget::Mod.into(), ..first(KEYS) }
 }
 
+/// A put on the condition that no key with the prefix has been overwritten.
 fn guarded_put() -> TxnRequest {
     let RangeRequest { key, range_end, .. } = list(KEYS);
     let target_union = Some(compare::TargetUnion::Version(1));
@@ -236,19 +249,21 @@ fn guarded_put() -> TxnRequest {
     TxnRequest { compare: vec![unchanged], ..txn([Op::RequestPut(put("guarded", 1))]) }
 }
 
+/// `n` clients repeat `request` on the same key.
 async fn hot_key(member: &Member, n: usize, request: PutRequest) -> Result<Cost> {
     member.call(grant(LEASE)).await?;
     member.call(PutRequest { lease: LEASE, ..put(KEYS, 1) }).await?;
     member.repeat(n, |_| request.clone()).await
 }
 
-/// Every second key has a large value.
+/// Repeats `read` in a store in which every second key has a value of about `n` kB.
 async fn beside_blobs(member: &Member, n: usize, read: fn(usize) -> RangeRequest) -> Result<Cost> {
     load(member, 200, |number| put(key(KEYS, number), 100 + number % 2 * 1_000 * n)).await?;
     member.call(DefragmentRequest {}).await?;
     member.repeat(1, read).await
 }
 
+/// `n` clients contend for one lock, and each locks and unlocks it once.
 async fn mutex(member: &Member, n: usize) -> Result<Cost> {
     grant_leases(member, n).await?;
     let take_turn = async |lease| {
@@ -276,7 +291,8 @@ async fn lease_keys(member: &Member, n: usize) -> Result<Cost> {
 async fn revoke(member: &Member, n: usize) -> Result<Cost> {
     fill_lease(member, n).await?;
 
-    // Synod removes most keys after its reply, so a watch waits for the last one.
+    // Synod removes most of the keys after it has replied, so a watch waits for the deletion of the
+    // last key.
     let mut last = open_watches(member, vec![watch(get(key(KEYS, n - 1)))]).await?;
     receive(&mut last, 1).await?;
     let work = async {
@@ -302,7 +318,7 @@ async fn idle_watches(
     member.idle().await
 }
 
-/// Each connection renews its own lease once per second.
+/// Measures one second in which each of `n` connections renews its own lease once per second.
 async fn idle_keepalives(member: &Member, n: usize) -> Result<Cost> {
     grant_leases(member, n).await?;
     let mut streams: Vec<Streaming<LeaseKeepAliveResponse>> = Vec::new();
