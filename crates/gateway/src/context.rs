@@ -83,8 +83,8 @@ impl CallContext {
         write: impl Fn() -> F,
     ) -> Result<T, CallError> {
         loop {
-            let starting = self.membership.registry().filter(|registry| !registry.is_quota_applied());
-            let registry = match (write().await, starting) {
+            let awaiting_quota = self.membership.registry().filter(|registry| !registry.is_quota_applied());
+            let registry = match (write().await, awaiting_quota) {
                 (Err(CallError::Failed(Failure::Refused(Refusal::FULL))), Some(registry)) => registry,
                 (result, _) => return result,
             };
@@ -237,8 +237,11 @@ impl CallContext {
     pub(crate) async fn rights_with(&self, consistency: Consistency) -> Result<(Rights, bool), EtcdError> {
         let _job = self.limiter.begin_job().await;
         // Every user may read its own permissions, so a denial means that the user doesn't exist.
-        let rights =
-            self.client.rights_with(consistency).await.map_err(|error| self.as_no_user(error.into()))?;
+        let rights = self
+            .client
+            .rights_with(consistency)
+            .await
+            .map_err(|error| self.unknown_user_error(error.into()))?;
 
         let is_auth_disabled = !rights.login && !matches!(self.actor, Actor::User(_));
         let user = rights.users.get(self.user());
@@ -249,7 +252,7 @@ impl CallContext {
     /// Converts a denial from a check that every existing user passes. If the client is identified
     /// by its certificate, the result is the error that etcd returns for an unknown user in an RPC
     /// that requires root.
-    fn as_no_user(&self, error: EtcdError) -> EtcdError {
+    fn unknown_user_error(&self, error: EtcdError) -> EtcdError {
         match (error, self.subject()) {
             (EtcdError::Denied, Some("")) => EtcdError::NotLoggedIn,
             (EtcdError::Denied, Some(_)) => EtcdError::UnknownCaller,
@@ -271,7 +274,7 @@ impl CallContext {
         if audience == Audience::Identified && self.subject().is_some() {
             return Ok(());
         }
-        self.check_login(consistency).await.map_err(|error| self.as_no_user(error))
+        self.check_login(consistency).await.map_err(|error| self.unknown_user_error(error))
     }
 
     /// Fails unless the client has root's permissions. Returns all users and roles.

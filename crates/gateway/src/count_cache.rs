@@ -18,7 +18,7 @@ use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Revision};
 use crate::util::lock;
 
 /// The maximum number of cached counts.
-const MAX_LISTS: usize = 32;
+const MAX_COUNTS: usize = 32;
 /// The count of a range isn't cached if its two bounds together are longer than this.
 const MAX_BOUND_BYTES: usize = 4 << 10;
 
@@ -38,7 +38,7 @@ struct Count {
 impl Count {
     /// Whether the range of `later` is a suffix of this count's range, at the same revision of the
     /// same cluster.
-    fn precedes(&self, later: &Count) -> bool {
+    fn has_suffix(&self, later: &Count) -> bool {
         (self.cluster_generation, self.revision) == (later.cluster_generation, later.revision)
             && self.keys.end == later.keys.end
             && self.keys.first <= later.keys.first
@@ -76,7 +76,7 @@ impl CountCache {
     /// Returns the cached count of the shortest range that has the range of `rest` as a suffix.
     fn nearest_before(&self, rest: &Count) -> Option<Count> {
         let counts = lock(&self.0);
-        counts.iter().filter(|earlier| earlier.precedes(rest)).max_by_key(|it| &it.keys.first).cloned()
+        counts.iter().filter(|earlier| earlier.has_suffix(rest)).max_by_key(|it| &it.keys.first).cloned()
     }
 
     fn insert(&self, rest: &Count) {
@@ -89,7 +89,7 @@ impl CountCache {
         let keys = KeyRange { first: Bytes::copy_from_slice(first), end: end.map(Bytes::copy_from_slice) };
 
         let mut counts = lock(&self.0);
-        if counts.len() == MAX_LISTS {
+        if counts.len() == MAX_COUNTS {
             counts.pop_front();
         }
         counts.push_back(Count { keys, ..rest.clone() });

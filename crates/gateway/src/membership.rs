@@ -270,8 +270,8 @@ impl Membership {
         let mut known = registry.subscribe();
         let mut roster = known.borrow().roster;
         loop {
-            let patience = if known.borrow().is_replicated { Duration::MAX } else { POLL_INTERVAL };
-            if timeout(patience, known.wait_for(|known| known.roster != roster)).await.is_ok() {
+            let max_wait = if known.borrow().is_replicated { Duration::MAX } else { POLL_INTERVAL };
+            if timeout(max_wait, known.wait_for(|known| known.roster != roster)).await.is_ok() {
                 roster = known.borrow().roster;
                 self.poller.on_roster_changed();
             }
@@ -295,7 +295,7 @@ impl Membership {
         let mut cards = BTreeMap::from_iter(self.running().map(|it| (it.id, it)));
         for entry in self.cluster.gateways.iter().filter(|entry| is_connectable(entry)) {
             let Some(current) = self.poller.gateway_address(&self.cluster, entry) else { continue };
-            let at =
+            let member_at =
                 |address: &str| member(&self.cluster, vec![format!("{}://{address}", scheme(&self.cluster))]);
 
             // If the roles have moved, don't add a guessed address in two cases. A gateway may
@@ -303,11 +303,11 @@ impl Membership {
             // still run without its roles.
             let is_at_new_host =
                 all.values().flat_map(|it| &it.client_ur_ls).any(|url| host(url) == host(&current));
-            if current != *entry && (is_at_new_host || all.contains_key(&at(entry).id)) {
+            if current != *entry && (is_at_new_host || all.contains_key(&member_at(entry).id)) {
                 continue;
             }
 
-            let listed = at(&current);
+            let listed = member_at(&current);
             all.entry(listed.id).or_insert(cards.remove(&listed.id).unwrap_or(listed));
         }
 
@@ -355,8 +355,8 @@ impl Membership {
         let serving = self.poller.cards().into_iter().filter(|card| card.is_serving);
         let serving = serving.filter_map(|card| Member::decode(card.bytes).ok()).chain([self.card.clone()]);
         let list = self.registry().map(Registry::list);
-        let votes = |id| list.as_ref().is_none_or(|list| list.by_id(id).is_some_and(|it| it.is_admitted));
-        serving.filter(|member| votes(member.id)).collect()
+        let is_voter = |id| list.as_ref().is_none_or(|list| list.by_id(id).is_some_and(|it| it.is_admitted));
+        serving.filter(|member| is_voter(member.id)).collect()
     }
 
     /// Returns the proposers that share a server with a gateway, each with that gateway's member
@@ -380,21 +380,21 @@ impl Membership {
         if let Some(id) = self.proposers().get(&self.poller.leading_proposer()) {
             return *id;
         }
-        let named = self.poller.named_leader();
+        let preferred = self.poller.named_leader();
         let first =
-            self.serving().into_iter().min_by_key(|it| (Some(it.id) != named, it.client_ur_ls.clone()));
+            self.serving().into_iter().min_by_key(|it| (Some(it.id) != preferred, it.client_ur_ls.clone()));
         first.map_or(self.member_id, |first| first.id)
     }
 
     /// Whether this gateway is the reported leader. If several gateways have the same member ID,
     /// only the serving gateway with the lowest instance number counts as the leader.
     pub(crate) fn is_leader(&self) -> bool {
-        let precedes = |card: Card| {
+        let is_earlier_instance = |card: Card| {
             card.is_serving
                 && card.instance < self.poller.instance()
                 && Member::decode(card.bytes).is_ok_and(|member| member.id == self.member_id)
         };
-        self.leader() == self.member_id && !self.poller.cards().into_iter().any(precedes)
+        self.leader() == self.member_id && !self.poller.cards().into_iter().any(is_earlier_instance)
     }
 }
 

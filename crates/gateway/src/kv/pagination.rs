@@ -46,7 +46,7 @@ pub(crate) struct KeyOrderPager {
     list: List,
     /// The first entry of the next page, if it has been read already. The cursor hasn't advanced
     /// past this entry.
-    ahead: Option<KeyValue>,
+    lookahead: Option<KeyValue>,
 }
 
 /// The position of a paginated read.
@@ -182,7 +182,7 @@ impl RangeCursor {
         KeyOrderPager {
             list: if self.request.keys_only { list.keys_only() } else { list },
             cursor: self,
-            ahead: None,
+            lookahead: None,
         }
     }
 }
@@ -216,7 +216,11 @@ impl KeyOrderPager {
 
     /// A second pager over the same remaining pages.
     pub(crate) fn fork(&self) -> KeyOrderPager {
-        KeyOrderPager { cursor: self.cursor.clone(), list: self.list.fork(), ahead: self.ahead.clone() }
+        KeyOrderPager {
+            cursor: self.cursor.clone(),
+            list: self.list.fork(),
+            lookahead: self.lookahead.clone(),
+        }
     }
 
     /// Reads the next page. Don't call this function again after it has returned a page with a
@@ -271,7 +275,7 @@ impl KeyOrderPager {
     /// Returns the next entry that matches the revision filters. The cursor advances past the
     /// entries that don't match, but not past the returned entry.
     async fn next_match(&mut self) -> Result<Option<KeyValue>, EtcdError> {
-        if let Some(kv) = self.ahead.take() {
+        if let Some(kv) = self.lookahead.take() {
             return Ok(Some(kv));
         }
         while let Some(kv) = self.list.next().await?.map(key_value) {
@@ -286,7 +290,7 @@ impl KeyOrderPager {
     async fn read_page(&mut self, mut share: Option<&mut Share>) -> Result<RangeResponse, EtcdError> {
         let mut page = RangeResponse::default();
         let mut bytes = 0;
-        let begins_sort = self.cursor.last.is_none() && !is_key_order(&self.cursor.request);
+        let is_first_page_of_sort = self.cursor.last.is_none() && !is_key_order(&self.cursor.request);
         if self.cursor.request.count_only {
             self.cursor.count = self.list.count().await?;
         }
@@ -299,13 +303,13 @@ impl KeyOrderPager {
             // A sorted read can omit the values only after its first page. If the learner is
             // skipping keys, that page might never fill up, and the learner would read every value
             // in the range. So end the page early.
-            let is_long_sort =
-                begins_sort && bytes > 0 && self.list.skipped() > 0 && !self.list.has_last_page();
+            let ends_early_for_sort =
+                is_first_page_of_sort && bytes > 0 && self.list.skipped() > 0 && !self.list.has_last_page();
             let cursor = &mut self.cursor;
             let is_full =
-                is_long_sort || bytes >= PAGE_BYTES.get() || Some(page.kvs.len()) == cursor.chunk_keys;
+                ends_early_for_sort || bytes >= PAGE_BYTES.get() || Some(page.kvs.len()) == cursor.chunk_keys;
             if is_full && cursor.remaining > 0 {
-                self.ahead = Some(kv);
+                self.lookahead = Some(kv);
                 break;
             }
 
@@ -319,7 +323,7 @@ impl KeyOrderPager {
             page.kvs.push(kv);
         }
 
-        let KeyOrderPager { cursor, list, ahead } = self;
+        let KeyOrderPager { cursor, list, lookahead } = self;
         if let Some(keys) = &mut cursor.chunk_keys
             && page.encoded_len() < SMALL_CHUNK_BYTES
         {
@@ -335,7 +339,7 @@ impl KeyOrderPager {
         // Counting starts a new list, which would fail once the revision is compacted. So if the
         // read may end at its limit, count the range right after the first page.
         let has_limit = cursor.request.limit > 0 && cursor.remaining <= i64::MAX.cast_unsigned();
-        if cursor.total.is_none() && (page.more || (ahead.is_some() && has_limit)) {
+        if cursor.total.is_none() && (page.more || (lookahead.is_some() && has_limit)) {
             // Keys that the learner has skipped may be before or after the cursor, so the cursor's
             // count can't be used then.
             cursor.total = Some(if list.skipped() > 0 {
@@ -346,7 +350,7 @@ impl KeyOrderPager {
         }
 
         // Only the last page has a header and a count.
-        if ahead.is_none() {
+        if lookahead.is_none() {
             page.header = Some(cursor.header);
             page.count = to_i64(cursor.total.unwrap_or(cursor.count + list.skipped()));
         }

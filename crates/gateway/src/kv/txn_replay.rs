@@ -101,18 +101,18 @@ impl CallContext {
                 Err(EtcdError::OverBudget) => {
                     let waited = share.wait_to_retry(prefetched_bytes).await;
                     waited
-                        .map_err(|_| has_taken_effect(revision, "need memory that other responses hold"))?;
+                        .map_err(|_| taken_effect_error(revision, "need memory that other responses hold"))?;
                 }
                 Err(EtcdError::ResponseTooLarge { .. }) => {
-                    return Err(has_taken_effect(revision, "are too large for this server's memory"));
+                    return Err(taken_effect_error(revision, "are too large for this server's memory"));
                 }
                 // Don't report a timeout here. Clients would retry the request, and write again
                 // each time.
                 Err(EtcdError::MemoryQuota) => {
-                    return Err(has_taken_effect(revision, "are too large for held_bytes"));
+                    return Err(taken_effect_error(revision, "are too large for held_bytes"));
                 }
                 Err(EtcdError::Compacted) => {
-                    return Err(has_taken_effect(
+                    return Err(taken_effect_error(
                         revision,
                         "need the revision before it, which is compacted",
                     ));
@@ -159,7 +159,7 @@ fn read_bytes(steps: &[StepResult]) -> usize {
 
 /// Returns the error for a transaction that has taken effect, but whose results can't be returned.
 /// `reason` completes the sentence "its results ...".
-fn has_taken_effect(revision: Revision, reason: &str) -> EtcdError {
+fn taken_effect_error(revision: Revision, reason: &str) -> EtcdError {
     EtcdError::Other(Status::failed_precondition(format!(
         "the transaction has taken effect at revision {}, but its results {reason}: don't repeat it, and read \
          the keys outside a transaction (their previous values are at revision {})",
@@ -334,7 +334,7 @@ impl<'a> Replay<'a> {
             self.reservation.grow(bytes).await?;
         }
 
-        for part in without(keys, &self.deleted) {
+        for part in undeleted_parts(keys, &self.deleted) {
             let cursor = RangeCursor::of_keys(self.ctx, self.client, part, candidates.clone());
             let mut pager = RangePager::new(cursor);
             loop {
@@ -372,7 +372,7 @@ impl<'a> Replay<'a> {
 }
 
 /// The parts of `keys` outside the `deleted` ranges, which are sorted by their first keys.
-fn without(keys: &KeyRange, deleted: &[&KeyRange]) -> Vec<KeyRange> {
+fn undeleted_parts(keys: &KeyRange, deleted: &[&KeyRange]) -> Vec<KeyRange> {
     let mut parts = Vec::new();
     let mut first = Some(keys.first.clone());
     for gap in deleted.iter().filter(|gap| !gap.is_empty()) {
@@ -394,7 +394,7 @@ fn the_parts_of_a_range_have_each_key_that_is_not_deleted_once() {
     for choice in 0..20 * 20 * 20 {
         let [keys, one, other] = [choice % 20, choice / 20 % 20, choice / 400].map(range);
         let deleted = if one.first <= other.first { [&one, &other] } else { [&other, &one] };
-        let parts = without(&keys, &deleted);
+        let parts = undeleted_parts(&keys, &deleted);
         for key in (0..5).map(key) {
             let is_left = keys.contains(&key) && !one.contains(&key) && !other.contains(&key);
             let found = parts.iter().filter(|part| part.contains(&key)).count();

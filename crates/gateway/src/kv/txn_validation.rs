@@ -70,14 +70,14 @@ fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRange
         }
     }
 
-    let is_free = |put: &BTreeSet<&Bytes>, deleted: &DeletedRanges, key: &Bytes| {
+    let is_unwritten = |put: &BTreeSet<&Bytes>, deleted: &DeletedRanges, key: &Bytes| {
         !put.contains(key) && deleted.containing(key).is_none()
     };
     for request in requests() {
         let Request::RequestTxn(inner) = request else { continue };
         let (then, otherwise) = (write_set(&inner.success)?, write_set(&inner.failure)?);
         // Only one of the two branches runs, so they may overlap each other.
-        if !then.0.iter().chain(&otherwise.0).all(|key| is_free(&put, &deleted, key)) {
+        if !then.0.iter().chain(&otherwise.0).all(|key| is_unwritten(&put, &deleted, key)) {
             return Err(duplicate_key());
         }
 
@@ -94,7 +94,7 @@ fn write_set(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, DeletedRange
 
     for request in requests() {
         if let Request::RequestPut(PutRequest { key, .. }) = request {
-            if !is_free(&put, &deleted, key) {
+            if !is_unwritten(&put, &deleted, key) {
                 return Err(duplicate_key());
             }
             put.insert(key);

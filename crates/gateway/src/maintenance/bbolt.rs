@@ -37,13 +37,13 @@ pub(crate) struct PageWriter {
     taken_bytes: u64,
     /// Whether this is a dry run, which only counts the pages. A dry run needs only the lengths of
     /// the values.
-    is_dry: bool,
+    is_dry_run: bool,
 }
 
 impl PageWriter {
     /// Returns a writer for a dry run, which computes the file's layout without producing pages.
     pub(crate) fn dry() -> PageWriter {
-        PageWriter { is_dry: true, ..PageWriter::default() }
+        PageWriter { is_dry_run: true, ..PageWriter::default() }
     }
 
     pub(crate) fn buffered_bytes(&self) -> usize {
@@ -106,7 +106,7 @@ impl PageWriter {
         let number = self.file_bytes() / PAGE_SIZE as u64;
         let bytes = nodes.iter().map(Node::bytes).sum::<usize>();
         let pages = (PAGE_HEADER_BYTES + bytes).div_ceil(PAGE_SIZE);
-        if self.is_dry {
+        if self.is_dry_run {
             self.taken_bytes += (pages * PAGE_SIZE) as u64;
             return number;
         }
@@ -175,7 +175,7 @@ impl Level {
     ///
     /// A page takes as many nodes as fit, but it takes at least two and leaves at least two. The
     /// reason is that bbolt panics when it rebalances below a branch page that has only one child.
-    fn full_page(&self, min_bytes: usize) -> Option<usize> {
+    fn next_page_nodes(&self, min_bytes: usize) -> Option<usize> {
         if self.nodes.len() < 4 || PAGE_HEADER_BYTES + self.bytes <= min_bytes {
             return None;
         }
@@ -207,7 +207,7 @@ impl TreeWriter {
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         let data = self.add(0, Node { key_bytes: key.len(), value_bytes, child: 0 });
-        if !pages.is_dry {
+        if !pages.is_dry_run {
             data.extend_from_slice(key);
             write(data);
         }
@@ -247,7 +247,7 @@ impl TreeWriter {
     }
 
     fn write_full_pages(&mut self, pages: &mut PageWriter, depth: usize, min_bytes: usize) {
-        while let Some(count) = self.levels[depth].full_page(min_bytes) {
+        while let Some(count) = self.levels[depth].next_page_nodes(min_bytes) {
             self.write_page(pages, depth, count);
         }
     }

@@ -50,28 +50,28 @@ impl CallContext {
         // Find the proposer in the target's server, or else the proposers on the target's host that
         // don't belong to another member.
         let members = membership.proposers();
-        let mut near = Vec::from_iter(
+        let mut candidates = Vec::from_iter(
             members.iter().filter(|(_, member)| **member == id).map(|(proposer, _)| *proposer),
         );
-        if near.is_empty() {
-            near = proposers_at(&cluster, &target.client_ur_ls).await;
-            near.retain(|proposer| !members.contains_key(proposer));
+        if candidates.is_empty() {
+            candidates = proposers_at(&cluster, &target.client_ur_ls).await;
+            candidates.retain(|proposer| !members.contains_key(proposer));
         }
 
         // While another member's proposer leads, that member is reported as the leader. The request
         // can then succeed only if leadership can move.
-        if near.is_empty() && leader.is_some_and(|leader| members.contains_key(&leader)) {
+        if candidates.is_empty() && leader.is_some_and(|leader| members.contains_key(&leader)) {
             return Err(bad_target());
         }
-        if let Some(to) = near.into_iter().find(|proposer| Some(*proposer) != leader) {
+        if let Some(to) = candidates.into_iter().find(|proposer| Some(*proposer) != leader) {
             let timeout = TIMEOUT + QUORUM_REPLIES * membership.poller().disk_delay();
             synod_operator::move_leader(&cluster, Some(to), timeout)
                 .await
                 .map_err(|error| unavailable(&error))?;
         }
 
-        let named = synod_operator::edit_placement(&cluster, |edits| edits.set_leading_gateway(id)).await;
-        named.map_err(|error| unavailable(&error))?;
+        let recorded = synod_operator::edit_placement(&cluster, |edits| edits.set_leading_gateway(id)).await;
+        recorded.map_err(|error| unavailable(&error))?;
         membership.poller().refresh().await;
         Ok(MoveLeaderResponse::default())
     }

@@ -68,8 +68,8 @@ pub(crate) async fn snapshot(
     SnapshotRequest {}: SnapshotRequest,
 ) -> Result<impl Stream<Item = Result<Vec<SnapshotResponse>, Status>>, EtcdError> {
     let consistency = check_root(&ctx).await?;
-    Ok(stream::try_unfold(Sender::begin(ctx, consistency).await?, |mut sender| async {
-        Ok(sender.next().await?.map(|batch| (batch, sender)))
+    Ok(stream::try_unfold(Download::begin(ctx, consistency).await?, |mut download| async {
+        Ok(download.next().await?.map(|batch| (batch, download)))
     }))
 }
 
@@ -100,11 +100,11 @@ async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
 }
 
 /// The remaining pages of a list, which are fetched in the background.
-type Listed = ReadAhead<Result<VecDeque<KeyValue>, CallError>>;
+type ListPages = ReadAhead<Result<VecDeque<KeyValue>, CallError>>;
 
 /// Starts reading a list in the background. The keeper follows the pages that were fetched rather
 /// than those that were sent, because the list continues from there after a client has stalled.
-fn read_list(list: List, keeper: Option<ListKeeper>) -> Listed {
+fn read_list(list: List, keeper: Option<ListKeeper>) -> ListPages {
     ReadAhead::new(stream::try_unfold((list, keeper), |(mut list, keeper)| async move {
         let page = list.next_page().await?;
         if let Some(keeper) = &keeper {
@@ -120,31 +120,36 @@ struct Pass {
     /// The unprocessed records of the current page of the list.
     records: VecDeque<KeyValue>,
     /// The list's later pages.
-    listed: Listed,
+    later_pages: ListPages,
     pages: PageWriter,
     tree: TreeWriter,
     /// The number of records in the tree.
     count: i64,
     /// The encoded records that the last revision wrote, which go at the end of the tree. They come
     /// from a single transaction, so their size is bounded.
-    latest: Vec<Bytes>,
+    latest_records: Vec<Bytes>,
     /// The file's head, once all pages are written.
     head: Option<Bytes>,
 }
 
 impl Pass {
-    /// Starts a pass over the key `first` and the keys in `listed`.
-    fn new(contents: Arc<Contents>, first: Option<KeyValue>, listed: Listed, pages: PageWriter) -> Pass {
+    /// Starts a pass over the key `first` and the keys in `later_pages`.
+    fn new(
+        contents: Arc<Contents>,
+        first: Option<KeyValue>,
+        later_pages: ListPages,
+        pages: PageWriter,
+    ) -> Pass {
         let records = VecDeque::from_iter(first);
         let tree = TreeWriter::default();
-        Pass { contents, records, listed, pages, tree, count: 0, latest: Vec::new(), head: None }
+        Pass { contents, records, later_pages, pages, tree, count: 0, latest_records: Vec::new(), head: None }
     }
 
     fn push(&mut self, found: KeyValue) {
         let kv = key_value(found);
         let revision = etcd_revision(self.contents.revision);
         if kv.mod_revision == revision {
-            return self.latest.push(kv.encode_to_vec().into());
+            return self.latest_records.push(kv.encode_to_vec().into());
         }
         let key = revision_key(revision - 1, self.count);
         self.tree.push_with(&mut self.pages, &key, kv.encoded_len(), |data| kv.encode_raw(data));
@@ -165,7 +170,7 @@ impl Pass {
                 if self.records.len().is_multiple_of(RECORDS_PER_TURN) {
                     yield_now().await;
                 }
-            } else if let Some(records) = self.listed.next().await? {
+            } else if let Some(records) = self.later_pages.next().await? {
                 self.records = records?;
                 // Let the read-ahead task request the list's next page.
                 yield_now().await;
@@ -178,9 +183,9 @@ impl Pass {
 
     /// Completes the bucket of keys, and writes the other buckets. Returns the file's head.
     fn finish(&mut self) -> Bytes {
-        let Pass { contents, pages, tree, latest, .. } = self;
+        let Pass { contents, pages, tree, latest_records, .. } = self;
         let keys = (0..).map(|number| revision_key(etcd_revision(contents.revision), number).to_vec().into());
-        let mut roots = vec![("key", tree.finish(pages, keys.zip(latest.drain(..))))];
+        let mut roots = vec![("key", tree.finish(pages, keys.zip(latest_records.drain(..))))];
         let others = contents.buckets.iter();
         roots.extend(others.map(|(name, entries)| (*name, pages.write_tree(entries.iter().cloned()))));
         pages.finish(roots)
@@ -188,7 +193,7 @@ impl Pass {
 }
 
 /// The state of one download.
-struct Sender {
+struct Download {
     ctx: Arc<CallContext>,
     /// The file's head, until it is sent.
     unsent_head: Option<Bytes>,
@@ -205,10 +210,10 @@ struct Sender {
     _share: Share,
 }
 
-impl Sender {
+impl Download {
     /// Waits for memory, and runs the first pass, which computes the file's layout at the current
     /// revision.
-    async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Sender, EtcdError> {
+    async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Download, EtcdError> {
         let mut reservation = ctx.limiter.download_reservation();
         // A streamed list needs two pages, and a third page is read ahead. One batch is produced
         // while another is hashed.
@@ -230,7 +235,7 @@ impl Sender {
         while layout.next().await?.is_some() {}
 
         let records = read_list(second_list, Some(keeper));
-        Ok(Sender {
+        Ok(Download {
             ctx,
             unsent_head: layout.head.clone(),
             pass: Pass::new(layout.contents, first, records, PageWriter::default()),

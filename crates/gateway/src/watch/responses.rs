@@ -91,8 +91,9 @@ fn push_fragments(
     for event in events {
         while !current.is_empty() && bytes + size(&event) >= max_bytes {
             let earlier = current.partition_point(|other| revision(other) < revision(&event));
-            let same = if earlier > 0 && !wants_fragments { current.split_off(earlier) } else { Vec::new() };
-            responses.push(fragment(std::mem::replace(&mut current, same)));
+            let same_revision =
+                if earlier > 0 && !wants_fragments { current.split_off(earlier) } else { Vec::new() };
+            responses.push(fragment(std::mem::replace(&mut current, same_revision)));
             bytes = current.iter().map(size).sum();
         }
         bytes += size(&event);

@@ -175,7 +175,7 @@ impl Watcher {
     async fn catch_up(&mut self, now: Revision) -> Result<(), Closed> {
         if self.request.start_revision == 1 {
             // Revision 1 has no events, so only a range read shows whether it was compacted.
-            if let Some(compacted) = self.compaction_of(Revision::ZERO).await {
+            if let Some(compacted) = self.compaction_error(Revision::ZERO).await {
                 self.buffer(Err(compacted)).await?;
             }
         }
@@ -185,7 +185,7 @@ impl Watcher {
         // because events must not be held during a wait without a memory reservation (rule I14:
         // memory stays within its limits).
         let hides_previous =
-            self.request.prev_kv && self.after < now && self.compaction_of(self.after).await.is_some();
+            self.request.prev_kv && self.after < now && self.compaction_error(self.after).await.is_some();
 
         let _slow = (self.fetched < now).then(|| SLOW_WATCHES.enter());
         for _ in 0..CATCH_UP_BATCHES.get() {
@@ -206,7 +206,7 @@ impl Watcher {
 
     /// Returns the `Compacted` error of a read at `revision`, or `None` if the read reports no such
     /// error.
-    async fn compaction_of(&self, revision: Revision) -> Option<CallError> {
+    async fn compaction_error(&self, revision: Revision) -> Option<CallError> {
         let read = self.ctx.client.list(KeyRange::none()).at(revision).with(Consistency::Stale).next().await;
         read.err().filter(|error| matches!(error, CallError::Failed(Failure::Compacted { .. })))
     }
@@ -235,7 +235,8 @@ impl Watcher {
 
     /// Sends newly fetched events, using the shared encoding if possible.
     async fn buffer_and_send(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
-        let Some((tail, charge)) = changes.as_ref().ok().and_then(|changes| self.as_shared(changes)) else {
+        let Some((tail, charge)) = changes.as_ref().ok().and_then(|changes| self.shared_encoding(changes))
+        else {
             Box::pin(self.buffer(changes)).await?;
             return Box::pin(self.send_all()).await;
         };
@@ -252,7 +253,7 @@ impl Watcher {
     /// Returns the encoded events that all watchers of a poll share, and the charge for their
     /// memory. Returns `None` unless these events are exactly this watcher's next response, and fit
     /// into the memory limits.
-    fn as_shared(&self, changes: &Changes) -> Option<(Bytes, Charge)> {
+    fn shared_encoding(&self, changes: &Changes) -> Option<(Bytes, Charge)> {
         let has_whole_revisions =
             self.events.is_empty() && changes.events.last()?.revision <= self.changes.revision();
         if !has_whole_revisions || !self.request.filters.is_empty() {

@@ -64,10 +64,10 @@ impl Contents {
             );
         }
 
-        let mut own: Vec<Entry> = vec![(GatewayFacts::KEY.into(), wire::encode_opaque(&facts))];
+        let mut synod_entries: Vec<Entry> = vec![(GatewayFacts::KEY.into(), wire::encode_opaque(&facts))];
         if raised_value_bytes > 0 {
             let bytes = Bytes::copy_from_slice(&raised_value_bytes.to_be_bytes());
-            own.push((GatewayFacts::RAISED_LIMIT_KEY.into(), bytes));
+            synod_entries.push((GatewayFacts::RAISED_LIMIT_KEY.into(), bytes));
         }
 
         let compacted = Bytes::copy_from_slice(&revision_key(etcd_revision(revision), 0));
@@ -84,7 +84,7 @@ impl Contents {
             ("members", Vec::new()),
             ("members_removed", Vec::new()),
             ("meta", meta.into()),
-            (GatewayFacts::BUCKET, own),
+            (GatewayFacts::BUCKET, synod_entries),
         ];
         Contents { revision, buckets }
     }
@@ -119,9 +119,9 @@ fn bcrypt_hashes(ctx: &CallContext, rights: &Rights, stored: Vec<EtcdPassword>) 
     let mut hashes = BTreeMap::new();
     let mut lacking = Vec::new();
     for (name, user) in &rights.users {
-        let Some(first) = &user.password else { continue };
-        let second = stored.get(&EtcdPassword::id_of(first)).cloned();
-        match second.filter(is_bcrypt).or_else(|| ctx.logins.bcrypt_cache().get(name, first)) {
+        let Some(synod_hash) = &user.password else { continue };
+        let etcd_hash = stored.get(&EtcdPassword::id_of(synod_hash)).cloned();
+        match etcd_hash.filter(is_bcrypt).or_else(|| ctx.logins.bcrypt_cache().get(name, synod_hash)) {
             Some(hash) => drop(hashes.insert(name.clone(), hash)),
             None => lacking.push(name),
         }
