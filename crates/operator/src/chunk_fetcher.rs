@@ -1,4 +1,4 @@
-//! The chunk fetcher: pulls a snapshot, history or key digests from learners, chunk by chunk.
+//! Fetches a snapshot, history or key digests from learners, chunk by chunk.
 //!
 //! The fetcher owns the connections. It stays with one learner, and fails over round-robin. A
 //! [`ChunkRequest`] owns the cursor and the messages, so each transfer decides for itself whether
@@ -25,7 +25,7 @@ pub(crate) trait ChunkRequest {
     fn send(&mut self, learner: &mut Pipeline) -> impl Future<Output = Result<Self::Chunk, RpcError>> + Send;
 }
 
-/// What each learner replied to a request that none of them satisfied.
+/// Each learner's reply to a request that no learner could serve.
 pub(crate) type Rejected<R> = BTreeMap<LearnerId, Result<<R as ChunkRequest>::Chunk, RpcError>>;
 
 /// Connections to learners, and the choice of the learner that serves the next chunk.
@@ -56,19 +56,19 @@ impl ChunkFetcher {
         ChunkFetcher { learners, current: 0, cluster_id, timeout, pipelines, connections: 0, notices }
     }
 
-    /// Replaces the learners, and turns to the first.
+    /// Replaces the learners. The first of them gets the next request.
     pub(crate) fn set_learners(&mut self, learners: Vec<LearnerId>) {
         self.pipelines.retain(|learner, _| learners.contains(learner));
         (self.learners, self.current) = (learners, 0);
     }
 
-    /// The learner that gets the next request. There must be at least one.
+    /// The learner that gets the next request. Panics if there are no learners.
     pub(crate) fn learner(&self) -> LearnerId {
         self.learners[self.current % self.learners.len()]
     }
 
-    /// How many connections it has opened. While that stays the same, no chunk comes from a learner
-    /// that has started since.
+    /// How many connections the fetcher has opened. While this number stays the same, no chunk can
+    /// come from a learner that has restarted in the meantime.
     pub(crate) fn connections(&self) -> u64 {
         self.connections
     }

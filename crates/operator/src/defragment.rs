@@ -1,4 +1,5 @@
-//! Has the learners give back the disk space of overwritten and deleted records.
+//! Asks the learners to free the disk space of overwritten and deleted records, and waits until
+//! they have done so. This implements etcd's `Defragment` request.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tracing::warn;
 use crate::rpc::{Connection, RpcError};
 use crate::scoped_cluster::ScopedCluster;
 
-/// The first protocol with [`Control::Defragment`].
+/// The first protocol version with [`Control::Defragment`].
 const DEFRAGMENT_PROTOCOL: u32 = 18;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a learner may take to reply, or to reach the slot.
@@ -59,13 +60,14 @@ struct Attempt {
 }
 
 impl Attempt {
-    /// Returns the result, or `None` if the learner is to be asked again.
+    /// Returns the final result, or `None` if the learner must be polled again.
     fn on_reply(&mut self, state: Defragmentation, waited: Duration) -> Option<Defragmentation> {
         self.has_begun |= state == Defragmentation::Running;
         match state {
             Defragmentation::Running => None,
             Defragmentation::Behind if waited < TIMEOUT => None,
-            // That failure was kept for a caller who has left. The next request tries again.
+            // This failure is left over from an earlier caller, which didn't wait for it. The next
+            // request starts a new attempt.
             Defragmentation::NoRoom if !self.has_begun => None,
             Defragmentation::Behind | Defragmentation::NoRoom | Defragmentation::Done => Some(state),
         }

@@ -1,5 +1,5 @@
-//! Requests to a single process, without a client session: its status, its trace events, a step of
-//! formation, or a reconfiguration.
+//! Requests that go to a single process and need no client session: for its status or trace events,
+//! for a step of formation, or for a reconfiguration.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ use crate::scoped_cluster::ScopedCluster;
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The first version of the protocol that has control messages.
 const CONTROL_PROTOCOL: u32 = 15;
-/// The first version of the protocol in which a trace has them.
+/// The first version of the protocol in which a process's trace includes control messages.
 const CONTROL_TRACE_PROTOCOL: u32 = 16;
 
 /// Why a request got no reply.
@@ -53,7 +53,7 @@ impl RpcError {
         matches!(self, RpcError::Silent(_) | RpcError::Link(LinkError::NoHello(_)))
     }
 
-    /// Whether the process refused the caller's cluster file or certificate.
+    /// Whether the process has refused our cluster file or certificate.
     pub fn is_mismatch(&self) -> bool {
         matches!(self, RpcError::Mismatch(_)) || matches!(self, RpcError::Link(error) if error.is_mismatch())
     }
@@ -74,8 +74,8 @@ pub async fn status(cluster: &Cluster, node: NodeId, timeout: Duration) -> Resul
     ScopedCluster::of(cluster).status(node, timeout).await
 }
 
-/// Asks `acceptor` for a step of formation. Returns its state afterwards, and the reason if it
-/// refused.
+/// Sends a step of formation to `acceptor`. Returns the acceptor's state afterwards, and its reason
+/// if it has refused the step.
 pub async fn form(
     cluster: &Cluster,
     acceptor: AcceptorId,
@@ -107,8 +107,8 @@ impl ScopedCluster {
         Connection::open(self.scope(), self, node, timeout).await
     }
 
-    /// Connects as a client does: at the address in this cluster file or at that of the present
-    /// `members`. Behind a tunnel or NAT, only the first leads there.
+    /// Connects as a client does, by trying both the address in this cluster file and the address
+    /// in the current `members`. Behind a tunnel or NAT, only the file's address works.
     pub(crate) async fn connect_member(
         &self,
         members: &Cluster,
@@ -200,7 +200,7 @@ impl Connection {
         self.link.reader.protocol()
     }
 
-    /// Whether the process's release has control messages, and so cluster version 3.
+    /// Whether the process's release supports control messages, and therefore cluster version 3.
     pub(crate) fn has_control(&self) -> bool {
         self.protocol() >= CONTROL_PROTOCOL
     }
@@ -212,8 +212,8 @@ impl Connection {
         Ok(self.versions_and_stall().await?.0)
     }
 
-    /// Like [`Connection::versions`], with the reason why the process applies no slots, if it is a
-    /// stalled learner.
+    /// Like [`Connection::versions`]. If the process is a stalled learner, also returns the reason
+    /// why it applies no slots.
     pub(crate) async fn versions_and_stall(
         &mut self,
     ) -> Result<(Option<VersionReport>, Option<StallReport>), RpcError> {
@@ -261,7 +261,8 @@ impl Connection {
         self.control(&Control::AskControlTrace, extract).await.map(Some)
     }
 
-    /// Asks a learner how new its state is. Returns `None` if its release is too old to say.
+    /// Asks a learner how recent its state is. Returns `None` if its release is too old to report
+    /// that.
     pub async fn freshness(&mut self) -> Result<Option<Freshness>, RpcError> {
         if !self.has_control() {
             return Ok(None);
@@ -270,8 +271,8 @@ impl Connection {
         self.control(&Control::AskFreshness, extract).await.map(Some)
     }
 
-    /// Asks an acceptor for a chunk of its votes above `after`, which changes nothing. Returns
-    /// `None` if it isn't open, or if its release is too old to say.
+    /// Requests a chunk of an acceptor's votes above the slot `after`. The request changes nothing.
+    /// Returns `None` if the acceptor isn't open, or if its release is too old for this request.
     pub async fn votes(&mut self, after: Slot) -> Result<Option<Promise>, RpcError> {
         if !self.has_control() || self.cluster().is_none() {
             return Ok(None);
@@ -302,14 +303,15 @@ impl Connection {
         reply.await
     }
 
-    /// Requests the status. A learner is first sent `card`, the record by which a gateway announces
-    /// itself, and returns the cards of all its gateways.
+    /// Requests the status. If the process is a learner, it is first sent `card`, the record with
+    /// which a gateway registers. The learner then also returns the cards of all its gateways.
     pub async fn status_and_cards(&mut self, card: &Bytes) -> Result<(Status, Vec<Bytes>), RpcError> {
         let (node, mut cards) = (self.link.hello.from, Vec::new());
         if let NodeId::Learner(_) = node {
             let query = RangeQuery::gateways(card.clone());
             self.link.outbox.push(&Message::Learner(ToLearner::Look(query)));
         }
+
         // A learner whose release has no cards replies only with its status.
         let message = Message::ask_status(node, 0);
         let status = self.call(&message, |reply| match reply {
@@ -349,7 +351,8 @@ impl Connection {
         self.link.profile()
     }
 
-    /// The address of a duplicate process with the same node id, if one has connected lately.
+    /// The address of a duplicate process with the same node ID, if such a process has connected
+    /// recently.
     pub(crate) fn namesake(&self) -> Option<SocketAddr> {
         self.link.hello.namesake
     }
@@ -401,8 +404,8 @@ impl Connection {
         self.receive(self.timeout, extract).await
     }
 
-    /// Sends what is queued, and waits for a frame that `extract` accepts. The wait goes on beyond
-    /// `timeout` for as long as bytes of a frame keep arriving.
+    /// Sends the queued messages, and waits for a frame that `extract` accepts. The wait continues
+    /// beyond `timeout` for as long as the bytes of a frame keep arriving.
     pub(crate) async fn receive<A>(
         &mut self,
         timeout: Duration,
@@ -417,7 +420,7 @@ impl Connection {
         timeout: Duration,
         mut extract: impl FnMut(Received<M>) -> Option<A>,
     ) -> Result<A, RpcError> {
-        // The caller may have moved to another cluster since it has connected.
+        // The caller may have switched to another cluster since this connection was opened.
         if let Some(why) = self.scope.affiliation().and_then(|own| own.objection_to(&self.profile()?)) {
             return Err(RpcError::Link(io::Error::other(why).into()));
         }

@@ -1,9 +1,10 @@
-//! The learner of a backup, an archive or a restore: finds the cluster's current learners, and
-//! picks the best one. Backups and archives fetch their chunks from it, and restores their replies.
+//! Chooses the learner that a backup, an archiver or a restore works with. Backups and archivers
+//! fetch their chunks from that learner, and restores receive their replies from it.
 //!
-//! The cluster file may be out of date, and learners may be down, lag or join. So the members are
-//! discovered, and each learner is asked for its status: at the start, and again whenever no
-//! learner has satisfied a request. The nearest learner that has caught up is tried first.
+//! The cluster file may be out of date, and learners may be down, lagging or joining. So this
+//! module discovers the members and requests each learner's status. It does so at the start, and
+//! again whenever no learner could serve a request. The nearest learner that has caught up is tried
+//! first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -26,7 +27,8 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout of member discovery.
 pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How well a learner suits a transfer. The fields are compared in order, and the least is best.
+/// How well a learner suits a transfer. The fields are compared in order, and the lowest rank is
+/// the best.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_silent: bool,
@@ -50,13 +52,14 @@ pub(crate) struct Source {
     avoided: Option<LearnerId>,
     /// Whether the learners must be located before the next request.
     is_outdated: bool,
-    /// How far the lagging learners have come.
+    /// The progress of the lagging learners.
     catch_up: Progress<CatchUp>,
     fetcher: ChunkFetcher,
 }
 
 impl Source {
-    /// The learners of the cluster that `file` describes. With an id, only those of that cluster.
+    /// The learners of the cluster that `file` describes. If `cluster_id` is given, learners of
+    /// other clusters are skipped.
     pub(crate) fn new(file: &ScopedCluster, cluster_id: Option<ClusterId>) -> Source {
         Source {
             cluster: file.affiliated(),
@@ -122,7 +125,7 @@ impl Source {
         self.is_outdated = false;
     }
 
-    /// Asks one learner after the other, until `accept` returns a result. Cancel-safe.
+    /// Sends `request` to one learner after another, until `accept` returns a result. Cancel-safe.
     pub(crate) async fn fetch<R: ChunkRequest, T>(
         &mut self,
         request: &mut R,
@@ -137,8 +140,8 @@ impl Source {
         fetched
     }
 
-    /// Locates the learners, and moves the session of `client` to the best one, if that answers.
-    /// Cancel-safe.
+    /// Locates the learners, and moves the session of `client` to the best learner, if any usable
+    /// learner answers. Cancel-safe.
     pub(crate) async fn attach(&mut self, client: &Client, min_slot: Slot) {
         self.locate(min_slot).await;
         if self.newest_slot().is_some() {
@@ -152,7 +155,8 @@ impl Source {
         replies.err().is_some_and(|replies| replies.values().all(Result::is_ok))
     }
 
-    /// The stage and lineage of the first located learner that answers, and has applied `min_slot`.
+    /// The stage and lineage from the first located learner that answers and has applied
+    /// `min_slot`.
     pub(crate) async fn freshness(&self, min_slot: Slot) -> Option<Freshness> {
         let ask = |learner: &LearnerId| {
             let learner = NodeId::from(*learner);
@@ -167,7 +171,7 @@ impl Source {
         None
     }
 
-    /// Receives the chunks that are on their way. Cancel-safe.
+    /// Receives the chunks that are already in flight. Cancel-safe.
     pub(crate) async fn read_ahead(&mut self) {
         self.fetcher.read_ahead().await;
     }
@@ -182,7 +186,7 @@ impl Source {
         self.fetcher.connections()
     }
 
-    /// Prefers the other learners from now on.
+    /// Prefers the other learners over `learner` from now on.
     pub(crate) fn avoid(&mut self, learner: LearnerId) {
         (self.avoided, self.is_outdated) = (Some(learner), true);
     }
@@ -196,7 +200,7 @@ impl Source {
         self.found_id
     }
 
-    /// The last slot that any learner has applied whose state isn't in doubt.
+    /// The highest applied slot among the learners that don't suspect divergence.
     pub(crate) fn newest_slot(&self) -> Option<Slot> {
         self.statuses.values().flatten().filter(|status| !status.in_doubt).map(|status| status.applied).max()
     }
@@ -206,12 +210,12 @@ impl Source {
         self.statuses.values().flatten().map(|it| it.known.max(it.applied)).max().unwrap_or_default()
     }
 
-    /// The learners that gave no status, or whose state is in doubt.
+    /// The learners that haven't reported their status, or that suspect divergence.
     pub(crate) fn unusable(&self) -> impl Iterator<Item = LearnerId> {
         self.statuses.iter().filter(|(_, it)| it.as_ref().is_none_or(|it| it.in_doubt)).map(|(id, _)| *id)
     }
 
-    /// Whether any learner below `min_slot` has made progress since this was last asked.
+    /// Whether any learner below `min_slot` has made progress since the last call.
     pub(crate) fn is_catching_up(&mut self, min_slot: Slot) -> bool {
         let mut has_advanced = false;
         for (learner, status) in &self.statuses {

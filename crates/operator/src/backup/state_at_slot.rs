@@ -20,12 +20,12 @@ use super::snapshot_transfer::{ChunkReply, SnapshotTransfer};
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT, ignore_unrelated};
 use crate::scoped_cluster::ScopedCluster;
 
-/// All that a backup restores, but for the keys.
+/// All parts of a backup other than the keys.
 #[derive(Debug)]
 pub struct StateAtSlot {
-    /// The cluster whose state it is.
+    /// The cluster that the state belongs to.
     pub cluster: Option<ClusterId>,
-    /// The slot.
+    /// The last slot that the state includes.
     pub slot: Slot,
     /// The revision at that slot.
     pub revision: Revision,
@@ -33,20 +33,20 @@ pub struct StateAtSlot {
     pub leases: BTreeMap<LeaseId, u64>,
     /// Users and roles.
     pub rights: Rights,
-    /// The second hashes of their passwords.
+    /// The bcrypt hashes that accompany Synod's own password hashes.
     pub etcd_passwords: Vec<EtcdPassword>,
-    /// The size quota.
+    /// The storage quota in bytes.
     pub quota_bytes: Option<u64>,
-    /// The bytes to which the limit of a value was raised, or 0.
+    /// The raised limit on the size of a value, in bytes, or 0 if the limit wasn't raised.
     pub raised_value_bytes: u64,
-    /// What the cluster was loaded from.
+    /// The source from which the cluster was restored or recovered.
     pub lineage: Option<Lineage>,
 }
 
-/// Why a state wasn't read.
+/// Why the state couldn't be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum StateFetchError {
-    /// The cluster doesn't serve the client.
+    /// A request of the client has failed.
     #[error(transparent)]
     Call(#[from] CallError),
     /// The learner doesn't answer.
@@ -66,7 +66,7 @@ pub struct StateFetch {
     connection: Connection,
     transfer: SnapshotTransfer,
     contents: SnapshotReader,
-    /// The first page of all keys, if that has come.
+    /// The first page of the list of all keys, once that page has arrived.
     page: Option<RangePage>,
     is_complete: bool,
 }
@@ -84,8 +84,9 @@ impl StateFetch {
         probe.next().await?;
         let (cluster, learner) = client.attachment().await.ok_or(StateFetchError::NoSnapshot)?;
 
-        // Two requests in a row nearly always meet the same state. Then the learner keeps its keys
-        // for the list, which needs no history and outlasts any compaction.
+        // Send a range query just before the snapshot request, so that both nearly always see the
+        // same state. The learner then keeps that state's keys for the list, so the list needs no
+        // history and survives any compaction.
         let file = ScopedCluster::of(client.cluster());
         let mut connection = file.connect_member(&cluster, learner.into(), STATUS_TIMEOUT).await?;
         connection.push(&Message::Learner(ToLearner::Look(RangeQuery {
@@ -118,7 +119,8 @@ impl StateFetch {
         Ok((fetch, list))
     }
 
-    /// Fetches the rest. That may take long, so the caller keeps the list alive meanwhile.
+    /// Fetches the rest of the snapshot, up to its first key. That may take long, so the caller
+    /// must keep the list alive meanwhile.
     pub async fn finish(mut self) -> Result<StateAtSlot, StateFetchError> {
         while !self.is_complete {
             let reply = self.next_chunk().await?;

@@ -16,9 +16,9 @@ use crate::rpc::{Connection, RpcError};
 
 /// The maximum number of requests in flight.
 const MAX_DEPTH: u64 = 3;
-/// After this many timeouts in a row, the reply counts as lost.
+/// After this many consecutive timeouts, the reply counts as lost.
 const MAX_TIMEOUTS: u32 = 3;
-/// The timeout once the learner has said that the request has to wait.
+/// The timeout that applies once the learner has reported that the request has to wait.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to a learner, and the replies that are due on it.
@@ -28,9 +28,9 @@ pub(crate) struct Pipeline {
     timeout: Duration,
     /// The number of requests that may be in flight.
     depth: u64,
-    /// The number of requests whose replies weren't returned yet.
+    /// The number of requests whose replies haven't been returned to the caller yet.
     due: u64,
-    /// Those of their replies that [`Pipeline::read_ahead`] has received.
+    /// The outstanding replies that [`Pipeline::read_ahead`] has already received.
     early: VecDeque<ToClient>,
     /// Timeouts since the last reply.
     timeouts: u32,
@@ -61,8 +61,9 @@ impl Pipeline {
         (1..MAX_TIMEOUTS).contains(&self.timeouts)
     }
 
-    /// Returns the reply to `request`, or a reply to an earlier request that `is_wanted`. `ahead`
-    /// asks for whichever chunk follows the last one that was sent.
+    /// Returns the reply to `request`, or the reply to an earlier request if `is_wanted` accepts
+    /// it. `ahead`, if given, is sent to fill the pipeline. It requests whichever chunk follows the
+    /// last one that the learner has sent.
     pub(crate) async fn request(
         &mut self,
         request: &Message,
@@ -97,14 +98,14 @@ impl Pipeline {
         }
     }
 
-    /// Receives the replies that are due, while the caller can't use them yet. The learner's kernel
-    /// would close a connection that isn't read. Cancel-safe.
+    /// Receives the outstanding replies while the caller can't use them yet. Otherwise, the
+    /// learner's kernel would close the connection because it isn't being read. Cancel-safe.
     pub(super) async fn read_ahead(&mut self) {
         while (self.early.len() as u64) < self.due {
             match self.receive().await {
                 Ok(reply) => self.early.push_back(reply),
                 Err(RpcError::Silent(_)) => {}
-                // The next request meets the error again.
+                // The next request will run into the same error, and report it.
                 Err(_) => return,
             }
         }

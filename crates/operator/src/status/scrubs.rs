@@ -1,4 +1,5 @@
-//! The line of `synod status` about the last scrubs. The assessment reports unrepaired corruption.
+//! Formats the `scrub` line of `synod status`, which shows the result of each process's last check
+//! of its files. Unrepaired corruption is also reported by the assessment.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Formatter};
