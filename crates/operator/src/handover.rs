@@ -62,7 +62,7 @@ async fn find_leader(cluster: &ScopedCluster) -> Option<(ProposerId, Connection)
 
 /// The leader according to the acceptors: the proposer of the highest ballot among the acceptors
 /// that still hear their leader.
-async fn heard_leader(cluster: &ScopedCluster) -> Option<ProposerId> {
+async fn leader_heard_by_acceptors(cluster: &ScopedCluster) -> Option<ProposerId> {
     let asked = cluster.acceptors.keys().map(|id| cluster.status((*id).into(), STATUS_TIMEOUT));
     let heard = join_all(asked).await.into_iter().filter_map(|status| match status {
         Ok(Status::Acceptor(status)) if !status.silent && !status.promised.is_none() => Some(status.promised),
@@ -120,7 +120,7 @@ pub async fn move_leader(
             };
             failure = MoveError::Kept(leader, why);
         } else if is_last_poll {
-            return Err(heard_leader(cluster)
+            return Err(leader_heard_by_acceptors(cluster)
                 .await
                 .map_or(MoveError::NoLeader(timeout), MoveError::OutOfReach));
         }

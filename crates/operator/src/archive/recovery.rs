@@ -75,7 +75,7 @@ pub fn salvage(
             continue;
         }
         let mut replay = begin_replay(*base, path, RecoveryTarget::Latest)?;
-        follow(&files, &mut replay).unwrap_or_else(on_flaw);
+        replay_pages(&files, &mut replay).unwrap_or_else(on_flaw);
         return Ok((File::open(path).map_err(failed(path))?, replay));
     }
     Err(ArchiveError::NoBase)
@@ -91,7 +91,7 @@ pub fn exact_moment(directory: &Path, base_slot: Slot, end: Slot) -> Option<(Key
 
     let mut replay = begin_replay(base.0, &base.1, RecoveryTarget::Latest).ok()?.up_to_slot(state.slot);
     // Corruption after the snapshot's slot does no harm.
-    let _damage = follow(&files, &mut replay);
+    let _damage = replay_pages(&files, &mut replay);
     replay.has_reached_target().ok()?.then_some((state, replay))
 }
 
@@ -115,7 +115,7 @@ fn replay_from(
     last_slot: Option<Slot>,
 ) -> Result<(File, Replay), ArchiveError> {
     let mut replay = last_slot.into_iter().fold(begin_replay(*base, path, until)?, Replay::up_to_slot);
-    let followed = follow(files, &mut replay);
+    let followed = replay_pages(files, &mut replay);
     // Corruption after the recovery target does no harm.
     if until == RecoveryTarget::Latest || !replay.has_reached_target()? {
         followed?;
@@ -136,7 +136,7 @@ fn begin_replay(base: HistoryPosition, path: &Path, until: RecoveryTarget) -> Re
 }
 
 /// Feeds the archive's pages to `replay`, until the replay needs no more or the pages end.
-fn follow(files: &Files, replay: &mut Replay) -> Result<(), ArchiveError> {
+fn replay_pages(files: &Files, replay: &mut Replay) -> Result<(), ArchiveError> {
     for (_, path) in &files.changes[files.first_after(replay.reached)..] {
         let (pages, damage) = files::pages(path)?;
         for page in pages {

@@ -50,11 +50,11 @@ pub(super) struct Timeline {
     has_earlier_entry: bool,
     /// Set if the last entry at or before the target is contradicted by a higher timestamp earlier
     /// in the history. It is the revision just before that higher timestamp.
-    doubted_from: Option<Revision>,
+    ambiguous_from: Option<Revision>,
     /// The position before the first entry that is later than the target.
     first_later: Option<HistoryPosition>,
     /// Set if clocks contradict each other. It is the last revision that may lie before the target.
-    doubted_upto: Option<Revision>,
+    ambiguous_up_to: Option<Revision>,
 }
 
 impl Timeline {
@@ -82,8 +82,8 @@ impl Timeline {
         } else {
             let is_contradicted = self.highest.0 > position.time_us + TOLERANCE_US;
             self.has_earlier_entry = true;
-            self.doubted_from = is_contradicted.then_some(self.highest.1);
-            self.doubted_upto = (is_contradicted || self.first_later.is_some()).then_some(revision_after);
+            self.ambiguous_from = is_contradicted.then_some(self.highest.1);
+            self.ambiguous_up_to = (is_contradicted || self.first_later.is_some()).then_some(revision_after);
             if position.time_us == self.target_us {
                 self.exact = Some(position.spot.0);
             }
@@ -93,7 +93,7 @@ impl Timeline {
 
     fn push_time(&mut self, position: HistoryPosition) {
         if self.first_later.is_some_and(|later| position.time_us + TOLERANCE_US < later.time_us) {
-            self.doubted_upto.get_or_insert(position.revision);
+            self.ambiguous_up_to.get_or_insert(position.revision);
         }
         if position.time_us > self.highest.0 {
             self.highest = (position.time_us, position.revision);
@@ -107,12 +107,12 @@ impl Timeline {
 
     /// The position of the target. Call this after the last page.
     pub(super) fn moment(&self) -> Result<Moment, AmbiguousTime> {
-        match (self.exact, self.doubted_upto) {
+        match (self.exact, self.ambiguous_up_to) {
             (Some(slot), _) => Ok(Moment::Slot(slot)),
             (None, None) => Ok(Moment::Before(self.first_later.map(|later| later.spot))),
             (None, Some(latest)) => {
                 let bounds =
-                    self.first_later.map(|later| later.revision).into_iter().chain(self.doubted_from);
+                    self.first_later.map(|later| later.revision).into_iter().chain(self.ambiguous_from);
                 Err(AmbiguousTime { earliest: bounds.fold(latest, Revision::min), latest })
             }
         }

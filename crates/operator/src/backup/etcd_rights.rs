@@ -101,14 +101,15 @@ pub(super) fn read(database: &Database, notes: &mut Vec<(Level, String)>) -> io:
 }
 
 /// The error for a user or role that etcd allows, but that Synod can't represent.
-fn unfit(what: String) -> io::Error {
+fn unsupported(what: String) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, format!("{what}; change that in etcd, and save another snapshot"))
 }
 
 fn name(kind: &str, bytes: &[u8]) -> io::Result<String> {
     let name = str::from_utf8(bytes).ok().filter(|name| !name.is_empty());
-    name.map(String::from)
-        .ok_or_else(|| unfit(format!("the name of {kind} \"{}\" is empty, or isn't UTF-8", escape(bytes))))
+    name.map(String::from).ok_or_else(|| {
+        unsupported(format!("the name of {kind} \"{}\" is empty, or isn't UTF-8", escape(bytes)))
+    })
 }
 
 fn grants(name: &str, role: EtcdRole) -> io::Result<Grants> {
@@ -121,7 +122,7 @@ fn grants(name: &str, role: EtcdRole) -> io::Result<Grants> {
             _ => {
                 let name = escape(name.as_bytes());
                 let key = escape(&key);
-                return Err(unfit(format!(
+                return Err(unsupported(format!(
                     "role \"{name}\" has a right of unknown kind {kind} to \"{key}\""
                 )));
             }

@@ -75,7 +75,7 @@ struct Alarm {
 
 /// The location of an encoded [`KeyValue`] in the file.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Location {
     offset: u64,
     bytes: usize,
 }
@@ -120,7 +120,7 @@ impl EtcdState {
     /// Replaces the users and roles from etcd's buckets with the gateway's copy, `own`. That copy
     /// has Synod's own password hashes, which etcd's buckets may lack. The bcrypt hashes are kept
     /// in `etcd_passwords`.
-    fn take_own_users(&mut self, own: Rights) {
+    fn use_gateway_users(&mut self, own: Rights) {
         self.rights.roles = own.roles;
         for (name, user) in std::mem::replace(&mut self.rights.users, own.users) {
             if let Some(first) = self.rights.users.get(&name).and_then(|it| it.password.as_ref())
@@ -143,7 +143,7 @@ pub(super) struct EtcdSnapshot {
     database: Database,
     state: EtcdState,
     /// The keys to return next, each with the location of its last change.
-    index: BTreeMap<Box<[u8]>, Place>,
+    index: BTreeMap<Box<[u8]>, Location>,
     /// The lowest key that the next pass has to index, or `None` if no further pass is needed.
     next_pass: Option<Box<[u8]>>,
     /// Whether a key was found whose lease doesn't exist. Only the first such key is reported.
@@ -166,11 +166,11 @@ impl EtcdSnapshot {
 
         database.scan("meta", |entry| {
             match &entry.key[..] {
-                b"term" => state.term = first_number(&entry.value)?,
+                b"term" => state.term = leading_u64(&entry.value)?,
                 // The keys alone may not show the current revision, because a compaction also
                 // removes the last change if that was a delete.
                 b"finishedCompactRev" | b"scheduledCompactRev" => {
-                    state.revision = state.revision.max(revision(first_number(&entry.value)?)?);
+                    state.revision = state.revision.max(revision(leading_u64(&entry.value)?)?);
                 }
                 _ => {}
             }
@@ -198,7 +198,7 @@ impl EtcdSnapshot {
             if entry.key == GatewayFacts::KEY {
                 found = Some(wire::decode_opaque(&entry.value).map_err(damaged)?);
             } else if entry.key == GatewayFacts::RAISED_LIMIT_KEY {
-                self.state.raised_value_bytes = first_number(&entry.value)?.min(MAX_VALUE_BYTES);
+                self.state.raised_value_bytes = leading_u64(&entry.value)?.min(MAX_VALUE_BYTES);
             }
             Ok(())
         })?;
@@ -210,7 +210,7 @@ impl EtcdSnapshot {
         let has_same_users = own.changes == self.state.rights.changes;
         let has_same_rights = has_same_users && own.login == self.state.rights.login;
         if has_same_users {
-            self.state.take_own_users(own);
+            self.state.use_gateway_users(own);
         }
 
         if !has_same_rights || self.has_etcd_run_since(facts.revision)? {
@@ -281,7 +281,7 @@ impl EtcdSnapshot {
     fn index_from(&mut self, first: &[u8]) -> io::Result<()> {
         let EtcdSnapshot { database, state, index, next_pass, .. } = self;
         let mut index_bytes = 0;
-        let is_etcds = database.scan("key", |entry| {
+        let has_key_bucket = database.scan("key", |entry| {
             // The entry's key consists of a revision, `_`, a sub-revision, and `t` if it is a
             // tombstone.
             let is_delete = match entry.key.get(8..) {
@@ -290,14 +290,14 @@ impl EtcdSnapshot {
                 _ => return Err(damaged("a change has no revision")),
             };
 
-            state.revision = state.revision.max(revision(first_number(&entry.key)?)?);
-            let place = Place { offset: entry.offset, bytes: entry.value.len() };
+            state.revision = state.revision.max(revision(leading_u64(&entry.key)?)?);
+            let location = Location { offset: entry.offset, bytes: entry.value.len() };
             let KeyValue { key, version, .. } = KeyValue::decode(entry.value).map_err(damaged)?;
             // `etcdutl` bumps the revision by adding an empty change. Synod allows the empty key,
             // but a real put of that key has a version above 0.
             state.is_bumped = key.is_empty() && version == 0;
             if !state.is_bumped {
-                state.changed_at = revision(first_number(&entry.key)?)?;
+                state.changed_at = revision(leading_u64(&entry.key)?)?;
             }
 
             if state.is_bumped || key[..] < *first || next_pass.as_deref().is_some_and(|end| key[..] >= *end)
@@ -308,7 +308,7 @@ impl EtcdSnapshot {
             let bytes = |key: &[u8]| key.len() + INDEX_ENTRY_BYTES;
             if is_delete {
                 index_bytes -= index.remove(&key[..]).map_or(0, |_| bytes(&key));
-            } else if index.insert(key[..].into(), place).is_none() {
+            } else if index.insert(key[..].into(), location).is_none() {
                 index_bytes += bytes(&key);
             }
 
@@ -320,7 +320,11 @@ impl EtcdSnapshot {
             Ok(())
         })?;
 
-        if is_etcds { Ok(()) } else { Err(io::Error::other("this is a bbolt file, but not one of etcd's")) }
+        if has_key_bucket {
+            Ok(())
+        } else {
+            Err(io::Error::other("this is a bbolt file, but not one of etcd's"))
+        }
     }
 
     /// Returns the next records in key order, or `None` after the last record.
@@ -333,12 +337,12 @@ impl EtcdSnapshot {
         let mut records = Vec::new();
         let mut bytes = 0;
         while bytes < CHUNK_BYTES.get()
-            && let Some((_, place)) = self.index.pop_first()
+            && let Some((_, location)) = self.index.pop_first()
         {
-            let mut encoded = vec![0; place.bytes];
-            self.database.file().read_exact_at(&mut encoded, place.offset)?;
+            let mut encoded = vec![0; location.bytes];
+            self.database.file().read_exact_at(&mut encoded, location.offset)?;
             records.push(self.record(KeyValue::decode(Bytes::from(encoded)).map_err(damaged)?)?);
-            bytes += place.bytes + INDEX_ENTRY_BYTES;
+            bytes += location.bytes + INDEX_ENTRY_BYTES;
         }
         Ok(Some(records))
     }
@@ -389,7 +393,7 @@ fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()>
         hasher.update(&buffer[..part]);
     }
     let checksum = hasher.finalize();
-    state.checksum = first_number(&checksum)?;
+    state.checksum = leading_u64(&checksum)?;
 
     if !is_snapshot {
         state.is_database = true;
@@ -401,7 +405,7 @@ fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()>
     if recorded[..] == checksum[..] { Ok(()) } else { Err(damaged("its checksum is wrong")) }
 }
 
-fn first_number(bytes: &[u8]) -> io::Result<u64> {
+fn leading_u64(bytes: &[u8]) -> io::Result<u64> {
     bytes.first_chunk().copied().map(u64::from_be_bytes).ok_or_else(|| damaged("a number is too short"))
 }
 

@@ -238,14 +238,14 @@ impl<R: Read> Reader<R> {
             rights.roles.len(),
             if rights.login { "on" } else { "off" }
         );
-        let of_wal = is_database.then(|| {
+        let wal_note = is_database.then(|| {
             "this is a member's database and no snapshot: it has no checksum, and the last writes may be only in etcd's WAL. If that \
              etcd can still run, use `etcdctl snapshot save`"
                 .into()
         });
 
         std::iter::once(contents)
-            .chain(of_wal)
+            .chain(wal_note)
             .map(|note| (Level::Info, note))
             .chain(notes.iter().cloned())
             .collect()

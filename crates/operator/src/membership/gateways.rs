@@ -42,8 +42,9 @@ pub fn gateway_address(file: &Cluster, current: &Cluster, entry: &str) -> Option
     let entries = Vec::from_iter(file.gateways.iter().filter(|other| host_of(other) == host));
     let is_in_use = current.nodes().any(|(_, address)| host_of(address) == host);
     if is_in_use && learners.len() > 1 && entries.len() > 1 {
-        let beside = entries.iter().position(|other| *other == entry).and_then(|rank| learners.get(rank));
-        let stays = beside.is_none_or(|(_, own)| current.nodes().any(|(_, address)| address == *own));
+        let own_learner =
+            entries.iter().position(|other| *other == entry).and_then(|rank| learners.get(rank));
+        let stays = own_learner.is_none_or(|(_, own)| current.nodes().any(|(_, address)| address == *own));
         return stays.then(|| entry.into());
     }
     if is_in_use {

@@ -127,7 +127,7 @@ impl HostReplacement {
             report(&format!("no member is at {}, and {} is in the cluster already", self.old, self.new));
         }
 
-        refuse_survivors(&file.with_rosters(&rosters.in_force(), None), &roles).await?;
+        refuse_running_roles(&file.with_rosters(&rosters.in_force(), None), &roles).await?;
 
         let mut moved = (*rosters.now).clone();
         moved.addresses.extend(roles.clone());
@@ -174,12 +174,12 @@ impl HostReplacement {
             Vec::from_iter(file.gateways.iter().filter_map(|entry| gateway_address(file, current, entry)));
         let own = Vec::from_iter(all.iter().filter(|address| is_at(address, host)));
 
-        let is_apart = |entry: &&String| {
+        let has_host_without_members = |entry: &&String| {
             let host = host_of(entry);
             !["0.0.0.0", "[::]"].contains(&host) && !current.nodes().any(|(_, address)| is_at(address, host))
         };
         if own.is_empty() && self.old != self.new {
-            return all.iter().find(is_apart).map(|entry| {
+            return all.iter().find(has_host_without_members).map(|entry| {
                 format!(
                     "gateways such as {entry} have no member's host name, so they follow no host: if {} had one, correct \
                      `gateways` in all cluster files, and restart the gateways",
@@ -204,7 +204,7 @@ impl HostReplacement {
 }
 
 /// Fails if a role that is about to move still answers at its old address.
-async fn refuse_survivors(
+async fn refuse_running_roles(
     cluster: &ScopedCluster,
     roles: &BTreeMap<NodeId, String>,
 ) -> Result<(), HostError> {

@@ -132,8 +132,8 @@ impl Confirmation {
             let version = connection.versions().await?.and_then(|report| report.known);
             Ok(Reply { cluster: formation.cluster(), disk: formation.disk(), version })
         };
-        let anybody = ScopedCluster::any(&self.cluster);
-        let poller = anybody.poller(others.into_iter().map(NodeId::from), rpc_timeout(TIMEOUT));
+        let any_cluster = ScopedCluster::any(&self.cluster);
+        let poller = any_cluster.poller(others.into_iter().map(NodeId::from), rpc_timeout(TIMEOUT));
 
         let mut voters = 0;
         let mut version = None;

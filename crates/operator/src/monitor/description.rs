@@ -44,20 +44,20 @@ pub(super) fn of(samples: &Samples, node: NodeId, process: &ProcessSamples) -> D
         Some(Ok(Sample { status, namesake, .. })) => (status, namesake),
     };
 
-    let mut words = match status {
+    let mut description = match status {
         Status::Proposer(status) => proposer(samples, process, status),
         Status::Acceptor(status) => acceptor(samples, node, process, status),
         Status::Learner(status) => learner(samples, process, status),
     };
 
     if let Some(address) = namesake {
-        words.short = format!("there are two: the other is at {address}");
-        words
+        description.short = format!("there are two: the other is at {address}");
+        description
             .why
             .insert(0, format!("Another process at {address} says that it is {node} too: stop one of them."));
-        words.notable = true;
+        description.notable = true;
     }
-    words
+    description
 }
 
 fn silent(node: NodeId, PollError { why, mismatch }: &PollError) -> Description {
@@ -91,13 +91,13 @@ fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus
                 ),
                 format!("Everything up to slot {} is chosen. {in_flight}", format_thousands(status.chosen.0)),
             ];
-            let mut words = Description::new("leads", why).timed();
-            words.why.extend(process.latencies().and_then(|latencies| {
+            let mut description = Description::new("leads", why).timed();
+            description.why.extend(process.latencies().and_then(|latencies| {
                 let (p50, p99) = (latencies.quantile_us(0.5)?, latencies.quantile_us(0.99)?);
                 let (p50, p99) = (format_milliseconds(p50), format_milliseconds(p99));
                 Some(format!("Time until the latest slots were chosen: p50 {p50}, p99 {p99}."))
             }));
-            words
+            description
         }
         PhaseName::Preparing => {
             let why =
@@ -164,38 +164,38 @@ fn acceptor(
         true => "It has promised nothing yet.".to_string(),
         false => format!("It has promised {}: it refuses every lower ballot.", status.promised),
     };
-    let mut words = describe_lag(samples, process, status.held, "It has every chosen slot up to");
-    words.why.insert(0, promised);
+    let mut description = describe_lag(samples, process, status.held, "It has every chosen slot up to");
+    description.why.insert(0, promised);
     if status.full {
-        words.short = "its disk is full".into();
-        words.why.push("It votes on nothing new. Free some space: it goes on by itself.".into());
-        words.notable = true;
+        description.short = "its disk is full".into();
+        description.why.push("It votes on nothing new. Free some space: it goes on by itself.".into());
+        description.notable = true;
     }
-    words
+    description
 }
 
 fn learner(samples: &Samples, process: &ProcessSamples, status: &LearnerStatus) -> Description {
-    let mut words = describe_lag(samples, process, status.applied, "It has applied every slot up to");
-    words.why.push(format!("It holds {}.", counted(status.keys, "key")));
+    let mut description = describe_lag(samples, process, status.applied, "It has applied every slot up to");
+    description.why.push(format!("It holds {}.", counted(status.keys, "key")));
     if status.full {
-        words.short = "no room for checkpoints".into();
-        words.why.push("Free some space on its disk: until then acceptors keep more.".into());
-        words.notable = true;
+        description.short = "no room for checkpoints".into();
+        description.why.push("Free some space on its disk: until then acceptors keep more.".into());
+        description.notable = true;
     }
     if let Some(transfer) = &status.transfer {
-        words = Description { short: describe_snapshot_transfer(transfer), ..words }.notable();
-        words
+        description = Description { short: describe_snapshot_transfer(transfer), ..description }.notable();
+        description
             .why
             .push("Acceptors no longer keep what it lacks, so it takes the state of another learner.".into());
     }
     if status.in_doubt {
-        words.short = "in doubt: answers nobody".into();
-        words
+        description.short = "in doubt: answers nobody".into();
+        description
             .why
             .push("Its state differs from another learner's, and nobody knows yet whose is right.".into());
-        words.notable = true;
+        description.notable = true;
     }
-    words
+    description
 }
 
 /// Describes how far an acceptor or learner lags behind the chosen prefix.

@@ -18,12 +18,12 @@ impl Samples {
         let mut per_s = None;
         let learners = self.processes.iter().filter(|(node, _)| matches!(node, NodeId::Learner(_)));
         for (_, process) in learners {
-            for (at, writes) in answered(process, 0) {
+            for (at, writes) in write_deltas(process, 0) {
                 *counted.entry(at / 1_000).or_default() += writes;
             }
             if process.status().is_some() {
                 let writes: u64 =
-                    answered(process, now.saturating_sub(RATE_WINDOW_MS)).map(|(_, writes)| writes).sum();
+                    write_deltas(process, now.saturating_sub(RATE_WINDOW_MS)).map(|(_, writes)| writes).sum();
                 let first = process.counted.iter().find(|counted| counted.at + RATE_WINDOW_MS >= now);
                 let took = first.zip(process.counted.back()).map_or(0, |(first, last)| last.at - first.at);
                 *per_s.get_or_insert(0) += (writes * 1_000).checked_div(took).unwrap_or(0);
@@ -55,7 +55,7 @@ impl Samples {
 
 /// The number of writes that a process acknowledged between each two consecutive samples from
 /// `since` on, each with the time of the later sample.
-fn answered(process: &ProcessSamples, since: u64) -> impl Iterator<Item = (u64, u64)> {
+fn write_deltas(process: &ProcessSamples, since: u64) -> impl Iterator<Item = (u64, u64)> {
     let counted = move || process.counted.iter().skip_while(move |counted| counted.at < since);
     counted().zip(counted().skip(1)).map(|(before, after)| {
         let WriteCount { at, incarnation, writes } = *after;

@@ -29,12 +29,12 @@ pub(super) fn verdict(samples: &Samples, now: u64) -> Verdict {
 
     let assessment = Assessment::of(&facts);
     match assessment.outage() {
-        Some(outage) => broken(samples, &assessment, outage, now),
-        None => working(samples, &assessment),
+        Some(outage) => outage_verdict(samples, &assessment, outage, now),
+        None => working_verdict(samples, &assessment),
     }
 }
 
-fn broken(samples: &Samples, assessment: &Assessment, outage: &Problem, now: u64) -> Verdict {
+fn outage_verdict(samples: &Samples, assessment: &Assessment, outage: &Problem, now: u64) -> Verdict {
     let sentence = match outage.kind {
         ProblemKind::Mismatch => "This cluster file doesn't match what runs.",
         ProblemKind::NoAnswer => "Nobody answers.",
@@ -69,7 +69,7 @@ fn as_sentence(text: &str) -> String {
     letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).chain(['.']).collect()
 }
 
-fn working(samples: &Samples, assessment: &Assessment) -> Verdict {
+fn working_verdict(samples: &Samples, assessment: &Assessment) -> Verdict {
     let cluster = &samples.cluster;
     let spare = assessment.spare;
     let roles = [

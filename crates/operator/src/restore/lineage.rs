@@ -43,7 +43,7 @@ impl Content<'_> {
         progress: &mut Progress<impl Report>,
     ) -> Result<bool, RestoreError> {
         let is_restored = |lease| self.leases.binary_search_by_key(&lease, |(id, _)| *id).is_ok();
-        Ok(is_same(&progress.retry(|| client.rights()).await?, self.rights)
+        Ok(has_same_users_and_roles(&progress.retry(|| client.rights()).await?, self.rights)
             && progress.retry(|| client.leases()).await?.iter().all(|found| is_restored(found.lease)))
     }
 }
@@ -136,7 +136,7 @@ async fn id_under_way(
 
 /// Whether the users and roles are the same, ignoring the fields that determine which tokens are
 /// valid.
-fn is_same(one: &Rights, other: &Rights) -> bool {
+fn has_same_users_and_roles(one: &Rights, other: &Rights) -> bool {
     let users = |rights: &Rights| {
         Vec::from_iter(
             rights.users.iter().map(|(name, user)| (name.clone(), user.password.clone(), user.roles.clone())),

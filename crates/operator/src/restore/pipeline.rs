@@ -48,7 +48,7 @@ const QUEUE_DELAY: Duration = Duration::from_millis(50);
 /// at 0.5 Mbit/s.
 const DEADLINE_US_PER_BYTE: u64 = 16;
 /// After this long without a reply, the restore investigates and reports the cause.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -148,8 +148,12 @@ pub(super) async fn send(
             }
         }
 
-        let Ok(ended) = timeout(SILENCE, calls.next()).await else {
-            let reason = match client.with_deadline(SILENCE / 5).record("", Consistency::Linearizable).await {
+        let Ok(ended) = timeout(SILENCE_TIMEOUT, calls.next()).await else {
+            let reason = match client
+                .with_deadline(SILENCE_TIMEOUT / 5)
+                .record("", Consistency::Linearizable)
+                .await
+            {
                 Ok(_) => {
                     format!("the cluster serves reads, but hasn't confirmed the last {} keys", calls.len())
                 }

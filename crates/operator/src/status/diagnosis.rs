@@ -93,7 +93,7 @@ impl Diagnosis {
             text,
         };
 
-        let is_sound =
+        let has_no_own_symptom =
             |node| reports.get(&node).is_some_and(|it| it.symptoms.iter().all(|it| it.peer().is_some()));
         let mut slow = Vec::new();
         let mut links = BTreeSet::new();
@@ -101,7 +101,7 @@ impl Diagnosis {
             for symptom in &report.symptoms {
                 let text = match (symptom.peer(), symptom) {
                     (None, _) => format!("{node}: {symptom}"),
-                    (Some(peer), _) if !is_sound(node) || !is_sound(peer) => continue,
+                    (Some(peer), _) if !has_no_own_symptom(node) || !has_no_own_symptom(peer) => continue,
                     (Some(peer), _) if !links.insert((node.min(peer), node.max(peer))) => continue,
                     (_, Symptom::SlowPeer { peer, round_trip_ms, usual_ms }) => {
                         format!(
@@ -239,8 +239,8 @@ impl Display for Diagnosis {
         let mut lines: Vec<(&Finding, Vec<String>)> = Vec::new();
 
         // The roles of a server produce identical findings, which are printed once.
-        let mut said = BTreeSet::new();
-        for it in self.slow.iter().filter(|it| !self.crosses_partition(it) && said.insert(&it.text)) {
+        let mut printed = BTreeSet::new();
+        for it in self.slow.iter().filter(|it| !self.crosses_partition(it) && printed.insert(&it.text)) {
             let is_alike = |first: &Finding| first.kind == it.kind && self.ends(first) == self.ends(it);
             match lines
                 .iter_mut()

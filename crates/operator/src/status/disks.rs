@@ -38,18 +38,19 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
         _ => None,
     });
     let clusters: BTreeMap<_, _> = clusters.collect();
-    let heads = heads(cluster, clusters.keys().copied().collect()).await;
-    let mut voters: Vec<Voter> = heads.iter().map(|(id, head)| (*id, head.disk.id)).collect();
+    let acceptor_states = acceptor_states(cluster, clusters.keys().copied().collect()).await;
+    let mut voters: Vec<Voter> = acceptor_states.iter().map(|(id, state)| (*id, state.disk.id)).collect();
 
     for (node, answer) in answers {
         let (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) = (*node, answer) else { continue };
-        let Some(own) = heads.get(&id) else { continue };
+        let Some(own) = acceptor_states.get(&id) else { continue };
 
         let mut rosters = Rosters::default();
         let mut known = DiskPositions::default();
-        for (_, head) in heads.iter().filter(|(other, _)| clusters.get(other) == clusters.get(&id)) {
-            rosters.merge(&head.rosters);
-            known.merge(&head.positions);
+        for (_, state) in acceptor_states.iter().filter(|(other, _)| clusters.get(other) == clusters.get(&id))
+        {
+            rosters.merge(&state.rosters);
+            known.merge(&state.positions);
         }
 
         let sign = if rosters.now.disks.get(&id).is_some_and(|member| *member != own.disk.id) {
@@ -58,7 +59,7 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
                 Deployment::of(&cluster.name).replacement(id)
             )
         } else if known.rolled_back_from(own.disk).is_some()
-            && let Some(again) = self::heads(cluster, vec![id]).await.remove(&id)
+            && let Some(again) = self::acceptor_states(cluster, vec![id]).await.remove(&id)
             && let Some(reached) = known.rolled_back_from(again.disk)
         {
             voters.retain(|(voter, _)| *voter != id);
@@ -73,8 +74,8 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     }
 
     let mut rosters = Rosters::default();
-    for head in heads.values() {
-        rosters.merge(&head.rosters);
+    for state in acceptor_states.values() {
+        rosters.merge(&state.rosters);
     }
 
     // Discovery has found a newer roster than the acceptors report, so their vote on a next roster
@@ -82,7 +83,7 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
     if rosters.now.number < cluster.members {
         rosters.heir = None;
     }
-    voters.extend(newcomers(cluster, &rosters, &heads).await);
+    voters.extend(newcomers(cluster, &rosters, &acceptor_states).await);
     Disks { signs, rosters, voters }
 }
 
@@ -94,12 +95,12 @@ async fn newcomers(
 ) -> Vec<Voter> {
     let is_new = |id: &AcceptorId| !rosters.now.contains(*id) && !asked.contains_key(id);
     let ids = rosters.acceptors().into_iter().filter(is_new).collect();
-    let heads = heads(&cluster.with_rosters(rosters, None), ids).await;
-    heads.into_iter().map(|(id, head)| (id, head.disk.id)).collect()
+    let acceptor_states = acceptor_states(&cluster.with_rosters(rosters, None), ids).await;
+    acceptor_states.into_iter().map(|(id, state)| (id, state.disk.id)).collect()
 }
 
 /// Requests the state of these acceptors, without their votes.
-async fn heads(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTreeMap<AcceptorId, Promise> {
+async fn acceptor_states(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTreeMap<AcceptorId, Promise> {
     let poller = cluster.poller(ids, STATUS_TIMEOUT);
     let replies = poller.once(|mut acceptor| async move { acceptor.votes(Slot(u64::MAX)).await }).await;
     replies.into_iter().filter_map(|(id, reply)| Some((id, reply.ok()??))).collect()

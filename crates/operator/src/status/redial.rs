@@ -26,8 +26,8 @@ pub(super) async fn await_links(
     reports: &mut BTreeMap<NodeId, HealthReport>,
     is_up: impl Fn(NodeId) -> bool,
 ) {
-    let patience = Duration::from_millis(BACKOFFS * cluster.tuning.reconnect_max_ms);
-    let deadline = Instant::now() + patience.min(STATUS_TIMEOUT);
+    let max_wait = Duration::from_millis(BACKOFFS * cluster.tuning.reconnect_max_ms);
+    let deadline = Instant::now() + max_wait.min(STATUS_TIMEOUT);
 
     loop {
         let ends = ends_of_missing_links(reports, &is_up);

@@ -44,7 +44,7 @@ pub(super) fn service(facts: &Facts, table: &ClusterStatus, topology: &Topology<
     if outages.is_empty() && !can_read {
         let text =
             format!("no learner reaches the {} acceptors that a read needs", facts.cluster.quorums.phase1());
-        outages.push(with_start(facts, ProblemKind::NoReadQuorum, text, acceptors(&facts.down())));
+        outages.push(outage_until_started(facts, ProblemKind::NoReadQuorum, text, acceptors(&facts.down())));
     }
     if is_full {
         let full = ProblemKind::StoreFull.at(Impact::Outage, "the storage quota is used up");
@@ -108,7 +108,7 @@ fn no_quorum(facts: &Facts, table: &ClusterStatus) -> Option<Problem> {
     } else if acceptors(&down).next().is_none() && !waiting.is_empty() {
         ProblemKind::NoQuorum.at(Impact::Outage, text).fixed_by(waiting.join("; "))
     } else {
-        with_start(facts, ProblemKind::NoQuorum, text, acceptors(&down))
+        outage_until_started(facts, ProblemKind::NoQuorum, text, acceptors(&down))
     })
 }
 
@@ -118,10 +118,20 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     let working = &topology.members.working;
     let down = facts.down();
     if learners(working).next().is_none() {
-        return Some(with_start(facts, ProblemKind::NoLearner, "1 learner is needed", learners(&down)));
+        return Some(outage_until_started(
+            facts,
+            ProblemKind::NoLearner,
+            "1 learner is needed",
+            learners(&down),
+        ));
     }
     if proposers(working).next().is_none() {
-        return Some(with_start(facts, ProblemKind::NoProposer, "1 proposer is needed", proposers(&down)));
+        return Some(outage_until_started(
+            facts,
+            ProblemKind::NoProposer,
+            "1 proposer is needed",
+            proposers(&down),
+        ));
     }
 
     let leads =
@@ -132,7 +142,7 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     let mut candidates = Vec::from_iter(proposers(working).filter(has_quorum));
     if candidates.is_empty() {
         let text = "no proposer reaches a quorum of acceptors that can vote";
-        return Some(with_start(
+        return Some(outage_until_started(
             facts,
             ProblemKind::NoProposer,
             text,
@@ -143,7 +153,7 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
     candidates.retain(|node| learners(working).any(|learner| topology.is_linked(*node, learner)));
     if candidates.is_empty() {
         let text = "the learners are cut off from every proposer that could lead";
-        return Some(with_start(
+        return Some(outage_until_started(
             facts,
             ProblemKind::NoLearner,
             text,
@@ -160,7 +170,7 @@ fn no_write_path(facts: &Facts, table: &ClusterStatus, topology: &Topology<'_>) 
 }
 
 /// An outage whose remedy is to start one of the members that are `down`.
-fn with_start(
+fn outage_until_started(
     facts: &Facts,
     kind: ProblemKind,
     text: impl Into<String>,
