@@ -8,7 +8,7 @@
 //!    reach it.
 //! 3. The leader redirects new proposals, finishes its slots in flight, and asks the successor to
 //!    *take over*.
-//! 4. The successor runs Phase 1 without a pre-vote, and then proposes the proposals that it has
+//! 4. The successor runs Phase 1 without a pre-vote, and then processes the proposals that it has
 //!    held.
 //!
 //! The leader learns of the successor's ballot like any other higher ballot, and steps down. If

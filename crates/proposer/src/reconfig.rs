@@ -392,7 +392,7 @@ impl Reconfiguration {
         Transition::RollCallOpened
     }
 
-    /// The roll call that is under way.
+    /// The roll call that is in progress, if any.
     pub(crate) fn roll_call(&mut self) -> Option<&mut RollCall> {
         let Step::Joint { roll_call, .. } = &mut self.step else { return None };
         roll_call.as_mut()

@@ -81,7 +81,7 @@ pub async fn keep_open(sessions: usize, cluster: &Path) -> Result<()> {
         clients.extend(batch);
     }
 
-    // Nothing is sent on standard input. It closes when the parent process exits, so that this
+    // The parent sends nothing on standard input. The pipe closes when the parent exits, so this
     // process doesn't outlive its parent.
     let _ended = tokio::io::stdin().read_to_end(&mut Vec::new()).await;
     Ok(())

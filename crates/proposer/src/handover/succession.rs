@@ -17,7 +17,7 @@
 //! * Delays are compared with each other, so a load that slows all proposers causes no handover.
 //! * If the successor of a slow leader is slow from the start, the workload was the cause. The
 //!   successor then keeps leading, unless it becomes twice as slow as its predecessor.
-//! * Each handover doubles the wait before the next handover for the same reason, as in BGP's route
+//! * Each handover doubles the wait before the next handover of the same kind, as in BGP's route
 //!   flap damping (RFC 2439). The proposer that hands over keeps this count, because a candidate
 //!   that crashes would forget it.
 
@@ -51,8 +51,8 @@ const CALM_TICKS: u64 = 600;
 /// link, and lengthen its round trips.
 const BULK_BYTES: u64 = 16 << 10;
 
-/// The difference between two delays below which it counts as noise. This is 30 ms with the default
-/// election timeout.
+/// Two delays that differ by less than this margin count as equal. The margin is 30 ms with the
+/// default election timeout.
 fn margin_ms(times: Timeouts) -> u64 {
     (3 * times.probe_ms / 5).max(10)
 }
@@ -116,8 +116,8 @@ pub(super) struct Succession {
     pace: Pace,
     /// The delay at each of the latest ticks, in milliseconds.
     delays: VecDeque<u64>,
-    /// For each of the latest [`HEALTHY_TICKS`] ticks, by how many milliseconds round trips were
-    /// longer than usual. An entry is `None` if more than [`BULK_BYTES`] were in flight.
+    /// The milliseconds by which round trips exceeded their usual time, at each of the latest
+    /// [`HEALTHY_TICKS`] ticks. An entry is `None` if more than [`BULK_BYTES`] were in flight.
     network_delays: VecDeque<Option<u64>>,
     /// The greatest recent delay that slow disks have caused.
     disk_ms: u64,
@@ -125,11 +125,11 @@ pub(super) struct Succession {
     disk_ticks: u64,
     bottleneck: Bottleneck,
     candidates: BTreeMap<ProposerId, Candidate>,
-    /// The delay of the previous leader, if that leader handed over because it was slow. Otherwise
-    /// 0. It is reset to 0 once this leader has proved to be faster.
+    /// The delay of the previous leader if that leader handed over because it was slow, and
+    /// otherwise zero. The value is reset to zero once this leader has proved to be faster.
     inherited_delay_ms: u64,
-    /// Rises by 1 in each tick in which this leader has less than half of the inherited delay, and
-    /// falls by 4 in every other tick.
+    /// A counter that rises by 1 per tick while this leader has less than half of the inherited
+    /// delay. Otherwise the counter falls by 4 per tick.
     relief_ticks: u64,
     /// Whether `relief_ticks` has reached [`SLOW_TICKS`]. This leader has then handled the same
     /// workload faster than its predecessor, so a later delay has another cause.

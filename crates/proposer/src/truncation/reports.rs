@@ -16,8 +16,8 @@ use synod_protocol::{LearnerId, Roster, Rosters, Slot};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LearnerReports {
     /// The last slot that each learner has synced, according to its latest report. An entry is kept
-    /// when its learner disconnects, because the slots stay synced. It decreases if the learner has
-    /// lost its disk.
+    /// when its learner disconnects, because the slots stay synced. The slot decreases if the
+    /// learner has lost its disk.
     synced: BTreeMap<LearnerId, Slot>,
     /// For each learner in a snapshot transfer, the slot above which the transfer needs all slots.
     pinned: BTreeMap<LearnerId, Slot>,
