@@ -1,4 +1,5 @@
-//! The names of release 15f95a26, which programs may still use. No other code of this crate does.
+//! Aliases for names that release 15f95a26 exported, so that programs written for that release
+//! still compile. The rest of this crate doesn't use them.
 
 use std::path::PathBuf;
 

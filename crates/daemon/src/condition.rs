@@ -1,8 +1,9 @@
-//! The condition of a role, and of a whole process. Probes, etcd's Status and alarms, metrics and
-//! `synod status` are views of it.
+//! The health of a role, and of a whole process. Readiness probes, etcd's Status and alarms, the
+//! metrics and `synod status` are all derived from it.
 //!
-//! The rule: if every member calls itself healthy, the cluster survives the loss of any one. So an
-//! acceptor is healthy only while a leader gets its votes, however well its server answers.
+//! The rule is that if every member reports itself as healthy, the cluster survives the loss of any
+//! one member. An acceptor is therefore healthy only while a leader receives its votes, even if its
+//! server answers requests normally.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,26 +23,27 @@ use crate::file_check::FileCheck;
 
 const NO_LEADER: &str = "it hears no leader";
 
-/// What a role says of itself.
+/// A role's report on its own state and health.
 #[derive(Clone, Debug)]
 pub struct RoleReport {
-    /// Its status.
+    /// The role's status, as `synod status` receives it.
     pub status: Status,
-    /// The members that it knows.
+    /// The rosters that the role knows.
     pub rosters: Rosters,
-    /// What slow disks add to a quorum's votes, as a proposer or learner knows it.
+    /// The delay that slow disks add to the votes of a quorum, as a proposer or learner sees it.
     #[doc(hidden)]
     pub disk_delay: Duration,
-    /// What a sync takes at each acceptor with a slow disk.
+    /// The duration of a sync at each acceptor that has reported a slow disk.
     pub slow_syncs: BTreeMap<NodeId, Duration>,
-    /// The trouble that lies in the role or its disk.
+    /// The most serious problem of the role itself or of its disk.
     own: Option<RoleProblem>,
+    /// Whether the role is a proposer or learner that isn't connected to a Phase-1 quorum.
     is_cut_off: bool,
     is_out_of_quota: bool,
 }
 
 impl RoleReport {
-    /// Its troubles, the gravest first.
+    /// The role's problems, with the most serious first.
     pub(crate) fn troubles(&self) -> Vec<Trouble> {
         let cut = self.is_cut_off.then_some(RoleProblem::CutOff);
         let quota = self.is_out_of_quota.then_some(RoleProblem::StoreFull);
@@ -49,23 +51,24 @@ impl RoleReport {
     }
 }
 
-/// Examines one role. Times are durations since its start.
+/// Determines the health of one role. Times are durations since the role started.
 #[derive(Debug, Default)]
 pub(crate) struct Examiner {
-    /// When a leader was last seen to get its votes.
+    /// The last time at which a leader is known to have received this acceptor's votes.
     counted_at: Option<Duration>,
-    /// The cluster that has last dialed it as a member while having a quorum, and when.
+    /// The last cluster that had a quorum and dialed this role as one of its members, and the time
+    /// at which it dialed.
     claim: Option<(ClusterId, Duration)>,
     files: FileCheck,
 }
 
 impl Examiner {
-    /// The state of the files at the latest report.
+    /// The result of the latest check of the cluster file and the certificates.
     pub(crate) fn files(&self) -> &FileCheck {
         &self.files
     }
 
-    /// About a second has passed.
+    /// Called about once a second.
     pub(crate) fn on_tick(&mut self, now: Duration, role: &impl Role, network: &Network) {
         self.check_vote(now, role, network);
         self.files.begin(now, network);
@@ -77,13 +80,14 @@ impl Examiner {
         }
     }
 
-    /// That cluster, if it keeps dialing.
+    /// The cluster that keeps dialing this role as one of its members, if there is one.
     pub(crate) fn claimed_by(&self, now: Duration, network: &Network) -> Option<ClusterId> {
         let (cluster, at) = self.claim?;
         (now < at + Duration::from_millis(3 * network.cluster().tuning.reconnect_max_ms)).then_some(cluster)
     }
 
-    /// Why this acceptor's vote doesn't count, if that has lasted.
+    /// Returns the reason why this acceptor's vote doesn't count. Returns `None` during the grace
+    /// period after the vote last counted, and for other roles.
     pub(crate) fn check_vote(
         &mut self,
         now: Duration,
@@ -92,15 +96,17 @@ impl Examiner {
     ) -> Option<&'static str> {
         let why = match role.votes_for()? {
             Ok(leader) if network.is_connected(leader) => {
-                // Across a cut in one direction it hears a leader that gets no votes. The grace
-                // then begins as for a silent leader: an election timeout after the last pong.
+                // In a one-way partition, the acceptor hears a leader that doesn't receive its
+                // votes. The grace period then begins an election timeout after the last pong, as
+                // it does for a silent leader.
                 let timeout = Duration::from_millis(network.cluster().tuning.election_timeout_ms);
                 let overdue = network.unanswered_for(now, leader).checked_sub(timeout);
                 let uncounted = overdue.map_or(Duration::ZERO, |overdue| overdue + STEADY_PING_INTERVAL);
                 self.counted_at = Some(now.saturating_sub(uncounted));
 
-                // After an earlier cut, the connection's timeout has doubled and outlasts the
-                // grace. A pong may be waiting for this acceptor's own sync.
+                // Waiting for the connection to time out isn't enough: after an earlier partition,
+                // that timeout has doubled and exceeds the grace period. The duration of a slow
+                // sync is added because a pong may be queued behind this acceptor's own sync.
                 return (uncounted > HEALTH_GRACE + network.slow_sync()).then_some(NO_LEADER);
             }
             Ok(_) => NO_LEADER,
@@ -110,7 +116,7 @@ impl Examiner {
         self.counted_at.is_none_or(|at| now > at + HEALTH_GRACE).then_some(why)
     }
 
-    /// The report of a role with this status.
+    /// Builds the report of `role`, whose current status is `status`.
     pub(crate) fn report(
         &mut self,
         now: Duration,
@@ -145,38 +151,40 @@ impl Examiner {
     }
 }
 
-/// The troubles of a process's roles.
+/// The health of a process: the problems of all of its roles.
 #[derive(Clone, Debug, Default)]
 pub struct Condition {
-    /// Each reason is a whole sentence, which names its role.
+    /// Each reason is a complete sentence that names its role.
     troubles: Vec<(NodeId, Trouble)>,
-    /// Whether it has an acceptor without a trouble.
+    /// Whether the process runs an acceptor that has no problem.
     has_vote: bool,
-    /// The newest members that a role knows.
+    /// The newest rosters that any of the roles knows.
     rosters: Rosters,
     disk_delay: Duration,
 }
 
 impl Condition {
-    /// Adds a role's report. That of an acceptor must come first.
+    /// Adds a role's report. The acceptor's report must be added first.
     pub(crate) fn add_report(&mut self, node: NodeId, mut report: RoleReport) {
         self.rosters.merge(&report.rosters);
         self.disk_delay = self.disk_delay.max(report.disk_delay);
         self.has_vote |= matches!(node, NodeId::Acceptor(_)) && report.troubles().is_empty();
 
-        // The leader's host relays the calls of a server whose vote counts.
+        // A server whose vote counts reaches the leader's host, which relays its requests. Its
+        // other roles therefore don't need a connection to a quorum.
         report.is_cut_off &= !self.has_vote;
         report.troubles().into_iter().for_each(|trouble| self.add(node, trouble));
     }
 
-    /// Adds a role that waits for its name, unless the reports show that it was removed.
+    /// Adds a role whose host name hasn't resolved, unless the reports show that the role was
+    /// removed from the cluster.
     pub(crate) fn add_unresolved(&mut self, node: NodeId) {
         if !self.rosters.now.is_known() || self.rosters.now.contains(node) {
             self.add(node, RoleProblem::Unresolved.into());
         }
     }
 
-    /// Adds why a role gives no report.
+    /// Adds a role that gave no report, with the reason.
     pub(crate) fn add_silence(&mut self, node: NodeId, silence: &Silence) {
         if let Silence::Closed(Closed::Halted(HaltCause::Diverged, _)) = silence {
             self.add(node, Corrupt.because("its state was wrong"));
@@ -188,25 +196,25 @@ impl Condition {
         self.troubles.push((node, kind.because(format!("{node} isn't ready: {reason}"))));
     }
 
-    /// What slow disks add to a quorum's votes.
+    /// The delay that slow disks add to the votes of a quorum.
     #[doc(hidden)]
     pub fn disk_delay(&self) -> Duration {
         self.disk_delay
     }
 
-    /// Whether a role has a trouble of this kind.
+    /// Whether any role has a problem of this kind.
     pub fn has(&self, kind: TroubleKind) -> bool {
         self.troubles.iter().any(|(_, trouble)| trouble.kind == kind)
     }
 
-    /// A line for each trouble that `counts`.
+    /// The reasons of the problems for which `counts` returns true.
     pub(crate) fn reasons(&self, counts: impl Fn(NodeId, TroubleKind) -> bool) -> Vec<String> {
         let counted = self.troubles.iter().filter(|(node, trouble)| counts(*node, trouble.kind));
         counted.map(|(_, trouble)| trouble.reason.clone()).collect()
     }
 
-    /// Why the cluster can't rely on this server, apart from alarms. It relies on no role that
-    /// waits to be admitted, or was removed.
+    /// The reasons why the cluster can't rely on this server, excluding the NOSPACE and CORRUPT
+    /// alarms. Roles that are waiting to be admitted or were removed are ignored.
     pub fn defects(&self) -> Vec<String> {
         let roster = &self.rosters.now;
         self.reasons(|node, kind| {
@@ -214,7 +222,7 @@ impl Condition {
         })
     }
 
-    /// Whether `node` has no trouble at all.
+    /// Whether `node` has no problem of any kind.
     pub(crate) fn is_healthy(&self, node: NodeId) -> bool {
         self.troubles.iter().all(|(troubled, _)| *troubled != node)
     }

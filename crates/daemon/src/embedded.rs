@@ -12,8 +12,9 @@ use crate::event_loop::EventLoop;
 use crate::failure::Failure;
 use crate::transport::listener::{Listener, MAX_HANDSHAKES};
 
-/// Runs `role` as `node` on an open port, until it fails. Give it a current-thread runtime of its
-/// own: dropping that runtime closes all its connections at once, as a crash does.
+/// Runs `role` as `node` on an open port, until the role fails. Run this future on a dedicated
+/// current-thread runtime. Dropping that runtime then closes all of the role's connections at once,
+/// as a crash would.
 pub async fn serve<R, S>(
     node: NodeId,
     cluster: Cluster,
@@ -27,7 +28,7 @@ where
 {
     let port = synod_link::Listener::from_listener(port).map_err(Failure::fatal)?;
     let listener = Listener::start(node, cluster.clone(), [].into(), port, MAX_HANDSHAKES);
-    // The loop is a task for the sake of its batching; see `event_loop`.
+    // The loop batches its inputs only if it runs as a spawned task. See `event_loop`.
     let running = tokio::spawn(EventLoop::new(node, cluster, role, storage).run(listener));
     running.await.map_err(Failure::fatal)?.map_err(Failure::from)
 }

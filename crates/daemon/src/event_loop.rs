@@ -1,5 +1,5 @@
-//! The event loop. One step takes all input that has arrived, runs the role, syncs once, and writes
-//! once to each peer: group commit.
+//! The event loop that drives one role. Each step collects all input that has arrived, runs the
+//! role, syncs the disk once, and writes once to each peer. This is group commit.
 //!
 //! Batching needs no delay, thanks to the order in which a current-thread runtime polls. One return
 //! of epoll wakes a reader task for each readable socket, before any of them runs. The first reader
@@ -11,8 +11,8 @@
 //! let it run for milliseconds while a process that a client waits for is runnable. It doesn't
 //! yield before each event, since the scheduler may then delay it just as long.
 //!
-//! Upholds S3: a disk error ends the process, with nothing sent. All decisions are left to
-//! [`Process`].
+//! Upholds S3: after a disk error, the process exits without sending the step's messages. The loop
+//! only performs I/O, and leaves all protocol logic to [`Process`].
 
 mod alarm;
 mod scrubbing;
@@ -61,7 +61,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time between two attempts to make the cluster version durable.
 const VERSION_RETRY: Duration = Duration::from_millis(500);
 
-/// A process with its disk, its sockets and its clock.
+/// A role's `Process`, together with its disk, its sockets and its clock.
 pub(crate) struct EventLoop<R: Role, D> {
     process: Process<R>,
     disk: D,
@@ -69,40 +69,40 @@ pub(crate) struct EventLoop<R: Role, D> {
     inbox: UnboundedReceiver<Input<R::Message>>,
     recorder: FlightRecorder,
     slow_requests: SlowRequests,
-    /// Bytes of received messages.
+    /// The total size of the messages received so far.
     received_bytes: u64,
     chores: Vec<Chore>,
     readiness: ReadinessRead,
-    /// Why the process should end, once it was asked to.
+    /// The reason for the shutdown, if one has been requested.
     stop: Option<&'static str>,
-    /// Yields the core to another process.
+    /// Yields the CPU to another process. Tests can replace this function.
     yield_core: fn(),
     /// The data directory, if the role has one.
     data: Option<DataDir>,
     /// How long a shutdown waits for the last replies to be written.
     drain_timeout: Duration,
-    /// The cluster version that the sockets enforce.
+    /// The cluster version that the transport requires peers to support.
     version: Option<ClusterVersion>,
-    /// The cluster version in the data directory's file for it.
+    /// The cluster version in the data directory's `cluster-version` file.
     recorded_version: Option<ClusterVersion>,
     /// When to retry making the cluster version durable. `None` if it is durable.
     version_retry_at: Option<Duration>,
-    /// The edits of the placement that the data directory has.
+    /// The placement edits that have been saved in the data directory.
     recorded_edits: PlacementEdits,
     monitor: HealthMonitor,
     examiner: Examiner,
-    /// It is absent without a data directory.
+    /// `None` if the role has no data directory.
     scrubber: Option<Scrubber>,
-    /// The starts from its directory, if it is a server's acceptor.
+    /// The start ids recorded in the data directory. Empty except for a server's acceptor.
     starts: Starts,
     watchdog: Watchdog,
-    /// The cluster of this role's server, if it runs in one that has data.
+    /// The cluster that this role's server belongs to. `None` outside a server that stores data.
     server: Option<Arc<Affiliation>>,
-    /// Whether the role's data named a cluster at the start.
+    /// Whether the role's data already belonged to a cluster at startup.
     had_cluster: bool,
     /// When the latest step began.
     stepped_at: Duration,
-    /// Its host, if it is a virtual acceptor.
+    /// The simulated host, if the role is an acceptor in a virtual-time test.
     virtual_host: Option<Host>,
 }
 
@@ -146,7 +146,7 @@ where
         }
     }
 
-    /// Keeps the role to the cluster of its server's data. Call it before any other method.
+    /// Restricts the role to the cluster that its server's data belongs to. Call this method first.
     pub(crate) fn tie_to_server(&mut self, server: Arc<Affiliation>) {
         self.process.network.tie_to_server(server.name().clone(), server.own());
         self.server = Some(server);
@@ -159,20 +159,20 @@ where
     /// Sets the data directory that the loop monitors, and in which it records the cluster version.
     pub(crate) fn set_data_dir(&mut self, data: Option<DataDir>) {
         if let (Some(data), Some(_), NodeId::Acceptor(_)) = (&data, &self.server, self.process.network.node) {
-            // A full disk must not prevent the start. Without starts, peers are only stricter.
+            // A full disk must not prevent the start. Without start ids, peers are only stricter.
             self.starts = starts::add(&data.directory()).unwrap_or_default();
         }
         self.data = data;
     }
 
-    /// Starts with the placement in the cluster file, and the edits in the data directory.
+    /// Initializes the placement from the cluster file and the edits saved in the data directory.
     pub(crate) fn resume_placement(&mut self, file: Placement) {
         self.recorded_edits =
             self.data.as_ref().map(|data| placement::read(&data.directory())).unwrap_or_default();
         self.process.network.set_placement(file, self.recorded_edits.clone());
     }
 
-    /// Writes new edits of the placement to the data directory. Returns whether it has them all.
+    /// Saves new placement edits in the data directory, and returns whether all edits are saved.
     /// After a failure, the next tick tries again.
     fn keep_placement(&mut self) -> bool {
         let Some(data) = &self.data else { return true };
@@ -192,7 +192,8 @@ where
             Watchdog::start(self.process.network.node, lock, move |tick| inputs.chore(Chore::Tick(tick)));
     }
 
-    /// Starts with the cluster version that the data shows. The directory's file has `recorded`.
+    /// Initializes the cluster version. `version` is implied by the role's data, and `recorded` was
+    /// read from the directory's `cluster-version` file.
     pub(crate) fn resume_cluster_version(
         &mut self,
         version: Option<ClusterVersion>,
@@ -200,15 +201,16 @@ where
     ) {
         self.recorded_version = recorded;
 
-        // The file doesn't name its cluster. Beside a cluster's data it is that cluster's. Alone it
-        // may be left from another one, and must not upgrade the cluster that this role will join.
+        // The file doesn't name its cluster, so it is trusted only next to a cluster's data.
+        // Otherwise it may be left over from another cluster, and must not upgrade the cluster that
+        // this role joins.
         let has_cluster = self.process.role.stored_cluster().is_some();
         let version = if has_cluster { version.max(recorded) } else { version };
         version.into_iter().for_each(|version| self.process.network.raise_cluster_version(version));
     }
 
-    /// Overwrites a file that was left from before the role had a cluster, as soon as it has one.
-    /// The next start would believe that file.
+    /// Overwrites a leftover `cluster-version` file as soon as the role has joined a cluster,
+    /// because the next start would trust that file.
     #[cold]
     fn replace_leftover_version(&mut self, now: Duration) -> Result<(), Halt> {
         if self.process.role.stored_cluster().is_none() {
@@ -218,7 +220,8 @@ where
         self.keep_cluster_version(now)
     }
 
-    /// Enforces a cluster version that has risen, before any message of its batch leaves (S7).
+    /// Enforces a raised cluster version before any message of the current batch is sent. A slot
+    /// must never reach a learner that doesn't support the slot's version (S7).
     #[cold]
     fn raise_cluster_version(&mut self, now: Duration) -> Result<(), Halt> {
         self.version = self.process.network.cluster_version();
@@ -226,8 +229,8 @@ where
         self.keep_cluster_version(now)
     }
 
-    /// Makes the cluster version durable, or plans another attempt: peers know the version too, so
-    /// a full disk needn't stop this process.
+    /// Makes the cluster version durable, or schedules a retry. Peers know the version too, so a
+    /// full disk needn't stop this process.
     #[cold]
     fn keep_cluster_version(&mut self, now: Duration) -> Result<(), Halt> {
         let Some(version) = self.version else { return Ok(()) };
@@ -251,13 +254,13 @@ where
         Ok(())
     }
 
-    /// Runs until the process is asked to stop, or can't go on.
+    /// Runs until the process is asked to stop, or has to halt.
     pub(crate) async fn run(self, listener: Listener) -> Result<(), Halt> {
         self.run_until_reopened(listener).await.map(drop)
     }
 
-    /// The same, or until the storage asks to be opened again. Then it returns the port, at which
-    /// callers wait and probes are answered as during a start.
+    /// Like `run`, but also ends when the storage asks to be reopened. In that case it returns the
+    /// listener, which holds new connections and answers probes as it does during startup.
     pub(crate) async fn run_until_reopened(mut self, listener: Listener) -> Result<Option<Listener>, Halt> {
         self.process.coalesce_timers(host::unix_time().saturating_sub(self.recorder.start().elapsed()));
         self.step(Some(Input::Event(HostEvent::Start.into())))?;
@@ -354,14 +357,14 @@ where
         self.disk.on_flushed(&mut self.process.role, local_queues);
     }
 
-    /// Runs the chores that wait, and writes to the peers.
+    /// Runs the queued chores, and flushes their replies to the peers.
     fn run_chores(&mut self, now: Duration) -> Result<(), Halt> {
         std::mem::take(&mut self.chores).into_iter().try_for_each(|chore| self.run_chore(now, chore))?;
         self.flush();
         Ok(())
     }
 
-    /// Passes up to so many inputs to the process, as one batch.
+    /// Passes up to `max_inputs` inputs to the process, as one batch.
     #[inline(always)]
     fn gather(&mut self, now: Duration, mut first: Option<Input<R::Message>>, max_inputs: usize) -> Batch<R> {
         self.recorder.begin(now);
@@ -375,7 +378,7 @@ where
             let Some(input) = first.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             let event = match input {
                 Input::Message { from: (node, connection), message, bytes, credit } => {
-                    // Return the credit early: no reader runs before this step is over.
+                    // Returning the credit early is safe, because no reader runs during this step.
                     drop(credit);
                     self.received_bytes += u64::from(bytes);
                     self.recorder.received(node, &message);
@@ -445,7 +448,7 @@ where
         batch
     }
 
-    /// Tells a client why replies are late, so that it doesn't repeat its requests.
+    /// Tells a client why replies are late, so that the client doesn't resend its requests.
     fn explain_delays(&mut self, client: NodeId) {
         if self.process.network.delays_clients() {
             self.send_control(client, &Control::Delayed);
@@ -492,7 +495,7 @@ where
         if let Some(server) = &self.server
             && let Some(own) = Profile::of(&self.process.network.members())
         {
-            // What the directories said at the start has been compared in `server_cluster`.
+            // `server_cluster` has already checked the clusters found on disk at startup.
             if self.had_cluster { server.learn(&own) } else { server.bind(&own) }
         }
 
@@ -506,7 +509,8 @@ where
             self.transport.execute(order, |dialed| {
                 let network = &self.process.network;
                 let mut own = Introduction { starts: self.starts.clone(), ..network.introduction(dialed) };
-                // An acceptor dials no quorum, so its reply says whether it hears a leader.
+                // An acceptor dials no quorum, so in its reply this flag means that it has a
+                // leader.
                 if let (None, Some(vote)) = (dialed, self.process.role.votes_for()) {
                     own.has_quorum = vote.is_ok_and(|leader| network.is_connected(leader));
                 }
@@ -648,14 +652,14 @@ where
         Ok(())
     }
 
-    /// Runs a batch with one request of a client that has no connection, in place of its earlier
-    /// requests.
+    /// Runs a batch with a single request from `client`, which has no connection. The client's
+    /// earlier requests are cancelled.
     fn read_as(&mut self, client: NodeId, request: &Message) -> Result<(), Halt> {
         let role = &mut self.process.role;
         let start = self.recorder.start();
 
         let mut batch = Effects::default();
-        // The end of a link cancels the client's earlier requests.
+        // Reporting a disconnect makes the role cancel the client's earlier requests.
         role.on_link(client, false, &mut batch);
         role.on_message(client, as_received(request), &mut batch).expect("every client may ask this");
         role.end_of_batch(&mut batch);
@@ -691,8 +695,7 @@ where
             .on_message(ClientId(0).into(), request, &mut effects)
             .expect("every client may ask this");
 
-        // All but the status is left out: this client has no connection, and its request changes
-        // nothing.
+        // Other output is discarded: the client has no connection, and its request changes nothing.
         let released = effects.release_all(&mut self.disk);
         let (released, _control) =
             released.map_err(|error| self.storage_failure("answer for its status", &error))?;
@@ -755,7 +758,7 @@ where
     }
 }
 
-/// A message without values, in the type in which its role receives it.
+/// Converts a message that carries no slot values into the type that the role receives.
 fn as_received<M: Payload>(message: &Message) -> M {
     let mut frame = Vec::new();
     wire::encode_frame(message, &mut frame, &mut |_| {});

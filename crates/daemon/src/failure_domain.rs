@@ -19,11 +19,11 @@ pub(crate) fn current() -> FailureDomain {
     *REAL
 }
 
-/// A hash of the machine and the network namespace, so that a container or pod counts as a host.
-/// Only Linux has these files.
+/// A hash of the machine's identity and the network namespace, so that each container or pod counts
+/// as a separate host. Returns `None` outside Linux, which alone has these files.
 fn host_id() -> Option<u128> {
-    // The sandbox of our systemd units hides the boot id. Cloned images may share a machine id, so
-    // the host name is added to that.
+    // The sandbox of our systemd units hides the boot id, so the machine id is the fallback. It is
+    // combined with the host name, because cloned images may share a machine id.
     let machine = fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .or_else(|_| fs::read_to_string("/etc/machine-id").map(|id| id + &own_name()));
     let network = fs::read_link("/proc/self/ns/net").ok()?;

@@ -13,19 +13,19 @@ use synod_protocol::advice::Deployment;
 use synod_protocol::cluster::Override;
 use synod_protocol::{Cluster, FileReport, NodeId, RoleProblem};
 
-/// How long a result is reused. Monitors ask several times a second.
+/// How long the result of a check is reused. Monitors may request it several times a second.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
 static CLUSTER_FILE: OnceLock<TrackedFile> = OnceLock::new();
 
-/// How this process has loaded its cluster file, and what it found there.
+/// The flags and overrides with which this process loaded its cluster file, and the result.
 struct TrackedFile {
     flags: ClusterFlags,
     overrides: Vec<Override>,
     at_start: Cluster,
 }
 
-/// Names this process's cluster file, so that its health reports follow changes to that file.
+/// Registers this process's cluster file, so that health reports reflect later changes to the file.
 pub fn track_cluster_file(flags: &ClusterFlags, overrides: Vec<Override>, loaded: &Cluster) {
     // Reading a pipe again could block.
     if flags.cluster.as_ref().is_some_and(|path| path.is_file()) {
@@ -44,6 +44,7 @@ impl TrackedFile {
         if file.limits_hash() != self.at_start.limits_hash() {
             return Err("its [limits] have changed, so the other members would refuse this process".into());
         }
+
         // A process that has joined with `--listen` may never have been in its file.
         if file.address(node).is_none() && self.at_start.address(node).is_some() {
             return Err("it no longer lists this process".into());
@@ -59,11 +60,12 @@ impl TrackedFile {
 #[derive(Debug, Default)]
 pub(crate) struct FileCheck {
     valid_until: Duration,
-    /// The cluster file as it is on disk, if it is tracked.
+    /// The result of reloading the cluster file. `None` if no file is tracked.
     cluster: Option<Result<Cluster, String>>,
     peer: Option<CertificateFault>,
     gateway: Option<CertificateFault>,
-    /// Whether its peer certificate has ever passed the checks that it applies to its peers.
+    /// Whether this role's own peer certificate has ever passed the checks that the role applies to
+    /// the certificates of its peers.
     has_passed_own_rules: bool,
 }
 
@@ -73,7 +75,8 @@ impl FileCheck {
             return;
         }
 
-        // Peers may have other CAs or allowed names, so only a change for the worse counts.
+        // Peers may be configured with other CAs or allowed names. A certificate that fails this
+        // role's own checks is therefore a fault only if an earlier certificate passed them.
         let refusal = synod_link::refusal_by_own_rules(network.cluster(), network.node);
         let has_passed_own_rules = self.has_passed_own_rules || refusal.is_none();
         let has_peers = network.cluster().addresses().len() > 1;
@@ -89,14 +92,16 @@ impl FileCheck {
         };
     }
 
-    /// Makes the first check, with which later ones are compared, even if nobody asks for a report.
+    /// Runs the first check, even if no report is requested. Later checks are compared with this
+    /// one.
     pub(crate) fn begin(&mut self, now: Duration, network: &Network) {
         if self.valid_until.is_zero() {
             self.refresh(now, network);
         }
     }
 
-    /// Why a peer would refuse a new connection. The roles of a lone server have no such peer.
+    /// The reason why peers would refuse a new connection from this role. `None` if all roles share
+    /// one address, because there are no remote peers then.
     pub(crate) fn lockout(&self, network: &Network) -> Option<RoleProblem> {
         let problem = match self.peer.as_ref()? {
             CertificateFault::Expired(_) => RoleProblem::ExpiredCertificate,
@@ -115,7 +120,7 @@ impl FileCheck {
     }
 
     pub(crate) fn report(&self, network: &Network) -> FileReport {
-        // An acceptor dials nobody, and a member in etcd mode maintains its own file.
+        // An acceptor doesn't dial other members, and a member in etcd mode maintains its own file.
         let needs_file = !matches!(network.node, NodeId::Acceptor(_))
             && Deployment::of(&network.cluster().name) != Deployment::LikeEtcd;
         let unlisted = match self.cluster.as_ref().map(Result::as_ref).transpose() {

@@ -1,9 +1,10 @@
 //! The flight recorder: a trace of the messages that this process has recently sent and received.
 //!
-//! It is always on, so the trace is there after a failure. It has two ring buffers of fixed size:
-//! one for events about slots, which lasts for seconds under load, and one for rarer events, which
-//! lasts for hours. So load never evicts an election. [`MessageSummary`] summarizes each message
-//! and selects its ring; keys and values are never recorded. Control messages have a third ring.
+//! The recorder is always on, so the trace is available after a failure. It has two ring buffers of
+//! fixed size. The ring for events about slots covers a few seconds under load. The ring for rarer
+//! events covers hours, so load never evicts an election. [`MessageSummary`] summarizes each
+//! message and selects its ring. Keys and values are never recorded. Control messages have a third
+//! ring.
 //!
 //! The clock is read once per batch, and once more around its sync, and nothing is allocated per
 //! message. A process that halts exits at once, so its last events are only in its log.
@@ -40,13 +41,13 @@ pub(crate) struct FlightRecorder {
     now_us: u64,
     /// How long the disk took to sync the records of this batch.
     sync_us: u32,
-    /// Number of the latest event.
+    /// The sequence number of the latest event.
     seq: u64,
     slot_events: VecDeque<TraceEvent>,
     rare_events: VecDeque<TraceEvent>,
     controls: controls::ControlRing,
     counts: Counters,
-    /// Slots that aren't chosen yet, and when this leader first proposed them.
+    /// The slots that aren't chosen yet, each with the time at which this leader first proposed it.
     in_flight: VecDeque<(Slot, u64)>,
 }
 
@@ -71,16 +72,18 @@ impl FlightRecorder {
         self.start
     }
 
-    /// A batch of messages begins.
+    /// Records the start of a batch of messages.
     pub(crate) fn begin(&mut self, now: Duration) {
         (self.now_us, self.sync_us) = (now.as_micros() as u64, 0);
     }
 
-    /// The batch is released. If it had records, their sync began at `synced_from`.
+    /// Records the end of a batch, whose messages are about to be sent. If the batch wrote records,
+    /// `synced_from` is the time at which their sync began.
     pub(crate) fn release(&mut self, now: Duration, synced_from: Option<Duration>) {
         let now_us = now.as_micros() as u64;
         self.counts.turns.record(now_us - self.now_us);
         self.now_us = now_us;
+
         let took_us = synced_from.map_or(0, |from| (now - from).as_micros().max(1) as u64);
         if took_us > 0 {
             self.counts.synced.record(took_us);
@@ -139,14 +142,18 @@ impl FlightRecorder {
         });
         let retained = (slot_events.len() + rare_events.len()) as u64;
         let overwritten = self.seq.saturating_sub(ask.after).saturating_sub(retained);
+
+        // Merge the two rings by sequence number.
         let in_order = std::iter::from_fn(|| {
             let is_rare_next = rare_events.peek().is_some_and(|rare_events| {
                 slot_events.peek().is_none_or(|slot_events| rare_events.seq < slot_events.seq)
             });
             if is_rare_next { rare_events.next() } else { slot_events.next() }
         });
+
         let (mut events, mut upto) = (Vec::new(), self.seq);
-        // Commands name no slot. The last ones before a slot was proposed are reported with it.
+        // Commands don't name a slot, so a request for a slot doesn't match them. The last commands
+        // that arrived before an Accept are reported with that Accept.
         let mut commands = None;
         for event in in_order {
             if !is_wanted(ask, event) {
@@ -170,6 +177,7 @@ impl FlightRecorder {
         if events.len() + 2 <= MAX_EVENTS {
             upto = self.seq;
         }
+
         let (incarnation, now_us, counts) =
             (self.incarnation, self.start.elapsed().as_micros() as u64, self.counts.clone());
         TraceReply { life: incarnation, now_us, events, upto, overwritten, counts, health: Health::default() }
@@ -194,12 +202,13 @@ impl FlightRecorder {
         {
             return;
         }
+
         let event = self.event(peer, what);
         push(&mut self.slot_events, SLOT_RING_EVENTS, event);
     }
 
-    /// Records a rare event, unless it repeats that peer's latest one, as reports of a full disk
-    /// do.
+    /// Records a rare event, unless it repeats the latest event of the same peer. Reports of a full
+    /// disk, for example, are repeated.
     fn record_rare_event(&mut self, peer: NodeId, what: TraceEventKind) {
         let latest = self.rare_events.iter().rev().take(DEDUP_WINDOW).find(|event| event.peer == peer);
         if latest.is_none_or(|event| event.what != what) {
@@ -220,7 +229,8 @@ impl FlightRecorder {
         } else if let MessageSummary::ReadReplies { count } = summary {
             self.counts.reads += u64::from(*count);
         } else if let MessageSummary::Accept { slots, .. } = summary {
-            // An Accept goes to each acceptor, and may be resent. Only the first counts.
+            // An Accept is sent to each acceptor, and may be resent. Only the first Accept for a
+            // slot starts the measurement.
             let first = self.in_flight.back().map_or(slots.first, |(last, _)| slots.first.max(last.next()));
             for slot in (first.0..=slots.last.0).map(Slot) {
                 push(&mut self.in_flight, MAX_TIMED_SLOTS, (slot, self.now_us));
@@ -232,7 +242,8 @@ impl FlightRecorder {
                 self.in_flight.pop_front();
             }
         } else if let MessageSummary::Prepare { .. } = summary {
-            // This proposer has lost its leadership. Another may have had these slots chosen.
+            // This proposer has lost its leadership, and another leader may have completed these
+            // slots.
             self.in_flight.clear();
         }
     }

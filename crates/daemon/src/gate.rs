@@ -1,4 +1,5 @@
-//! A server's own say in who may use its roles' ports, after TLS and before a role's admission.
+//! A hook with which a server authorizes inbound connections to its roles' ports. It runs after the
+//! TLS handshake, and before the role's own admission checks.
 
 use std::net::IpAddr;
 
@@ -8,38 +9,40 @@ use synod_protocol::NodeId;
 use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::transport::handshake::HandshakeRefusal;
 
-/// One who has sent a hello.
+/// An inbound peer that has sent a hello.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Who it says that it is.
+    /// The identity that the peer claims.
     pub from: NodeId,
-    /// The role that it calls.
+    /// The role that the peer wants to reach.
     pub to: NodeId,
-    /// Where it calls from.
+    /// The peer's IP address.
     pub address: IpAddr,
-    /// What it has shown.
+    /// The credentials that the peer presented.
     pub evidence: Evidence,
 }
 
-/// What a caller gets.
+/// The access that an inbound peer is granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// All that its role or an operator may do.
+    /// The peer may do everything that its role, or an operator, may do.
     Full,
-    /// What a client may do that hasn't logged in.
+    /// The peer is treated as an unauthenticated client.
     Anonymous,
-    /// Only this reply. The text is for the log.
+    /// The peer receives only this refusal. The string is the reason for the log.
     Refused(HandshakeRefusal, &'static str),
 }
 
-/// Decides on callers. Each role's thread asks it.
+/// Authorizes inbound peers. It is called from the threads of all roles.
 pub trait Gate: Send + Sync {
-    /// What this caller gets.
+    /// Determines the access of `caller`.
     fn admit(&self, caller: Caller) -> BoxFuture<'_, Access>;
 
-    /// Whether metrics are for one who has `dialed` this host's address from `address`.
+    /// Whether to serve metrics to a client that connected from `address` to the local address
+    /// `dialed`.
     fn shows_metrics(&self, address: IpAddr, dialed: IpAddr) -> bool;
 
-    /// What anybody is told with the roster. Its request may end with a `trailer`.
+    /// The public information that accompanies the reply to any request for the roster. `trailer`
+    /// is the optional last part of that request.
     fn facts(&self, trailer: Option<Trailer>) -> BoxFuture<'_, PublicFacts>;
 }

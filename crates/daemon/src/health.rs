@@ -1,8 +1,8 @@
-//! Finds gray failures: a disk, this process or a peer that is slow, but not dead.
+//! Detects gray failures, in which a disk, this process or a peer is slow but still working.
 //!
-//! Only the last few seconds count, so a symptom appears and ends soon after its cause. The log,
-//! the metrics and `synod status` all show the same symptoms. They decide nothing: the leader's
-//! reasons to give way are in `synod-proposer`.
+//! Only the last few seconds are considered, so a symptom appears and disappears soon after its
+//! cause. The log, the metrics and `synod status` all show the same symptoms. Symptoms are only
+//! diagnostics. The rules by which a slow leader steps down are in `synod-proposer`.
 
 pub(crate) mod watchdog;
 
@@ -14,46 +14,50 @@ use synod_protocol::trace::histogram::DurationHistogram;
 use synod_protocol::{NodeId, Symptom};
 use tracing::{info, warn};
 
-/// Syncs count for this long, and a symptom must be gone for as long before the log says so.
+/// How long a sync counts as recent. A symptom must also be absent for this long before its end is
+/// logged.
 const WINDOW: Duration = Duration::from_secs(5);
 /// A disk is slow if most recent syncs take this long.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
-/// A single sync shows a slow disk only if it takes this long.
+/// A single sync indicates a slow disk only if it takes at least this long.
 const VERY_SLOW_SYNC: Duration = Duration::from_secs(1);
 /// The lag is the mean over this many ticks.
 const LAG_TICKS: u32 = 16;
 /// A process is slow if its mean lag is this long.
 const SLOW_LAG: Duration = Duration::from_millis(15);
-/// No tick counts as later than this, so that one pause doesn't make a process slow.
+/// Each tick's lag is capped at this value, so that a single pause doesn't make a process count as
+/// slow.
 const MAX_LAG: Duration = Duration::from_millis(100);
-/// A process that waits for a CPU does so during its syncs too. So a sync of up to this many times
-/// its mean wait doesn't show a slow disk.
+/// A process that is starved of CPU also waits for the CPU during its syncs. A sync that takes up
+/// to this many times the mean CPU wait therefore doesn't indicate a slow disk.
 const WAITS_PER_SYNC: u32 = 4;
-/// A peer is slow if its round trip is this much above twice the usual one.
+/// A peer is slow if its round-trip time exceeds twice the usual time plus this margin.
 const SLOW_TRIP: Duration = Duration::from_millis(50);
-/// No longer round trip counts as usual, even if the link has never been quicker.
+/// The upper limit for the usual round-trip time, even on a link that has never been faster.
 const MAX_USUAL_TRIP: Duration = Duration::from_millis(250);
-/// A peer is unreachable if a ping is unanswered for this long, beyond two round trips.
+/// A peer is unreachable if a ping is unanswered for this long plus two round trips.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// The recent measurements of one process. Times are durations since its start.
+/// The recent measurements of one process. Times are durations since the process started.
 #[derive(Debug, Default)]
 pub(crate) struct HealthMonitor {
-    /// When syncs were measured, and how long they took.
+    /// The recent samples of sync durations, as (time of the sample, duration).
     syncs: VecDeque<(Duration, Duration)>,
-    /// The role's syncs until the last tick.
+    /// The histogram of the role's syncs as of the last tick.
     counted_syncs: DurationHistogram,
-    /// How late the latest ticks were handled, without the time that the disk explains.
+    /// How late the latest ticks were handled, minus the delay caused by syncs. The newest is
+    /// first.
     lags: VecDeque<Duration>,
-    /// How long the watchdog waited for a CPU to send each of those ticks.
+    /// How long the watchdog waited for a CPU before it sent each of the latest ticks.
     cpu_waits: VecDeque<Duration>,
-    /// The symptoms that the log has named, by kind and peer, and when each was last seen.
+    /// The symptoms that have been logged, by kind and peer, and when each was last seen.
     logged: BTreeMap<(&'static str, Option<NodeId>), Duration>,
 }
 
 impl HealthMonitor {
-    /// Takes the measurements of one tick: its `lag` and the watchdog's part of that, the role's
-    /// syncs since its start, and the duration of a probe of the disk.
+    /// Records the measurements of one tick. `lag` is how late the tick was handled, and `cpu_wait`
+    /// is the part of the lag that the watchdog spent waiting for a CPU. `synced` covers all of the
+    /// role's syncs since startup. `probe` is the duration of the watchdog's test sync.
     pub(crate) fn measure(
         &mut self,
         now: Duration,
@@ -66,11 +70,12 @@ impl HealthMonitor {
             new = synced.since(&self.counted_syncs);
             self.counted_syncs.clone_from(synced);
         }
+
         let mean = new.sum_us().checked_div(new.count()).map(Duration::from_micros);
         self.syncs.retain(|(at, _)| now < *at + WINDOW);
         self.syncs.extend(mean.or(probe).map(|took| (now, took)));
 
-        // A tick waits for the sync that is under way, and for that of its own batch.
+        // A tick may wait for two syncs: the sync in progress, and the sync of its own batch.
         let longest = Duration::from_micros(new.quantile_us(1.0).unwrap_or(0));
         self.lags.push_front(lag.saturating_sub(2 * longest).max(cpu_wait));
         self.lags.truncate(LAG_TICKS as usize);
@@ -90,7 +95,8 @@ impl HealthMonitor {
         self.syncs.iter().map(|(_, took)| *took).max()
     }
 
-    /// What is slow in this process itself. A slow disk explains a lag, but no wait for a CPU.
+    /// The symptom of this process or its disk, if any. A slow disk takes precedence, because it
+    /// also causes lag, unless waiting for a CPU explains the slow syncs.
     fn own_symptom(&self) -> Option<Symptom> {
         let mut syncs: Vec<Duration> = self.syncs.iter().map(|(_, took)| *took).collect();
         syncs.sort_unstable();
@@ -106,7 +112,7 @@ impl HealthMonitor {
         (capped >= SLOW_LAG).then_some(Symptom::SlowProcess { lag_ms })
     }
 
-    /// Everything that is slow or unreachable at this moment.
+    /// All symptoms at this moment, of this process and of its peers.
     pub(crate) fn symptoms(&self, now: Duration, network: &Network) -> Vec<Symptom> {
         let own = self.own_symptom();
         let cluster = network.cluster();
@@ -120,12 +126,13 @@ impl HealthMonitor {
                 return Some(Symptom::Unreachable(peer));
             }
 
-            // One large message may take a while, but a long queue shows a link that is too narrow.
+            // A short queueing delay may come from one large message, and is ignored. A long delay
+            // indicates a link with too little bandwidth.
             let queued = Some(network.queueing_delay(now, peer)).filter(|delay| *delay > SILENCE);
             let trip = trip.max(queued.unwrap_or_default());
             let usual = network.shortest_round_trip(peer)?;
 
-            // A slow process reads every pong late.
+            // A slow process reads every pong late, so it can't judge its peers.
             let is_slow = own.is_none() && trip > 2 * usual.min(MAX_USUAL_TRIP) + SLOW_TRIP;
             let (round_trip_ms, usual_ms) = (trip.as_millis() as u64, usual.as_millis() as u64);
             is_slow.then_some(Symptom::SlowPeer { peer, round_trip_ms, usual_ms })

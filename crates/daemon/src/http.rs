@@ -1,9 +1,9 @@
 //! HTTP on the daemon's own port: `/metrics` for Prometheus, `/livez` for liveness probes and
 //! `/readyz` for readiness probes.
 //!
-//! The pages never contain keys or values. Anybody may probe. Metrics are served only to this
-//! host, over TLS, or with `--insecure`. There is no separate port or thread, so a process that
-//! doesn't answer within a minute is stuck.
+//! The pages never contain keys or values. Probes need no authentication. Metrics are served only
+//! to this host, over TLS, or with `--insecure`. There is no separate port or thread, so a process
+//! that doesn't answer within a minute is stuck.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -20,8 +20,8 @@ use synod_protocol::cluster::Protection;
 
 use crate::probes::Probes;
 
-/// Answers one request. `hosts` are names of this host beside those in the cluster file. A caller
-/// that `is_barred` by its server's gate gets no metrics.
+/// Answers one request. `hosts` lists names of this host in addition to those in the cluster file.
+/// `is_barred` means that the server's gate denies this client access to the metrics.
 pub(crate) async fn serve(
     cluster: &Cluster,
     hosts: &[String],
@@ -32,7 +32,7 @@ pub(crate) async fn serve(
 ) {
     let is_encrypted = stream.reader().is_encrypted();
     let is_open = cluster.protection == Protection::Insecure;
-    // A caller on this host that dials the host's real address also calls from that address.
+    // When a local client connects to the host's external address, that is its source address too.
     let is_own = stream.writer().local_address().is_ok_and(|own| own.ip() == address.ip());
     let is_local = !is_encrypted && (address.ip().to_canonical().is_loopback() || is_own && !is_open);
     let is_trusted = is_encrypted || is_local || is_open;

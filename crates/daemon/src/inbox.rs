@@ -1,4 +1,5 @@
-//! The event loop's inbox: the one queue through which sockets, HTTP requests and signals reach it.
+//! The event loop's inbox: the single queue through which sockets, HTTP requests and signals reach
+//! the loop.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,21 +22,22 @@ use crate::metrics::MetricsSnapshot;
 /// The node at the other end of an established connection, and that connection.
 pub(crate) type Peer = (NodeId, ConnectionId);
 
-/// What the event loop handles, in the order of arrival.
+/// An input for the event loop. Inputs are handled in the order of arrival.
 pub(crate) enum Input<M> {
-    /// A message and its size. Its credit returns to the connection once it is handled.
+    /// A message and its size. `credit` is the message's share of the connection's flow-control
+    /// window, and is released when the message is handled.
     Message {
         from: Peer,
         message: M,
         bytes: u32,
         credit: OwnedSemaphorePermit,
     },
-    /// A control message, with its credit.
+    /// A control message, with its flow-control credit.
     Control(Peer, Box<Control>, OwnedSemaphorePermit),
     /// An event that goes to the process unchanged.
     Event(Box<HostEvent<M>>),
-    /// A greeting has arrived: from this address on an inbound connection, or without one as the
-    /// reply to a dial.
+    /// A greeting has arrived. The address is the peer's on an inbound connection, and `None` if
+    /// the greeting is the reply on an outbound connection.
     Greeted(ConnectionId, Option<SocketAddr>, Box<Greeting>, Box<PendingLink>),
     /// A peer's keepalive ping.
     Ping(Peer),
@@ -52,7 +54,8 @@ pub(crate) enum Input<M> {
 
 /// Work for the daemon rather than its role. It runs at the end of an event-loop step.
 pub(crate) enum Chore {
-    /// A peer asks for the flight recorder's trace. The permit is the connection's credit.
+    /// A peer asks for the flight recorder's trace. Here and below, the permit is the request's
+    /// flow-control credit.
     ReportTrace(Peer, TraceRequest, OwnedSemaphorePermit),
     /// A peer asks for the release and the cluster version.
     ReportVersions(Peer, OwnedSemaphorePermit),
@@ -62,13 +65,14 @@ pub(crate) enum Chore {
     ReportHealth(Peer, OwnedSemaphorePermit),
     /// Serves a [`Control::Defragment`].
     Defragment(Peer, Slot, OwnedSemaphorePermit),
-    /// Send the flight recorder's control messages to this peer.
+    /// A peer asks for the control messages in the flight recorder.
     ReportControls(Peer, OwnedSemaphorePermit),
     /// The watchdog measures how promptly the loop runs.
     Tick(Tick),
     /// A probe asks for the role's condition.
     Examine(oneshot::Sender<crate::condition::RoleReport>),
-    /// Verifies the files unless they are known to be corrupt, and replies whether they are intact.
+    /// Verifies the role's files unless they are known to be corrupt, and replies whether they are
+    /// intact.
     Verify(oneshot::Sender<bool>),
     /// A scrape needs a snapshot of the metrics.
     Scrape(oneshot::Sender<MetricsSnapshot>),
@@ -76,9 +80,10 @@ pub(crate) enum Chore {
     TryRead(oneshot::Sender<crate::readiness::Readiness>),
     /// An inbound connection was closed during its handshake, for this reason.
     Refused(String),
-    /// A user has asked for what only the cluster's own certificate for clients allows.
+    /// A user has sent a request that is allowed only with the cluster's own client certificate.
     Forbidden(Actor),
-    /// Another role of this server has met a successor of its cluster.
+    /// Another role of this server has found a successor of its cluster, so this role should ask
+    /// all known addresses for their rosters.
     LookAround,
     /// A peer has sent a malformed frame.
     Garbage(NodeId, LinkError),
@@ -101,7 +106,7 @@ impl<M> InboxSender<M> {
     }
 
     pub(crate) fn send(&self, input: Input<M>) {
-        // Without an event loop the process is about to exit, and nothing needs the input.
+        // If the event loop has ended, the process is about to exit, and the input isn't needed.
         let _ = self.0.send(input);
     }
 
@@ -114,7 +119,8 @@ impl<M> InboxSender<M> {
     }
 }
 
-/// What the listener passes to the event loop. Unlike [`Input`], it is the same for all roles.
+/// An input from the listener to the event loop. Unlike [`Input`], its type doesn't depend on the
+/// role.
 pub(crate) enum Inbound {
     Greeted(ConnectionId, SocketAddr, Box<Greeting>, Box<PendingLink>),
     Chore(Chore),
@@ -122,9 +128,10 @@ pub(crate) enum Inbound {
 
 /// The route to a role's event loop.
 pub(crate) enum Route {
-    /// The role loads its data.
+    /// The role is loading its data.
     Loading,
-    /// The loop runs, where this spawns tasks.
+    /// The loop is running. The function sends it an input, and the spawner starts tasks on its
+    /// runtime.
     Open(Box<dyn Fn(Inbound) + Send + Sync>, Spawner),
     /// The role doesn't run in its server, for this reason.
     Closed(Closed),
@@ -135,7 +142,7 @@ pub(crate) enum Route {
 pub(crate) struct InboxHandle {
     node: NodeId,
     route: watch::Sender<Route>,
-    /// The inbound connections so far, at all ports.
+    /// The number of inbound connections to this role so far, across all ports.
     connections: Arc<AtomicU64>,
 }
 
@@ -165,20 +172,21 @@ impl InboxHandle {
         if let Route::Closed(why) = &*self.route.borrow() { Some(why.clone()) } else { None }
     }
 
-    /// Waits while the role loads. Returns where its event loop runs, if it does.
+    /// Waits until the role is no longer loading. Returns the spawner for its event loop's runtime,
+    /// or `None` if the role isn't running.
     pub(crate) async fn loaded(&self) -> Option<Spawner> {
         let mut route = self.route.subscribe();
         let route = route.wait_for(|route| !matches!(route, Route::Loading)).await.ok()?;
         if let Route::Open(_, spawner) = &*route { Some(spawner.clone()) } else { None }
     }
 
-    /// Waits while the event loop runs.
+    /// Waits until the event loop isn't running.
     pub(crate) async fn ended(&self) {
         // The wait can't fail, since this handle holds a sender.
         let _ = self.route.subscribe().wait_for(|route| !matches!(route, Route::Open(..))).await;
     }
 
-    /// Queues a chore. Without an event loop, it is dropped.
+    /// Queues a chore. The chore is dropped if the event loop isn't running.
     pub(crate) fn chore(&self, chore: Chore) {
         self.send(Inbound::Chore(chore));
     }

@@ -1,7 +1,8 @@
-//! The condition and the metrics of a whole process: of a daemon's role, or of all in a server.
+//! Answers health probes and metrics scrapes for a whole process, which is either a daemon with one
+//! role or a server with several.
 //!
-//! A server labels each role's metrics with `node`, and reports a role that is stuck rather than
-//! wait for it.
+//! A server labels each role's metrics with `node`. If a role is stuck, the server reports that
+//! instead of waiting for the role.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -28,9 +29,9 @@ pub struct Probes {
     is_server: bool,
     started: Instant,
     gateway: Arc<OnceLock<GatewayMetrics>>,
-    /// A trouble of a role that only its server can see.
+    /// A problem of a role that only its server can detect.
     noticed: watch::Sender<Option<(NodeId, Trouble)>>,
-    /// The roles that belong here, but whose host names haven't resolved.
+    /// The roles that belong to this server, but whose host names haven't resolved.
     unresolved: watch::Sender<Vec<NodeId>>,
 }
 
@@ -72,15 +73,17 @@ impl Probes {
             .find_map(|role| if let NodeId::Proposer(id) = role.node() { Some(id) } else { None })
     }
 
-    /// What `node` says of itself, if it runs here and answers.
+    /// The health report of `node`, if that role runs in this process and answers.
     pub async fn report_of(&self, node: NodeId) -> Option<RoleReport> {
         self.ask(self.roles.iter().find(|role| role.node() == node)?, Chore::Examine).await.ok()
     }
 
-    /// Waits until the journal is known to be intact, if the cluster has too few acceptors to
-    /// replace this one. A repair needs the other roles, so call it before they stop.
+    /// Waits until the acceptor's journal is known to be intact, if the cluster has too few
+    /// acceptors to replace this one. Call this before the other roles stop, because a repair needs
+    /// them.
     pub(crate) async fn secure_journal(&self) {
-        // The proposer is asked, because a slow disk must not delay the stop in a larger cluster.
+        // Get the roster from the proposer, because an acceptor's slow disk must not delay the
+        // shutdown in a larger cluster.
         let Some(proposer) = self.proposer() else { return };
         let Some(RoleReport { rosters, .. }) = self.report_of(proposer.into()).await else { return };
         if !rosters.now.is_known() || rosters.now.quorums.failures_survived() > 0 {
@@ -94,7 +97,7 @@ impl Probes {
         }
     }
 
-    /// Sets or clears the trouble that the server has noticed of `node`.
+    /// Sets or clears a problem of `node` that the server has detected.
     pub fn set_noticed(&self, node: NodeId, trouble: Option<Trouble>) {
         self.noticed.send_replace(trouble.map(|trouble| (node, trouble)));
     }
@@ -108,7 +111,8 @@ impl Probes {
     pub async fn condition(&self) -> Condition {
         let mut reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
 
-        // Where syncs are known to be slow, several in a row are no hang: a new segment takes six.
+        // If syncs are known to be slow, a busy role gets more time, because several syncs in a row
+        // don't indicate a hang. Starting a new journal segment takes six syncs.
         for (index, role) in self.roles.iter().enumerate() {
             let delays = reports.iter().flatten().map(|report| {
                 let own_sync = report.slow_syncs.get(&role.node()).copied().unwrap_or_default();
@@ -136,14 +140,17 @@ impl Probes {
         condition
     }
 
-    /// Fails with the reason of each role that isn't ready. A learner must also serve a read.
+    /// Checks readiness, and fails with the reason for each role that isn't ready. A learner must
+    /// also serve a linearizable read.
     pub async fn readiness(&self) -> Result<(), String> {
-        // A deployment of daemons may start its proposers only once its acceptors are ready.
+        // A daemon ignores `Unreliable`. An acceptor is unreliable without a leader, and a
+        // deployment may start its proposers only after its acceptors are ready.
         self.check(|kind| kind != TroubleKind::NoSpace && (kind != TroubleKind::Unreliable || self.is_server))
             .await
     }
 
-    /// Like [`Probes::readiness`], but each role must also be able to make up for a lost peer.
+    /// Like [`Probes::readiness`], but each role must also be able to compensate for the loss of a
+    /// peer.
     pub(crate) async fn strict_readiness(&self) -> Result<(), String> {
         self.check(|kind| kind != TroubleKind::NoSpace).await
     }
@@ -165,7 +172,7 @@ impl Probes {
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
     }
 
-    /// The text of `/metrics`. Only a daemon fails, if its role doesn't run.
+    /// Renders `/metrics`. This fails only in a daemon whose role isn't running.
     pub async fn metrics(&self) -> Result<String, String> {
         let gateway = OptionFuture::from(self.gateway.get().map(|metrics| metrics()));
         let snapshots = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Scrape)));
@@ -192,7 +199,8 @@ impl Probes {
         Ok(page.encode())
     }
 
-    /// Runs a chore in the role's event loop. Fails with why that doesn't answer.
+    /// Runs a chore in the role's event loop, and returns its reply, or the reason why the loop
+    /// doesn't answer.
     async fn ask<T>(&self, role: &InboxHandle, chore: fn(oneshot::Sender<T>) -> Chore) -> Result<T, Silence> {
         self.ask_within(if self.is_server { HEALTH_GRACE } else { Duration::MAX }, role, chore).await
     }
@@ -218,7 +226,7 @@ impl Probes {
     }
 }
 
-/// Adds a role to its server's page. It has `metrics` only if it runs and answers.
+/// Adds a role to its server's metrics page. `metrics` is `None` unless the role runs and answers.
 fn add_role(page: &mut MetricsPage, node: NodeId, metrics: Option<MetricsPage>, condition: &Condition) {
     let is_up = metrics.is_some();
     let mut part = metrics.unwrap_or_default();

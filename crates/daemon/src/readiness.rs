@@ -1,7 +1,9 @@
 //! The read behind a learner's `/readyz`: a learner is ready if it can serve a linearizable read.
 //!
-//! The daemon sends its role a read barrier, as a client without a connection would. Anybody may
-//! probe, so all probes share one read, and a read that hangs is cancelled before the next begins.
+//! The daemon sends its role a read barrier (a linearizable count of an empty range), on behalf of
+//! an internal client that has no connection. Probes need no authentication, so their cost is
+//! bounded: concurrent probes share one read, and a read that hangs is cancelled before the next
+//! begins.
 
 use std::time::Duration;
 
@@ -11,7 +13,8 @@ use synod_protocol::message::{Message, QueryResult, RangeQuery, ToClient, ToLear
 use synod_protocol::{ClientId, NodeId};
 use tokio::sync::oneshot;
 
-/// How long a probe waits for the read, which may wait for a round and then for a write.
+/// How long a probe waits for the read. The disk delay counts twice, because the read may wait for
+/// a quorum read and then for a write.
 pub(crate) fn read_timeout(disk_delay: Duration) -> Duration {
     Duration::from_secs(1) + 2 * disk_delay
 }
@@ -24,7 +27,8 @@ pub(crate) type Readiness = Result<(), &'static str>;
 
 /// The read in flight, and the probes that wait for it.
 pub(crate) struct ReadinessRead {
-    /// The client in whose name the daemon reads. It is random, so no real client has it.
+    /// The id of the internal client. It is random, so that it doesn't collide with a real client's
+    /// id.
     client: NodeId,
     /// When the read in flight began.
     began_at: Option<Duration>,
@@ -36,7 +40,7 @@ impl ReadinessRead {
         ReadinessRead { client: ClientId(host::random()).into(), began_at: None, probes: Vec::new() }
     }
 
-    /// Adds a probe. Returns a client and its request, if a new read must begin.
+    /// Adds a probe. If a new read must begin, returns the internal client's id and its request.
     pub(crate) fn on_probe(
         &mut self,
         now: Duration,
@@ -53,7 +57,8 @@ impl ReadinessRead {
         Some((self.client, Message::Learner(ToLearner::Look(RangeQuery::read_barrier(0)))))
     }
 
-    /// The role has sent a message that no connection took. It may be the reply to the read.
+    /// Handles a message from the role that the transport didn't send. The reply to the read
+    /// arrives this way, because the internal client has no connection.
     #[cold]
     pub(crate) fn on_unsent(&mut self, to: NodeId, message: &Message) {
         if to == self.client

@@ -1,8 +1,8 @@
-//! The roles of a server: several in one process, behind ports that they may share.
+//! Runs the roles of a server in one process, behind ports that the roles may share.
 //!
-//! Each role has a thread and a runtime of its own, with a daemon's event loop. So one that is busy
-//! or stuck on its disk delays no other. The set reports each role that stops, and its server
-//! decides what follows.
+//! Each role has its own thread and runtime, and runs the same event loop as a daemon. A role that
+//! is busy or blocked on its disk therefore doesn't delay the others. The set reports each role
+//! that stops, and the server decides how to react.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -33,9 +33,9 @@ use crate::transport::listener::{Listener, MAX_HANDSHAKES, fit_connections_to_fd
 use crate::transport::reception::Reception;
 use crate::{logging, verdict};
 
-/// How long a stop waits for the repair of a journal.
+/// How long a shutdown waits for the repair of a journal.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
-/// The stack of a role's thread: that of a daemon's main thread.
+/// The stack size of a role's thread, which equals that of a daemon's main thread.
 const STACK_BYTES: usize = 8 << 20;
 /// Time between two notifications of the service manager, while roles load.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,16 +45,17 @@ const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct RolePort {
     /// The listening sockets.
     pub port: Port,
-    /// At least one role, each with the address at which this process means it; `None` for any.
+    /// At least one role. Connections from this process to the role at the given address stay in
+    /// memory. `None` matches any address.
     pub roles: BTreeMap<NodeId, Option<String>>,
 }
 
-/// A role has stopped by itself.
+/// The report of a role that has stopped without being asked to.
 #[derive(Clone, Debug)]
 pub struct RoleStop {
     /// The role.
     pub node: NodeId,
-    /// Why it has stopped.
+    /// The reason why the role stopped.
     pub halt: Halt,
     /// Whether no other role runs.
     pub is_last: bool,
@@ -76,7 +77,7 @@ pub struct RoleSet {
     report_failure: mpsc::UnboundedSender<(NodeId, Halt)>,
     failures: Mutex<mpsc::UnboundedReceiver<(NodeId, Halt)>>,
     listeners: Vec<AbortOnDrop>,
-    /// Absent if no role has data.
+    /// `None` if no role stores data.
     own_cluster: Option<Arc<ServerCluster>>,
     acceptor_directory: OnceLock<PathBuf>,
 }
@@ -88,8 +89,9 @@ impl fmt::Debug for RoleSet {
 }
 
 impl RoleSet {
-    /// Accepts at `ports`, and starts no role yet. `hosts` are the names of `--host-whitelist`.
-    /// `scope` has the affiliation of the server, if any role has data.
+    /// Starts accepting connections at `ports`, without starting any role. `hosts` are the names
+    /// from `--host-whitelist`. If any role stores data, `scope` contains the server's affiliation,
+    /// which identifies its cluster.
     pub fn new(
         mut cluster: Cluster,
         scope: Scope,
@@ -145,24 +147,25 @@ impl RoleSet {
         self.reception.probes()
     }
 
-    /// From here on, the hellos with which proposers and learners of any cluster call, whether they
-    /// are let in or not.
+    /// Subscribes to the hellos that proposers and learners of any cluster send to this server from
+    /// this point on, including hellos that are refused.
     pub fn hellos(&self) -> broadcast::Receiver<(Hello, Option<Introduction>)> {
         self.reception.hellos()
     }
 
-    /// Lets the hosts of this cluster's nodes connect, if certificates are external.
+    /// Allows connections from the hosts of this cluster's members. This matters only with external
+    /// certificates.
     pub fn admit_hosts_of(&self, cluster: Cluster) {
         self.reception.set_cluster(cluster);
     }
 
-    /// Lets `gate` decide on callers. Call it once, before any role starts.
+    /// Installs `gate` to authorize inbound connections. Call this once, before any role starts.
     pub fn set_gate(&self, gate: Arc<dyn Gate>) {
         self.reception.set_gate(gate);
     }
 
-    /// Starts `node`, which must be one of the ports' roles. `open` loads it from `directory`, on
-    /// its own thread.
+    /// Starts `node`, which must be one of the ports' roles. `open` loads the role from
+    /// `directory`, and runs on the role's own thread.
     pub fn start(
         &self,
         node: NodeId,
@@ -173,8 +176,9 @@ impl RoleSet {
         inbox.set_route(Route::Loading);
 
         let mut cluster = self.cluster.clone();
-        // A proposer may start long after its server, and a learner after a long stop. If all known
-        // members have left by then, an announced acceptor can name the new ones.
+        // A proposer may start long after its server, and a learner may return after long downtime.
+        // All members that the role knows may have left by then, so also give it the announced
+        // acceptors, which can supply the new roster.
         if matches!(node, NodeId::Proposer(_)) || matches!(node, NodeId::Learner(_)) && directory.exists() {
             for (id, address) in &self.reception.cluster().acceptors {
                 cluster.acceptors.entry(*id).or_insert_with(|| address.clone());
@@ -197,7 +201,8 @@ impl RoleSet {
                 Some(_) | None => open(setup, &directory),
             };
 
-            // A failure is reported too, or the other roles would wait for this directory.
+            // Report even if opening failed. Otherwise the other roles would wait for this
+            // directory.
             let stored = service.as_ref().ok().and_then(|service| service.stored.clone());
             own_cluster.iter().for_each(|own| own.report(node, stored.clone()));
             let service = service?;
@@ -222,7 +227,7 @@ impl RoleSet {
         }
     }
 
-    /// What is done with the result of the role that has this inbox.
+    /// Returns the callback that logs and reports the end of the role with this inbox.
     fn on_end(&self, inbox: InboxHandle) -> impl FnOnce(Result<(), Halt>) + Send + use<> {
         let report_failure = self.report_failure.clone();
         let deployment = self.deployment();
@@ -265,12 +270,13 @@ impl RoleSet {
         RoleStop { node, halt, is_last }
     }
 
-    /// Lets each role ask the addresses that it knows for their rosters.
+    /// Makes each role ask all addresses that it knows for their rosters.
     pub fn look_around(&self) {
         self.slots.values().for_each(|slot| slot.inbox.chore(Chore::LookAround));
     }
 
-    /// Lets later starts of the acceptor end with this halt too. Returns it as it should be shown.
+    /// Records `halt` in the acceptor's directory, so that later starts of the acceptor fail with
+    /// it too. Returns the halt with the text to show to the user.
     pub fn stop_for_good(&self, halt: Halt) -> Halt {
         match self.acceptor_directory.get() {
             Some(directory) => verdict::record(directory, halt),
@@ -278,11 +284,11 @@ impl RoleSet {
         }
     }
 
-    /// Stops the roles cleanly, and closes the ports. Proposers go first, because their handover
-    /// needs the others. A role that still loads isn't waited for: recovery may be interrupted
-    /// anywhere (I16).
+    /// Stops the roles cleanly, and closes the ports. Proposers stop first, because a leadership
+    /// transfer needs the other roles. This doesn't wait for a role that is still loading, because
+    /// recovery can be interrupted at any point (I16).
     pub async fn stop(self) -> Result<(), Failure> {
-        // If the repair doesn't end in time, the acceptor logs that when it stops.
+        // If the repair doesn't finish in time, the acceptor logs the failure when it stops.
         let _ = timeout(REPAIR_TIMEOUT, self.probes().secure_journal()).await;
 
         let deployment = self.deployment();
@@ -311,12 +317,13 @@ fn spawn_thread(
 ) -> io::Result<()> {
     let work = move || {
         let _named = logging::span(node).entered();
-        // Other threads wake the readers of pipes, through the runtime's global queue. All those
-        // readers must run before the loop, so that their messages form one batch.
+        // The reader tasks of in-process pipes are woken by other threads, through the runtime's
+        // global queue. That queue is checked before every task, so that all those readers run
+        // before the event loop, and their messages form one batch.
         let runtime =
             tokio::runtime::Builder::new_current_thread().global_queue_interval(1).enable_all().build();
         end(runtime.map_err(|error| HaltCause::Failed.because(error.to_string())).and_then(|runtime| {
-            // The loop is a task for the sake of its batching; see `event_loop`.
+            // The loop batches its inputs only if it runs as a spawned task. See `event_loop`.
             let result = runtime.block_on(runtime.spawn(run));
             host::shut_down(runtime);
             result.map_err(Failure::fatal)?

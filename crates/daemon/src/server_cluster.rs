@@ -1,8 +1,10 @@
-//! The cluster of a server is the one that its data directories name (S13).
+//! Determines which cluster a server belongs to, from its data directories. This upholds S13: a
+//! request is answered by the cluster that its client intends, or not at all.
 //!
-//! Its proposer, an empty learner and its gateway have no data of their own, and would take any
-//! cluster that fits the file. So they wait until the directories are open. If those are empty, or
-//! name different clusters, the first role that enters a cluster decides.
+//! The server's proposer, its gateway and an empty learner have no data of their own, and would
+//! join any cluster that matches the cluster file. They therefore wait until the directories are
+//! open. If the directories are empty, or belong to different clusters, the first role that joins a
+//! cluster determines the server's cluster.
 
 use std::sync::Arc;
 
@@ -16,7 +18,8 @@ use tracing::error;
 use crate::failure::Failure;
 use crate::transport::connection::AbortOnDrop;
 
-/// How long one directory's word waits for the next one's, whose keys may take long to load.
+/// After one directory has named its cluster, how long to wait for the next directory, whose keys
+/// may take a long time to load.
 const SECOND_OPINION: Duration = Duration::from_secs(1);
 /// How long a role waits for directories whose disks may be stuck.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -24,13 +27,14 @@ const MAX_WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct ServerCluster {
     affiliation: Arc<Affiliation>,
     reports: mpsc::UnboundedSender<Option<Profile>>,
-    /// It has no permits, and is closed when the directories have been compared.
+    /// A one-time signal. The semaphore has no permits, and is closed when the directories have
+    /// been compared.
     compared: Arc<Semaphore>,
     _task: AbortOnDrop,
 }
 
 impl ServerCluster {
-    /// Waits in the background for the reports of so many directories.
+    /// Starts a task that waits for `directories` reports, and then compares them.
     pub(crate) fn new(affiliation: Arc<Affiliation>, directories: usize) -> ServerCluster {
         let (reports, received) = mpsc::unbounded_channel();
         let compared = Arc::new(Semaphore::new(0));
@@ -39,7 +43,8 @@ impl ServerCluster {
         ServerCluster { affiliation, reports, compared, _task: AbortOnDrop::spawn(task) }
     }
 
-    /// `node` has opened its directory, which belongs to the cluster `stored`, or has failed to.
+    /// Reports that `node` has opened its directory, or has failed to. `stored` is the cluster that
+    /// the directory belongs to, if any.
     pub(crate) fn report(&self, node: NodeId, stored: Option<Profile>) {
         if !matches!(node, NodeId::Proposer(_)) {
             // A report that comes too late isn't needed.
@@ -47,14 +52,14 @@ impl ServerCluster {
         }
     }
 
-    /// Waits until `node` may run. Fails if it is a learner with another cluster's data.
+    /// Waits until `node` may run. Fails if `node` is a learner with another cluster's data.
     pub(crate) async fn admit(&self, node: NodeId, stored: Option<Profile>) -> Result<(), Failure> {
         if matches!(node, NodeId::Acceptor(_)) {
             return Ok(());
         }
 
         if self.affiliation.id().is_none() {
-            // Both ways in which this ends are errors by their types.
+            // The wait ends with a timeout or a closed semaphore, and neither is a failure.
             let _ = timeout(MAX_WAIT, self.compared.acquire()).await;
         }
 

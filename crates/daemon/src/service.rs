@@ -1,7 +1,7 @@
-//! A role that has loaded its data and is ready to run, whatever its type.
+//! A type-erased role that has loaded its data and is ready to run.
 //!
-//! A daemon runs it as its whole process. Another program, such as a test, runs it as a task among
-//! others, without flags, signals or a log of its own.
+//! A daemon runs one service as its whole process. Another program, such as a test, can run a
+//! service as one task among others, without its own flags, signal handling or log.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,21 +15,22 @@ use tracing::Span;
 use crate::failure::Failure;
 use crate::transport::listener::{Endpoint, Listener};
 
-/// Time between two checks whether a role's threads have left its directory.
+/// The interval between checks whether a role's threads have released its directory.
 const CLOSE_POLL: Duration = Duration::from_millis(5);
 
-/// An event loop, until it has stopped. It returns its port if its storage is to be opened again.
+/// A running event loop. It completes with its listener if its storage must be reopened, and with
+/// `None` after a shutdown.
 pub(crate) type Running = Pin<Box<dyn Future<Output = Result<Option<Listener>, Halt>> + Send>>;
-/// Asks an event loop to stop, for a reason.
+/// Asks an event loop to stop. The argument is the reason for the log.
 pub(crate) type Stop = Arc<dyn Fn(&'static str) + Send + Sync>;
-/// Makes the event loop, inside its runtime.
+/// Creates the event loop. It must be called inside the loop's runtime.
 pub(crate) type Start = Box<dyn FnOnce(Listener) -> (Running, Stop) + Send>;
 
-/// A role with its storage. [`Setup::service`](crate::Setup::service) makes one.
+/// A role with its storage, created by [`Setup::service`](crate::Setup::service).
 pub struct Service {
     pub(crate) endpoint: Endpoint,
     pub(crate) start: Start,
-    /// The cluster to which its data belongs.
+    /// The cluster to which the role's data belongs.
     pub(crate) stored: Option<Profile>,
 }
 
@@ -40,13 +41,14 @@ impl std::fmt::Debug for Service {
 }
 
 impl Service {
-    /// Listens, and runs the role until it fails. Once `stop` completes, it shuts down cleanly.
+    /// Opens the port, and runs the role until it fails. When `stop` completes, the role shuts down
+    /// cleanly.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), Failure> {
         let listener = self.endpoint.bind().await?;
         Ok(self.serve_on(listener, stop).await?)
     }
 
-    /// Like [`Service::serve`], at a port that is open.
+    /// Like [`Service::serve`], on a port that is already open.
     pub(crate) async fn serve_on(
         self,
         listener: Listener,
@@ -61,11 +63,13 @@ impl Service {
         running.await.map(drop)
     }
 
-    /// Lets another service follow at the same port, if this one's storage asks to be opened again.
-    /// To peers this looks like a restart, while the process and its other roles go on.
+    /// Arranges for a second service to take over the port if this service's storage asks to be
+    /// reopened. To peers this looks like a restart, but the process and its other roles keep
+    /// running.
     ///
-    /// As soon as `is_closed`, `prepare` does the slow work on another thread. Then `open` runs on
-    /// the role's own thread, because the allocator keeps the first service's memory for that one.
+    /// As soon as `is_closed` returns true, `prepare` does the slow work on another thread. Then
+    /// `open` runs on the role's own thread, because the allocator keeps the memory that the first
+    /// service freed for that thread.
     #[must_use]
     pub fn reopened_by(
         self,
@@ -78,7 +82,7 @@ impl Service {
             while !is_closed() {
                 host::sleep(CLOSE_POLL).await;
             }
-            // It may hold the lock that `prepare` takes.
+            // The closure may own the lock that `prepare` acquires.
             drop(is_closed);
 
             let span = Span::current();
@@ -109,7 +113,7 @@ async fn run_in_turn(
 ) -> Result<Option<Listener>, Halt> {
     let Some(listener) = first.await? else { return Ok(None) };
 
-    // Behind a pointer, its large frame costs the first service's polls nothing.
+    // Boxing keeps this large future from slowing down the polls of the first service.
     let second: Running = Box::pin(run_reopened(listener, reopen, stops));
     second.await
 }
@@ -119,7 +123,7 @@ async fn run_reopened(
     reopen: impl Future<Output = Result<Service, Failure>>,
     mut stops: mpsc::UnboundedReceiver<&'static str>,
 ) -> Result<Option<Listener>, Halt> {
-    // A stop doesn't wait for the preparation, which may be interrupted anywhere (I16).
+    // A shutdown doesn't wait for the preparation, which can be interrupted at any point (I16).
     let next = tokio::select! {
         biased;
         Some(_) = stops.recv() => return Ok(None),

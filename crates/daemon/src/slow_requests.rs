@@ -1,11 +1,12 @@
-//! Times the requests of a learner's native clients for the slow request log. Roles have no clock,
-//! so the event loop shows this module the messages that pass in and out.
+//! Times the requests of a learner's native (not etcd) clients for the slow request log. Roles have
+//! no clock, so the event loop passes all inbound and outbound messages to this module.
 //!
 //! A read is timed from its arrival to its reply, and a list from its first page to its last. A
-//! write goes directly to the leader, so its client reports it if it was slow. A write that its
-//! client doesn't report is timed from the leader's timestamp in its slot.
+//! write goes directly to the leader, so the learner doesn't see it arrive. Instead, the client
+//! reports a slow write to the learner. If the client doesn't report a write, the write is timed
+//! from the leader's timestamp in its slot.
 //!
-//! Watches aren't timed, and so neither are waits for a lock. Gateways time their own requests.
+//! Watches aren't timed, which also excludes waits for a lock. Gateways time their own requests.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,17 +26,19 @@ use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::txn::StepResult;
 use synod_protocol::{ClientId, Control, NodeId, Slot, Value, wire};
 
-/// A client's further concurrent gets and queries aren't timed, which bounds the memory (I14).
+/// The number of concurrent gets that are timed for each client. This limit and `MAX_QUERIES` bound
+/// the memory use (I14).
 const MAX_GETS: usize = 256;
 const MAX_QUERIES: usize = 32;
 /// A request without any message for this long counts as abandoned.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first protocol version whose clients report their slow writes.
 const REPORTING_PROTOCOL: u32 = 19;
-/// Stands for the id of a history request, which has none.
+/// The placeholder id for a history request, which has no id of its own.
 const HISTORY_ID: u64 = u64::MAX;
 
-/// The native clients of a learner. There are none in other roles, or if the log is disabled.
+/// The state of each native client of a learner. The map is empty in other roles, and if the slow
+/// request log is disabled.
 #[derive(Default)]
 pub(crate) struct SlowRequests(BTreeMap<ClientId, Box<Client>>);
 
@@ -44,18 +47,21 @@ struct Client {
     connection: ConnectionId,
     connected_at: Duration,
     address: IpAddr,
-    /// Empty if its certificate names no user.
+    /// The user named in the client's certificate, or an empty string.
     user: String,
-    /// In the order of their ids.
+    /// The gets in progress, ordered by id.
     gets: VecDeque<Get>,
     queries: Vec<Query>,
-    /// The size of each transaction's results, by sequence number. They precede the replies.
+    /// The size of each transaction's results, by sequence number. The results are sent before the
+    /// replies.
     result_bytes: BTreeMap<u64, u64>,
-    /// The last slot for which it has got a reply. Cached replies to retries aren't logged again.
+    /// The last slot for which the client has received a reply. This prevents cached replies to
+    /// retries from being logged again.
     replied: Slot,
-    /// Whether it reports its slow writes.
+    /// Whether the client reports its own slow writes.
     is_reporting: bool,
-    /// Its latest slow transactions with the sizes of their results, which its reports lack.
+    /// The latest slow transactions that the client hasn't reported yet, each with the size of its
+    /// results. The client's reports don't include that size.
     unreported: VecDeque<(SlowWrite, u64)>,
 }
 
@@ -68,13 +74,13 @@ struct Get {
 struct Query {
     operation: &'static str,
     keys: Option<LoggedKeys>,
-    /// The id and the limit of its latest page.
+    /// The id and the limit of the request for the latest page.
     id: u64,
     limit: u64,
     /// Between two pages, the hash of the revision and key at which the next one starts.
     next_page: Option<u128>,
     began: Duration,
-    /// The time of its latest message.
+    /// The time of the query's latest request or reply.
     active_at: Duration,
     bytes: u64,
 }
@@ -88,7 +94,7 @@ impl SlowRequests {
         greeting: &Greeting,
         protocol: u32,
     ) {
-        // A server's connections to itself have no port.
+        // A server's connections to itself have port 0, and aren't timed.
         if let Greeting::Hello(Hello { from: NodeId::Client(id), to: NodeId::Learner(_), .. }) = greeting
             && let Some(from) = from.filter(|from| from.port() != 0)
             && let Some(log) = SlowLog::get()
@@ -109,7 +115,9 @@ impl SlowRequests {
         }
     }
 
-    /// Stops timing a gateway's connection. A user can't claim to be a gateway.
+    /// Stops timing a connection that turns out to be a gateway's. Only gateways send
+    /// `SerializableReads`. The message is ignored if the certificate names a user, so that a user
+    /// can't pose as a gateway.
     pub(crate) fn on_control(&mut self, from: NodeId, control: &Control) {
         if let (NodeId::Client(id), Control::SerializableReads) = (from, control)
             && self.0.get(&id).is_some_and(|client| client.user.is_empty())
@@ -135,7 +143,8 @@ impl SlowRequests {
         }
     }
 
-    /// `applied` finds the value of a recent slot.
+    /// Handles the messages that the role sends. `applied` returns the value of a recently applied
+    /// slot.
     #[inline]
     pub(crate) fn on_sent<'a>(
         &mut self,
@@ -224,7 +233,7 @@ impl Client {
     fn on_query(&mut self, now: Duration, query: &RangeQuery) {
         let operation = match query.want {
             QueryKind::Rights => "auth_list",
-            // Clients send these by themselves, for example while a watch waits.
+            // Clients send these queries on their own, for example while a watch waits.
             _ if query.limit == 0 || query.keys.is_empty() => return,
             QueryKind::Leases => "lease_list",
             QueryKind::Count => "count",
@@ -270,7 +279,8 @@ impl Client {
         }
     }
 
-    /// `with_age` returns a slot's value, and the time since the leader has proposed it.
+    /// Handles a reply to this client. `with_age` returns a slot's value, and the time since the
+    /// leader proposed that value.
     fn on_reply<'a>(
         &mut self,
         now: Duration,
@@ -359,7 +369,7 @@ impl Client {
         self.finish_query(index, now);
     }
 
-    /// Ends the reads that have had no message for `idle`.
+    /// Ends the reads that have had no request or reply for at least `idle`.
     fn abandon(&mut self, now: Duration, idle: Duration) {
         while let Some(get) = self.gets.front().filter(|get| get.began + idle <= now) {
             self.finish("get", get.keys.as_deref(), 0, now - get.began);
@@ -367,8 +377,8 @@ impl Client {
         }
 
         while let Some(index) = self.queries.iter().position(|query| query.active_at + idle <= now) {
-            // Only a client that has just left may have waited until now. One that didn't ask for
-            // the next page has not.
+            // A query counts as lasting until `now` only if its client has just disconnected while
+            // waiting for a reply. A client that didn't request the next page wasn't waiting.
             let query = &self.queries[index];
             let was_waiting = idle.is_zero() && query.next_page.is_none();
             self.finish_query(index, if was_waiting { now } else { query.active_at });
@@ -380,7 +390,8 @@ impl Client {
         self.finish(query.operation, query.keys.as_ref(), query.bytes, ended.saturating_sub(query.began));
     }
 
-    /// Logs the commands of a slot to which these replies belong. Both are in the same order.
+    /// Logs the writes in the slot's `value` that `replies` answer. The replies are in the same
+    /// order as the slot's commands.
     #[cold]
     fn finish_writes(&mut self, replies: &[Reply], value: &Value, duration: Duration) {
         let mut rest = commands(value.bytes()).flatten().filter_map(Command::unsigned);

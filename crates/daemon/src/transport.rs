@@ -1,9 +1,9 @@
 //! The daemon's TCP transport. It executes the process's connection commands, queues messages in
 //! one outbox per peer, and flushes each outbox once per step.
 //!
-//! The protocol tolerates lost messages, so a message is dropped if its peer has no connection, or
-//! reads so slowly that `peer_queue_bytes` are queued. So a slow peer can't exhaust memory (I14);
-//! see [`backpressure`].
+//! The protocol tolerates lost messages. A message is therefore dropped if its peer has no
+//! connection, or reads so slowly that `peer_queue_bytes` are already queued. This keeps a slow
+//! peer from exhausting memory (I14). See [`backpressure`].
 
 mod backpressure;
 pub(crate) mod connection;
@@ -34,18 +34,19 @@ struct Socket {
     outbox: Outbox,
     /// The newest version of the protocol that the peer speaks.
     protocol: u32,
-    /// Whether its node is in [`Transport::dirty`].
+    /// Whether the peer is listed in [`Transport::dirty`].
     is_dirty: bool,
     /// Whether the peer runs in this process.
     is_in_process: bool,
     _reader: AbortOnDrop,
 }
 
-/// A connection that the process hasn't opened for its role yet.
+/// A connection whose handshake the process hasn't completed, so the role can't use it yet.
 enum Pending {
     /// An outbound connection that waits for the reply to its greeting.
     Dialing { _task: AbortOnDrop },
-    /// An inbound connection whose greeting, perhaps a hello, waits for a reply.
+    /// An inbound connection whose greeting waits for a reply. The hello is present if the greeting
+    /// is one.
     AwaitingReply(Box<PendingLink>, Option<Hello>),
     /// The hellos are exchanged, and the connection is being read.
     Established(Socket),
@@ -58,7 +59,7 @@ pub(crate) struct Transport<M> {
     inputs: InboxSender<M>,
     open: BTreeMap<NodeId, Socket>,
     pending: BTreeMap<ConnectionId, Pending>,
-    /// The nodes whose outboxes have got messages since the last flush.
+    /// The nodes whose outboxes have received messages since the last flush.
     dirty: Vec<NodeId>,
     /// The result of the last flush, kept for its allocation.
     local_queues: Vec<(ClientId, u64)>,
@@ -68,7 +69,8 @@ pub(crate) struct Transport<M> {
     dropped: RateLimitedCounter,
     /// Clients whose outboxes were recently long.
     slow_clients: BTreeSet<NodeId>,
-    /// The cluster version for which peers must be new enough (S7).
+    /// The cluster version that peers must support. Older releases are refused, so that a slot
+    /// never reaches a learner that can't apply it (S7).
     fence: ClusterVersion,
 }
 
@@ -106,12 +108,14 @@ impl<M: Payload + Send + 'static> Transport<M> {
         &self.dropped
     }
 
-    /// Whether `peer` is connected, and its release takes part in quiescence.
+    /// Whether `peer` is connected, and its release supports quiescence, which is the lower rate of
+    /// routine messages in an idle cluster.
     pub(crate) fn allows_quiescence(&self, peer: NodeId) -> bool {
         self.open.get(&peer).is_some_and(|socket| socket.protocol >= QUIESCENCE_PROTOCOL)
     }
 
-    /// Keeps a connection on which a greeting has arrived. Returns the event for the process.
+    /// Stores a connection on which a greeting has arrived, and returns the event for the process.
+    /// `from` is the peer's address on an inbound connection, and `None` on an outbound one.
     pub(crate) fn on_greeted(
         &mut self,
         connection: ConnectionId,
@@ -125,17 +129,20 @@ impl<M: Payload + Send + 'static> Transport<M> {
         {
             return self.refuse_release((peer, connection), from.is_some().then_some(link));
         }
+
         if let Some(from) = from {
             self.pending.insert(connection, Pending::AwaitingReply(link, hello));
             return HostEvent::Called { connection, from, greeting };
         }
+
         if let (Some(_call), Some(hello)) = (self.pending.remove(&connection), hello) {
             self.start_reading(connection, link.establish(hello, self.node));
         }
         HostEvent::Replied { connection, greeting }
     }
 
-    /// From here on, refuses peers whose release doesn't support this cluster version.
+    /// Disconnects the peers whose release doesn't support this cluster version, and refuses them
+    /// from then on.
     pub(crate) fn raise_fence(&mut self, version: ClusterVersion) {
         self.fence = version;
         let inputs = &self.inputs;
@@ -149,7 +156,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
         };
 
         self.open.retain(|peer, socket| is_supported(*peer, socket));
-        // A connection that isn't open yet is checked when it opens.
+        // Pending connections are checked later, by `HostCommand::Open`.
     }
 
     /// Ends a connection with a peer of an older release. An inbound peer is sent the reason.
@@ -166,11 +173,13 @@ impl<M: Payload + Send + 'static> Transport<M> {
         HostEvent::Ended { connection, why }
     }
 
-    /// Puts a control message into its peer's outbox. False if it is dropped, as any may be.
+    /// Puts a control message into its peer's outbox. Returns false if the message was dropped,
+    /// which can happen to any message.
     pub(crate) fn send_control(&mut self, to: NodeId, control: &Control) -> bool {
         let Some(socket) = self.open.get_mut(&to) else { return false };
 
-        // Later messages rely on the cluster version, so it is never dropped. It is small and rare.
+        // Later messages rely on the cluster version, so that message is queued even if the outbox
+        // is full. It is small and rare.
         let has_space = socket.outbox.queued_bytes() as u64 <= self.cluster.tuning.peer_queue_bytes;
         let is_sent = has_space || matches!(control, Control::ClusterVersion(_));
         if is_sent {
@@ -180,7 +189,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
         is_sent
     }
 
-    /// Begins to read a connection.
+    /// Starts the task that reads from a connection.
     fn start_reading(&mut self, connection: ConnectionId, link: Link) {
         let user = link.actor();
         let Link { hello, reader, outbox, .. } = link;
@@ -204,7 +213,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
         );
     }
 
-    /// `introduce` gives what follows a hello to an address, or without one a reply.
+    /// Executes one of the process's connection commands. `introduce` builds the introduction that
+    /// follows a greeting. Its argument is the dialed address, or `None` for a reply.
     pub(crate) fn execute(&mut self, order: HostCommand, introduce: impl Fn(Option<&str>) -> Introduction) {
         match order {
             HostCommand::Call { connection, to, address, greeting } => {
@@ -243,7 +253,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
                     return self.inputs.ended(connection, too_old(node, self.fence));
                 }
                 if socket.is_in_process {
-                    // The next flush reports it to the role.
+                    // The next flush then reports the connection's queue length to the role.
                     socket.mark_dirty(node, &mut self.dirty);
                 }
                 self.open.insert(node, socket);
@@ -257,8 +267,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
         }
     }
 
-    /// Changes a connection's outbox, if it is still there. It is flushed with the others, or at
-    /// once if the connection isn't open.
+    /// Applies `change` to a connection's outbox, if the connection still exists. An open
+    /// connection is flushed at the end of the step, and a pending one immediately.
     pub(crate) fn write(&mut self, (node, connection): Peer, change: impl FnOnce(&mut Outbox)) {
         if let Some(socket) = self.open.get_mut(&node).filter(|socket| socket.connection == connection) {
             change(&mut socket.outbox);
@@ -275,18 +285,20 @@ impl<M: Payload + Send + 'static> Transport<M> {
             debug!(%to, "dropped a message to a node without a connection");
             return false;
         };
+
         if socket.outbox.queued_bytes() as u64
             > self.cluster.tuning.peer_queue_bytes / backpressure::SLOW_DIVISOR
         {
             return self.send_to_slow(now, to, message);
         }
+
         socket.outbox.push(message);
         socket.mark_dirty(to, &mut self.dirty);
         true
     }
 
-    /// Writes once to each peer that has something to send and whose socket isn't full.
-    /// Returns the bytes that stay queued for those that are clients in this process.
+    /// Writes once to each peer that has queued messages and whose socket isn't full. Returns the
+    /// number of bytes that remain queued for each of those peers that is a client in this process.
     pub(crate) fn flush(&mut self) -> &[(ClientId, u64)] {
         self.local_queues.clear();
         for node in self.dirty.drain(..) {
@@ -301,10 +313,11 @@ impl<M: Payload + Send + 'static> Transport<M> {
         &self.local_queues
     }
 
-    /// Writes what is left in the outboxes, until `deadline`.
+    /// Writes the remaining contents of the outboxes, until `deadline`.
     pub(crate) async fn drain(&mut self, deadline: Instant) {
         for socket in self.open.values_mut() {
-            // What a connection doesn't take by then, or after it broke, is lost like any message.
+            // Data that isn't written by the deadline, or before the connection breaks, is lost, as
+            // any message may be.
             let _ended = timeout_at(deadline, socket.outbox.drain()).await;
         }
     }
@@ -324,7 +337,7 @@ impl Socket {
         }
     }
 
-    /// Returns the number of bytes written.
+    /// Writes as much of the outbox as the socket accepts, and returns the number of bytes written.
     fn flush<M: Send + 'static>(&mut self, node: NodeId, inputs: &InboxSender<M>) -> u64 {
         self.is_dirty = false;
         let (connection, queued_bytes) = (self.connection, self.outbox.queued_bytes());
@@ -333,7 +346,8 @@ impl Socket {
             async move { inputs.send(Input::Writable((node, connection))) }
         });
         if let Err(error) = flushed {
-            // An event like any other end: it comes after the earlier messages.
+            // Report the error through the inbox, like any other disconnect, so that the messages
+            // received earlier are handled first.
             inputs.ended(connection, error);
         }
         (queued_bytes - self.outbox.queued_bytes()) as u64

@@ -1,9 +1,12 @@
-//! The file that says why its cluster has stopped an acceptor (S12, S13, M10). A daemon stays down
-//! then, but a server goes on, and its next start may come while no peer that knows the reason is
-//! up.
+//! The `stopped-for-good` file, which records why the cluster has permanently rejected an acceptor.
+//! The acceptor's disk has lost votes (S12), another cluster has replaced its cluster (S13), or it
+//! was removed (M10).
 //!
-//! The file has the fact for people, and then a line with the cause. Releases up to 0.1.3 wrote no
-//! such line, and go by the first words.
+//! A daemon stays down after such a halt, but a server keeps running its other roles. When the
+//! server restarts, no peer that knows the reason may be up, so the reason must be on disk.
+//!
+//! The file contains a description for the operator, followed by a `cause=` line. Releases up to
+//! 0.1.3 wrote no such line, and infer the cause from the first words of the description.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -20,11 +23,12 @@ const CAUSES: [(HaltCause, &str); 3] = [
     (HaltCause::LostVotes, "lost-votes"),
 ];
 
-/// Keeps the acceptor in `directory` from starting again. Returns the halt as it should be shown.
+/// Records `halt`, so that the acceptor in `directory` can't start again. Returns the halt with the
+/// text to show to the user.
 pub(crate) fn record(directory: &Path, halt: Halt) -> Halt {
     // The directory of a removed acceptor may be gone already.
     let _ = replace_file(directory, FILE, encode(&halt).as_bytes())
-        // A full disk may still take an empty file.
+        // A full disk may still have space for an empty file.
         .or_else(|_| File::create(directory.join(FILE))?.sync_all());
 
     if halt.cause == HaltCause::Displaced { naming_file(directory, halt) } else { halt }
@@ -36,7 +40,9 @@ pub(crate) fn read(directory: &Path) -> Option<Halt> {
     Some(naming_file(directory, decode(&text)))
 }
 
-/// Only an acceptor that has given way has a way back: any other has lost its vote.
+/// Adds the file's path to the halt's text. Deleting the file is suggested only if another cluster
+/// has displaced the acceptor's cluster. In all other cases, the acceptor has permanently lost its
+/// vote.
 fn naming_file(directory: &Path, Halt { cause, fact }: Halt) -> Halt {
     let file = directory.join(FILE);
     cause.because(if cause == HaltCause::Displaced {
@@ -57,7 +63,8 @@ fn decode(text: &str) -> Halt {
     known.map_or(HaltCause::Unusable, |(cause, _)| *cause).because(fact)
 }
 
-/// Reads the sentences of releases up to 0.1.3, which can't change any more.
+/// Infers the cause from a file without a `cause=` line, as releases up to 0.1.3 wrote it. Their
+/// wording is fixed, so matching on the text is safe.
 fn decode_released(text: &str) -> Halt {
     if text.starts_with("S13: ") {
         HaltCause::Displaced.because(text)

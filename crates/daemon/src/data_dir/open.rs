@@ -1,7 +1,7 @@
 //! Opens a role's data directory, and retries for as long as the I/O errors are transient.
 //!
-//! Each attempt starts from the path, like a new process, since a volume may have been mounted
-//! there meanwhile.
+//! Each attempt resolves the path again, as a new process would, because a volume may have been
+//! mounted there in the meantime.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,14 +18,18 @@ use crate::config::RoleKind;
 use crate::data_dir::cluster_version;
 use crate::data_dir::{DataDir, is_read_only, lock_holder, roles_in};
 
-/// For each role that waits for its disk, the refusal that peers and probes get.
+/// The roles of this process that are waiting for their disks, each with the refusal that is sent
+/// to peers and probes in the meantime.
 pub(crate) fn disk_waits() -> MutexGuard<'static, BTreeMap<NodeId, HandshakeRefusal>> {
     static DISK_WAITS: Mutex<BTreeMap<NodeId, HandshakeRefusal>> = Mutex::new(BTreeMap::new());
     DISK_WAITS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Opens the directory for `node`, and recovers from it with `read`. `known_version` is the cluster
-/// version that the role's data has shown. Also returns the version that the directory records.
+/// Opens the directory at `path` for `node`, and recovers the role's state with `read`. Returns the
+/// directory, the cluster version in its version file, and the recovered state.
+///
+/// `known_version` is the cluster version that the role's data implies. If `lifeline` is set
+/// (`--lifeline`), the process exits when its standard input closes during a wait for the disk.
 pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
     node: NodeId,
     known_version: Option<ClusterVersion>,
@@ -39,7 +43,8 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         let directory = Directory::open(path)?;
         let data = DataDir::adopt(node, path.join(LOCK))?;
 
-        // The lock file that showed this version is rewritten now, and recovery may fail.
+        // The old lock file was the evidence for `known_version`, and has just been overwritten.
+        // Record the version first, because recovery may fail.
         if known_version > version {
             cluster_version::mark(path, known_version);
         }
@@ -54,7 +59,7 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         if failure.meaning == ErrorClass::Passing {
             let refusal =
                 HandshakeRefusal::WaitsForDisk { refused_by: node, is_read_only: is_read_only(path) };
-            // No event loop watches the lifeline yet.
+            // No event loop is running yet that would notice the end of standard input.
             if disk_waits().insert(node, refusal).is_none() && lifeline {
                 synod_console::on_end_of_input(exit_if_waiting);
             }
@@ -72,8 +77,9 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
     Ok((data, version, recovered))
 }
 
-/// Exits if the lifeline closes during a wait for the disk. Recovery may be interrupted anywhere
-/// (I16). After recovery, the event loop watches the lifeline.
+/// Called when standard input closes under `--lifeline`. Exits if a role is waiting for its disk,
+/// which is safe because recovery can be interrupted at any point (I16). After recovery, the event
+/// loop handles the end of the input.
 fn exit_if_waiting() {
     if !disk_waits().is_empty() {
         synod_console::log::flush();
@@ -81,13 +87,14 @@ fn exit_if_waiting() {
     }
 }
 
-/// Fails if the directory has data, and all of it is another role's.
+/// Fails if the directory contains only data of another kind of role.
 fn refuse_other_role(node: NodeId, path: &Path) -> Result<(), ClassifiedError> {
     let (own, other) = if matches!(node, NodeId::Acceptor(_)) {
         (RoleKind::Acceptor, "a learner")
     } else {
         (RoleKind::Learner, "an acceptor")
     };
+
     let shown = path.display();
     match roles_in(path) {
         Ok(roles) if !roles.is_empty() && !roles.contains(&own) => {

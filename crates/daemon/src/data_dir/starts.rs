@@ -1,4 +1,6 @@
-//! The file that lists the latest [starts](Starts) of a server's acceptor.
+//! The file in which a server records a random id for each of its acceptor's latest
+//! [starts](Starts). Peers use the ids to distinguish the original directory from a rolled-back
+//! copy, whose votes must not count (S12).
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -9,7 +11,7 @@ use synod_protocol::Starts;
 
 const FILE: &str = "starts";
 
-/// Adds a start, durably. Returns all of them.
+/// Durably records a new start. Returns the recorded starts, including the new one.
 pub(crate) fn add(directory: &Path) -> io::Result<Starts> {
     let text = match std::fs::read_to_string(directory.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),

@@ -1,7 +1,8 @@
-//! The event loop's timer: a `timerfd` on Linux, and otherwise the runtime's.
+//! The event loop's timer. It is a `timerfd` on Linux, and tokio's timer elsewhere.
 //!
-//! tokio's timer wheel wakes the thread once more for most delays, to move the timer down a level,
-//! and often again when the timer is set. That would be a fifth of all wake-ups at rest.
+//! tokio's timer wheel wakes the thread an extra time for most delays, to move the timer down a
+//! level, and often again when the timer is set. These wake-ups would be a fifth of all wake-ups of
+//! an idle process.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -15,7 +16,7 @@ pub(super) enum Alarm {
 }
 
 impl Alarm {
-    /// An alarm that must be set before it is polled.
+    /// Creates an alarm, which must be set before it is polled.
     pub(super) fn new() -> Alarm {
         #[cfg(target_os = "linux")]
         if !synod_link::host::is_virtual()
@@ -43,7 +44,7 @@ impl Alarm {
         }
     }
 
-    /// It may be ready early, if an earlier setting has expired.
+    /// Polls the alarm. It may be ready too early, if a previous deadline has expired.
     #[inline]
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match self {
@@ -68,7 +69,8 @@ mod kernel {
     use tokio::io::unix::AsyncFd;
     use tokio::time::{Duration, Instant};
 
-    /// The shortest delay, as with the runtime's timer. It paces work that is always due.
+    /// The shortest delay, which matches tokio's timer. It limits the rate of work that is always
+    /// due.
     const MIN_DELAY: Duration = Duration::from_millis(1);
 
     pub(crate) struct Timer {
@@ -101,15 +103,15 @@ mod kernel {
                 return Poll::Ready(());
             }
 
-            // The descriptor needn't be read, since setting it resets it. An error means that the
-            // runtime is shutting down.
+            // The descriptor needn't be read, because `timerfd_settime` resets its expiration
+            // count. An error means that the runtime is shutting down.
             if let Ok(mut readiness) = ready!(self.descriptor.poll_read_ready(context)) {
                 readiness.clear_ready();
             }
             self.has_fired = true;
 
-            // Queue behind the readers that the same poll has woken. A process that was paused must
-            // read its messages before its timeouts fire.
+            // Yield once, so that the reader tasks woken by the same poll run first. A process that
+            // was paused must read its messages before its timeouts fire.
             context.waker().wake_by_ref();
             Poll::Pending
         }

@@ -1,9 +1,11 @@
-//! An acceptor's event loop on a slow disk.
+//! Keeps an acceptor responsive when its disk is slow, and simulates slow disks in virtual-time
+//! tests.
 //!
-//! The loop answers nobody while it syncs, and under steady writes one sync follows another. A
-//! quorum read would wait for two, and a handshake for two in each of its round trips. So after a
-//! slow sync, the proposers' messages wait for a moment in which everybody else is served. Writes
-//! lose little, since those that arrive meanwhile share the next sync.
+//! The event loop can't reply while it syncs, and under steady writes one sync follows another. A
+//! quorum read would wait for two syncs, and a handshake for two syncs in each of its round trips.
+//! After a slow sync, the loop therefore holds back the proposers' messages for a short pause, and
+//! serves all other peers. For example, a sync of 800 ms is followed by a pause of 50 ms. Write
+//! throughput suffers little, because the writes that arrive during the pause share the next sync.
 
 use std::cell::Cell;
 
@@ -18,11 +20,11 @@ use tokio::time::{Duration, Instant, sleep, timeout_at};
 use super::{BATCH_EVENTS, EventLoop};
 use crate::inbox::Input;
 
-/// A sync is this many times as long as the pause after it.
+/// The ratio of a slow sync's duration to that of the following pause.
 const SYNC_PER_PAUSE: u32 = 16;
-/// How often a pause looks for callbacks that are due.
+/// How often the loop checks for due network timers during a pause.
 const PAUSE_TICK: Duration = Duration::from_millis(10);
-/// How often a virtual sync looks whether its disk has become quicker.
+/// How often a simulated sync checks whether the test has made the disk faster.
 const VIRTUAL_TICK: Duration = Duration::from_millis(100);
 
 impl<R, D> EventLoop<R, D>
@@ -30,8 +32,9 @@ where
     R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
     D: Maintenance<R> + Send + 'static,
 {
-    /// Serves all but the proposers for a moment, if the last step has waited for the disk. The
-    /// role's timers wait too: the leader's heartbeats are among what is held back.
+    /// If the last step waited for the disk, briefly serves all peers except the proposers. The
+    /// role's timers are postponed too, because the messages that are held back include the
+    /// leader's heartbeats.
     pub(super) async fn pause_after_sync(&mut self) -> Result<(), Halt> {
         let sync = self.process.network.slow_sync();
         if self.recorder.start().elapsed() < self.stepped_at + sync / 2 {
@@ -53,19 +56,20 @@ where
             self.run_chores(now)?;
         }
 
-        // Each proposer's messages keep their order.
+        // Requeue the held messages ahead of newer inputs, so that each proposer's messages stay in
+        // order.
         held.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()));
         held.into_iter().for_each(|input| self.inputs().send(input));
         Ok(())
     }
 
-    /// What a sync takes, if this is an acceptor on a virtual host.
+    /// The duration of a simulated sync. It is zero unless this is an acceptor on a virtual host.
     #[inline]
     pub(super) fn virtual_sync_time(&self) -> Duration {
         self.virtual_host.as_ref().map_or(Duration::ZERO, Host::sync_time)
     }
 
-    /// Like [`EventLoop::step`], on a virtual disk that is slow.
+    /// Like [`EventLoop::step`], for a simulated slow disk.
     pub(super) async fn step_slowly(&mut self, first: Option<Input<R::Message>>) -> Result<(), Halt> {
         let began = self.recorder.start().elapsed();
         if let Some(first) = first {
@@ -77,8 +81,8 @@ where
         Ok(())
     }
 
-    /// Runs a batch of up to so many inputs. A real disk blocks the thread, and a virtual one is
-    /// waited for.
+    /// Runs a batch of up to `max_inputs` inputs. A real sync blocks the thread, and a simulated
+    /// sync sleeps in virtual time.
     async fn run_slow_batch(&mut self, first: Input<R::Message>, max_inputs: usize) -> Result<(), Halt> {
         let start = self.recorder.start();
         let began = Instant::now();
@@ -87,7 +91,8 @@ where
             sleep(VIRTUAL_TICK.min(self.virtual_sync_time() - began.elapsed())).await;
         }
 
-        // The clock is first read for the beginning of the sync.
+        // `release` first reads the clock at the start of the sync. That reading must precede the
+        // simulated sync above.
         let first_reading = Cell::new(Some(began));
         let clock = || first_reading.take().unwrap_or_else(Instant::now) - start;
         let done = self.process.release(batch, &mut self.disk, clock);

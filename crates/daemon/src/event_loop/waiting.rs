@@ -1,4 +1,4 @@
-//! How the event loop waits for its next input or deadline.
+//! Suspends the event loop until its next input arrives or its next deadline passes.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -11,14 +11,15 @@ use tokio::time::{Duration, Instant};
 use super::alarm::Alarm;
 
 pub(super) struct Waiter {
-    /// The process's time zero.
+    /// The instant from which deadlines are measured.
     start: Instant,
     timer: Alarm,
     /// When the timer fires.
     timer_at: Duration,
-    /// It is absent on a virtual host, which has no pipes.
+    /// `None` on a virtual host, which has no in-process pipes.
     runtime: Option<RuntimeMetrics>,
-    /// How often the runtime had waited for its sockets when the latest step began.
+    /// The runtime's park count at the start of the latest step. The runtime polls its sockets each
+    /// time it parks.
     parks: u64,
 }
 
@@ -28,29 +29,32 @@ impl Waiter {
         Waiter { start, timer: Alarm::new(), timer_at: Duration::MAX, runtime, parks: 0 }
     }
 
-    /// Whether the timer must be set for `wake_at`. One that fires early enough is kept, so that
-    /// deadlines which keep moving out cost nothing.
+    /// Whether the timer must be set again for `wake_at`. A timer that fires at or before `wake_at`
+    /// is left alone, so that repeatedly postponing a deadline costs nothing.
     #[inline]
     pub(super) fn is_outdated(&self, wake_at: Duration) -> bool {
         wake_at < self.timer_at || self.timer.has_fired()
     }
 
-    /// The next input, or `None` at the latest at `wake_at`.
+    /// Waits for the next input. Returns `None` if the timer fires first, which happens no later
+    /// than `wake_at`.
     pub(super) async fn wait<T>(&mut self, inbox: &mut UnboundedReceiver<T>, wake_at: Duration) -> Option<T> {
         if self.is_outdated(wake_at) {
             self.timer_at = wake_at;
             self.timer.set(self.start + wake_at);
         }
 
-        // Each call passes here, and `select!` would build a future for each branch.
+        // This is on the path of every request, so it avoids `select!`, which would build a future
+        // for each branch.
         let first = poll_fn(|context| match inbox.poll_recv(context) {
             Poll::Pending => self.timer.poll(context).map(|()| None),
             input @ Poll::Ready(_) => input,
         })
         .await;
 
-        // While a pipe keeps it busy, the runtime polls its sockets only every few dozen tasks.
-        // Remote peers would wait for as many syncs. A yield makes it poll them.
+        // While in-process pipes keep the runtime busy, it polls its sockets only every few dozen
+        // tasks. Remote peers would then wait for a few dozen syncs. Yielding makes the runtime
+        // poll the sockets.
         if let Some(runtime) = &self.runtime {
             if runtime.worker_park_count(0) == self.parks && first.is_some() {
                 tokio::task::yield_now().await;

@@ -1,8 +1,9 @@
 //! The flight recorder's ring of control messages.
 //!
-//! The released trace events have no case for them, so they have a ring and a request of their own.
-//! Some are repeated at every tick. So a run of one kind, with one peer and in one direction, is
-//! one entry, and the entry that has been quiet for longest is evicted.
+//! The released format of trace events has no variant for control messages, so these messages have
+//! their own ring and their own request. Some control messages are repeated at every tick. Repeated
+//! messages of the same kind, peer and direction therefore form a *run*, which is a single entry.
+//! When the ring is full, the least recently extended run is evicted.
 
 use std::collections::VecDeque;
 
@@ -30,7 +31,7 @@ pub(super) struct ControlRing(VecDeque<Run>);
 impl ControlRing {
     pub(super) fn record(&mut self, now_us: u64, peer: NodeId, is_sent: bool, control: &Control) {
         let Some(summary) = control.summary() else { return };
-        // All clients count as one, since each connection has a random id.
+        // All clients are recorded as one peer, because each connection has a random id.
         let peer = if let NodeId::Client(_) = peer { ClientId(0).into() } else { peer };
 
         let mut recent =

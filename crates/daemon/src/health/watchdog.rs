@@ -1,9 +1,9 @@
 //! The threads that measure a daemon from outside its event loop.
 //!
-//! One sends the loop a tick every second, and more often while something looks slow. How late it
-//! is handled shows whether the process gets enough CPU. If it isn't handled at all, the loop can't
-//! log, so this thread does. The other thread probes a learner's disk, which the role syncs too
-//! seldom to judge.
+//! The watchdog thread sends the loop a tick every second, and more often while something looks
+//! slow. The delay until the loop handles a tick shows whether the process gets enough CPU. A
+//! blocked loop can't log, so the watchdog thread logs the warning for it. A second thread times
+//! test syncs on a learner's disk, because a learner syncs too rarely to reveal a slow disk.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -17,26 +17,28 @@ use synod_protocol::NodeId;
 use tokio::time::Instant;
 use tracing::{Span, warn};
 
-/// The mean time between two ticks while something looks slow, and while nothing does.
+/// The mean time between two ticks while something looks slow.
 const TICK: Duration = Duration::from_millis(250);
+/// The mean time between two ticks while nothing looks slow.
 const CALM_TICK: Duration = Duration::from_secs(1);
-/// After this many ticks' time without a step, the loop counts as blocked. Counting them, and not
-/// the time, tells a blocked loop from a process that was stopped as a whole.
+/// The loop counts as blocked if a tick is still unhandled after this many waits of `TICK`.
+/// Counting waits instead of elapsed time distinguishes a blocked loop from a process that was
+/// suspended as a whole.
 const BLOCKED_TICKS: u32 = 8;
 /// The time between two probes of the disk.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A tick for the event loop. Dropping it tells the watchdog that the loop runs.
+/// A tick for the event loop. Dropping it signals to the watchdog that the loop is running.
 pub(crate) struct Tick {
-    /// When the loop would have handled it without any delay.
+    /// When the loop would have handled the tick without any delay.
     pub(crate) due: Instant,
-    /// How late the watchdog itself has woken up. No disk explains that.
+    /// How late the watchdog thread itself woke up. A slow disk can't cause this delay.
     pub(crate) overslept: Duration,
     handled: Sender<()>,
 }
 
 impl Tick {
-    /// Asks for the next tick to come soon.
+    /// Requests the next tick after the shorter interval.
     pub(crate) fn repeat_soon(self) {
         // The watchdog may have ended.
         let _ = self.handled.send(());
@@ -51,13 +53,13 @@ enum Probe {
     Took(Duration),
 }
 
-/// The threads, which end soon after this is dropped.
+/// A handle on the watchdog threads, which exit soon after the handle is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Watchdog(Arc<Mutex<Probe>>);
 
 impl Watchdog {
-    /// Starts the threads of `node`, whose data directory has the file `lock`. Without them, the
-    /// process only lacks some diagnostics.
+    /// Starts the threads for `node`. `lock` is the path of the lock file in its data directory,
+    /// and `send` delivers a tick to the event loop.
     pub(crate) fn start(
         node: NodeId,
         lock: Option<PathBuf>,
@@ -68,7 +70,8 @@ impl Watchdog {
         let span = Span::current();
 
         if host::is_virtual() {
-            // Nothing is slow there, but the loop has work to do at each tick.
+            // A virtual host has no delays to measure, but the loop does periodic work at each
+            // tick.
             host::spawn(async move {
                 while alive.strong_count() > 0 {
                     tokio::time::sleep(CALM_TICK).await;
@@ -89,7 +92,8 @@ impl Watchdog {
         watchdog
     }
 
-    /// How long the latest probe took, once; or how long one has been hanging.
+    /// Takes the duration of the latest completed disk probe. If a probe is hanging, returns its
+    /// duration so far.
     pub(crate) fn take_probe(&self) -> Option<Duration> {
         let mut probe = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match *probe {
@@ -107,7 +111,8 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
     let mut was_blocked = false;
     let mut interval = CALM_TICK;
     while alive.strong_count() > 0 {
-        // A fixed pause could keep step with a CPU quota, and never be late.
+        // The pause is random, because a fixed pause could stay in phase with the period of a CPU
+        // quota, and never be throttled.
         let pause = interval.mul_f64(0.5 + host::random::<f64>());
         let due = Instant::now() + pause;
         let (handled, outcome) = mpsc::channel();
@@ -118,7 +123,8 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
         while alive.strong_count() > 0 {
             let outcome = outcome.recv_timeout(TICK);
             if outcome != Err(RecvTimeoutError::Timeout) {
-                // `Tick::repeat_soon` sends, and a tick that is only dropped disconnects.
+                // `Tick::repeat_soon` sends on the channel. Dropping the tick only disconnects the
+                // channel.
                 interval = if outcome.is_ok() { TICK } else { CALM_TICK };
                 break;
             }
@@ -137,8 +143,9 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
     }
 }
 
-/// Syncs the lock file again and again. That writes nothing, but waits for the device like any
-/// sync. No data depends on that file, so an error there hides none from the role (S3).
+/// Periodically syncs the lock file. This writes nothing, but waits for the device like any sync. A
+/// failed sync of the role's data must end the process (S3). No data depends on the lock file, so
+/// ignoring an error here can't hide such a failure from the role.
 fn probe(lock: &std::path::Path, state: &Weak<Mutex<Probe>>) {
     let Ok(file) = File::open(lock) else { return };
     let set = |probe| state.upgrade().map(|it| *it.lock().unwrap_or_else(PoisonError::into_inner) = probe);
@@ -150,7 +157,7 @@ fn probe(lock: &std::path::Path, state: &Weak<Mutex<Probe>>) {
             return;
         }
 
-        // Only the duration counts.
+        // Only the duration matters.
         let _ = file.sync_data();
         set(Probe::Took(began.elapsed()));
     }

@@ -12,11 +12,11 @@ use synod_protocol::scrub::{ScrubProgress, ScrubTarget};
 
 use super::reader::{Pace, UncachedReader};
 
-/// What a scrub reports about a file, or that it has ended.
+/// A message from the scrub thread, about one file or about the end of the scrub.
 #[derive(Debug)]
 pub(super) enum Finding {
     Corrupt(String, io::Error),
-    /// The error says nothing about the file's contents.
+    /// The file couldn't be checked, and the error doesn't imply that it is corrupt.
     Unchecked(String, io::Error),
     End {
         files: u64,
@@ -93,7 +93,8 @@ fn run(directory: &Path, targets: Vec<ScrubTarget>, pace: &Pace, findings: &Send
             verify(&mut reader, length)
         };
 
-        // A fault on the way from the disk, or a concurrent write, doesn't repeat itself.
+        // Retry once. An error caused by a transient fault on the path from the disk, or by a
+        // concurrent write, doesn't recur.
         let finding = match attempt().or_else(|_| attempt()) {
             Ok(()) => continue,
             Err(error) if is_corruption(&error) => Finding::Corrupt(name, error),
@@ -108,7 +109,8 @@ fn run(directory: &Path, targets: Vec<ScrubTarget>, pace: &Pace, findings: &Send
     let _ = findings.send(Finding::End { files, bytes: pace.read_bytes.load(Relaxed) });
 }
 
-/// Whether data is lost. Bad sectors and checksumming file systems show that by an error number.
+/// Whether the error means that data is lost. Bad sectors and file systems with checksums report
+/// the loss as an OS error number.
 fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound)
         || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::NODATA))

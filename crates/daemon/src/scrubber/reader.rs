@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use rustix::fs::{OFlags, fcntl_setfl};
 
-/// The size of one read. A sync of the role may have to wait behind it.
+/// The size of one read. One of the role's syncs may have to wait behind such a read.
 const READ_BYTES: usize = 128 << 10;
 /// The alignment that direct I/O needs.
 const ALIGNMENT: usize = 4 << 10;
@@ -31,7 +31,8 @@ impl Pace {
         Pace { bytes_per_s: bytes_per_s.max(1), ..Pace::default() }
     }
 
-    /// The pause is added to the time of the read, so a busy disk is scrubbed more slowly.
+    /// Counts `bytes` as read, and sleeps to limit the rate. The pause is in addition to the time
+    /// that the read took, so a busy disk is scrubbed more slowly.
     fn pause_after(&self, bytes: u64) -> io::Result<()> {
         self.read_bytes.fetch_add(bytes, Relaxed);
         std::thread::sleep(Duration::from_micros(bytes * 1_000_000 / self.bytes_per_s));
@@ -49,7 +50,7 @@ pub(super) struct UncachedReader<'a> {
     /// Where the next read from the file begins.
     offset: u64,
     buffer: Vec<u8>,
-    /// The part of the buffer that the caller hasn't taken.
+    /// The part of the buffer that hasn't been returned to the caller yet.
     unread: Range<usize>,
     pace: &'a Pace,
 }

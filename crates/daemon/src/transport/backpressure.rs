@@ -1,9 +1,9 @@
-//! Outbound backpressure for peers that read too slowly (I14).
+//! Bounds the memory used by messages to peers that read too slowly (I14).
 //!
 //! Each peer may have `peer_queue_bytes` queued, and all clients together four times as much.
 //! Beyond the first limit, messages are dropped. Beyond the second, the client with the longest
-//! queue is disconnected, unless it is the only one: a single reply may be that large, and would
-//! never arrive.
+//! queue is disconnected. A client isn't disconnected for that reason if it is the only slow one,
+//! because a single reply may exceed the limit, and could then never be delivered.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::Transport;
 
-/// A peer counts as slow once `peer_queue_bytes` divided by this is queued for it.
+/// A peer counts as slow when more than `peer_queue_bytes / SLOW_DIVISOR` bytes are queued for it.
 pub(super) const SLOW_DIVISOR: u64 = 64;
 
 impl<M: Payload + Send + 'static> Transport<M> {
@@ -31,8 +31,9 @@ impl<M: Payload + Send + 'static> Transport<M> {
         let is_crowded = self.slow_clients.len() > 1 && total_bytes / 4 > max_bytes;
         let slowest = if is_crowded { self.slow_clients.iter().copied().max_by_key(queued) } else { None };
 
-        // A watcher takes silence for "nothing has changed". So it gets a small Busy reply, and
-        // asks again. If even those pile up, it is disconnected.
+        // A watcher interprets silence as "nothing has changed", so its reply can't simply be
+        // dropped. It receives a small `Busy` reply instead, and retries. If even the `Busy`
+        // replies pile up, the watcher is disconnected.
         let busy = if queued_bytes > max_bytes { self.busy_reply_for(message) } else { None };
         let is_overflowing = busy.is_some() && queued_bytes - max_bytes > 2 * CAP_CLIENT as u64;
         if let Some(socket) =

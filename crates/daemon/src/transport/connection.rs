@@ -1,9 +1,9 @@
 //! The tasks of one connection: one dials a peer, another reads until the connection ends. Both
 //! only pass inputs to the event loop.
 //!
-//! Inbound backpressure is credit-based (I14): a connection may have `inbound_bytes` read and not
-//! yet handled. Beyond that it isn't read, and TCP's flow control slows the sender. A malformed
-//! frame ends this connection and no other.
+//! Inbound flow control is credit-based, which bounds the memory (I14). At most `inbound_bytes` of
+//! a connection's frames may have been read but not yet handled. At that limit, reading pauses, and
+//! TCP's flow control slows the sender. A malformed frame ends only its own connection.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ use tracing::warn;
 
 use crate::inbox::{Chore, InboxSender, Input, Peer};
 
-/// The minimum credit that a trace request or a control message takes: the size that its reply may
-/// have.
+/// The minimum credit that a trace request or a control message consumes. It is the size that the
+/// reply may have.
 const REPLY_CREDIT_BYTES: usize = 64 << 10;
 
-/// A task that is aborted when this is dropped.
+/// A handle that aborts its task when it is dropped.
 pub(crate) struct AbortOnDrop(AbortHandle);
 
 impl AbortOnDrop {
@@ -73,7 +73,8 @@ pub(crate) async fn dial<M>(
     }
 }
 
-/// Reads a connection to its end.
+/// Reads frames and passes them to the event loop, until the connection ends. `user` is set if the
+/// peer acts as a user with limited permissions.
 pub(crate) async fn read<M: Payload>(
     from: Peer,
     user: Option<Actor>,
@@ -85,7 +86,8 @@ pub(crate) async fn read<M: Payload>(
     let window_bytes = window_bytes.min(u64::from(u32::MAX)).min(Semaphore::MAX_PERMITS as u64) as usize;
     let credit = &Arc::new(Semaphore::new(window_bytes));
     let acquire = |bytes: usize| async move {
-        // A frame larger than the window takes all credit, so it waits until it is alone.
+        // A frame larger than the window consumes all credit, so it waits until all earlier frames
+        // have been handled.
         let bytes = bytes.min(window_bytes) as u32;
         match Arc::clone(credit).try_acquire_many_owned(bytes) {
             Ok(permit) => permit,
@@ -109,7 +111,8 @@ pub(crate) async fn read<M: Payload>(
                     inputs.chore(Chore::Forbidden(user.clone()));
                     return inputs.ended(connection, "asked for what no user may");
                 }
-                // Hints have no reply, and may precede each of a client's requests.
+                // Hints have no reply, and may precede each of a client's requests, so they consume
+                // only their own size.
                 let is_hint = matches!(*control, Control::OldValues(_) | Control::Select(..));
                 let credit = acquire(if is_hint { bytes } else { bytes.max(REPLY_CREDIT_BYTES) }).await;
                 inputs.send(Input::Control(from, control, credit));

@@ -1,7 +1,8 @@
-//! Accepts connections, and passes those that greet within `hello_timeout_ms` to the event loop.
+//! Accepts connections, and passes each one that sends a greeting within `hello_timeout_ms` to the
+//! event loop.
 //!
-//! The number of concurrent handshakes is limited (I14). At the limit the oldest is closed, so that
-//! many slow peers can't keep a fast one out.
+//! The number of concurrent handshakes is limited, which bounds the memory (I14). At the limit, the
+//! oldest handshake is closed, so that many slow peers can't lock out a fast one.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -72,7 +73,7 @@ impl Endpoint {
 pub(crate) struct Listener {
     address: SocketAddr,
     inbox: InboxHandle,
-    /// Absent if a server accepts for the role.
+    /// The task that accepts connections. `None` if a server accepts them on the role's behalf.
     _task: Option<AbortOnDrop>,
 }
 
@@ -93,7 +94,7 @@ impl Listener {
         Listener { address, inbox, _task: Some(task) }
     }
 
-    /// A role's side of its server's port at `address`.
+    /// Creates the listener of a role that runs in a server. The server owns the port at `address`.
     pub(crate) fn of_server(address: SocketAddr, inbox: InboxHandle) -> Listener {
         Listener { address, inbox, _task: None }
     }
@@ -102,7 +103,8 @@ impl Listener {
         self.address
     }
 
-    /// Passes connections to this event loop, beginning with those that have waited for it.
+    /// Passes connections to the event loop behind `inputs`, including those that are already
+    /// waiting.
     pub(crate) fn attach<M: Send + 'static>(&self, inputs: InboxSender<M>) {
         let send = move |visit| match visit {
             Inbound::Greeted(connection, from, greeting, caller) => {
@@ -113,14 +115,15 @@ impl Listener {
         self.inbox.set_route(Route::Open(Box::new(send), Spawner::current()));
     }
 
-    /// Lets connections wait for the next event loop.
+    /// Makes new connections wait until the next event loop is attached.
     pub(crate) fn detach(&self) {
         self.inbox.set_route(Route::Loading);
     }
 }
 
-/// Raises the limit of open files, and lowers `connections` to what it allows. Members and
-/// handshakes must find file descriptors however many clients each of the process's `roles` has.
+/// Raises the limit of open files, and lowers the `connections` setting to fit that limit. The
+/// setting applies to each of the process's `roles`. File descriptors must remain for members and
+/// handshakes even if every role has its maximum number of clients.
 pub(crate) fn fit_connections_to_fd_limit(cluster: &mut Cluster, roles: usize) {
     file_limit::raise_limit();
     let files = file_limit::connection_limit();
@@ -132,7 +135,7 @@ pub(crate) fn fit_connections_to_fd_limit(cluster: &mut Cluster, roles: usize) {
     }
 }
 
-/// Accepts for `roles`, of which there is at least one, until the future is dropped.
+/// Accepts connections for `roles`, which must not be empty, until the future is dropped.
 pub(crate) async fn listen(
     reception: Arc<Reception>,
     roles: Arc<[InboxHandle]>,
@@ -163,7 +166,7 @@ pub(crate) async fn listen(
         }
 
         if handshakes.len() >= max {
-            // Let handshakes finish whose hello has already arrived.
+            // First let the handshakes whose hellos have already arrived finish.
             tokio::task::yield_now().await;
         }
         handshakes.retain(|task| !task.is_finished());

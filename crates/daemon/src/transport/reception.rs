@@ -1,8 +1,8 @@
-//! The handshake of one inbound connection, up to the role's inbox.
+//! Performs the handshake of an inbound connection, and delivers the connection to a role's inbox.
 //!
-//! A server first finds out which role the caller wants, and moves the socket to that role's
-//! thread. From there on it is the same as in a daemon. Probes, and callers of a role that doesn't
-//! run, are answered on the server's own thread.
+//! A server first determines which role the peer wants to reach, and moves the socket to that
+//! role's thread. The rest of the handshake is the same as in a daemon. HTTP probes, and
+//! connections to a role that isn't running, are answered on the server's own thread.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,12 +22,12 @@ use crate::http;
 use crate::inbox::{Chore, Inbound, InboxHandle};
 use crate::probes::Probes;
 
-/// The hellos that wait for a slow subscriber.
+/// The number of hellos that are buffered for a slow subscriber.
 const KEPT_HELLOS: usize = 32;
 
-/// What the handshakes at all ports of a process share.
+/// The state that the handshakes at all ports of a process share.
 pub(crate) struct Reception {
-    /// With external certificates, its members say who may connect.
+    /// With external certificates, only the hosts of this cluster's members may connect.
     cluster: Mutex<Arc<Cluster>>,
     /// The names of `--host-whitelist`.
     hosts: Arc<[String]>,
@@ -79,7 +79,7 @@ impl Reception {
         *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = cluster.into();
     }
 
-    /// Runs the handshake of a caller of one of `roles`.
+    /// Runs the handshake of an inbound connection to one of `roles`.
     pub(crate) async fn receive(
         self: Arc<Self>,
         roles: Arc<[InboxHandle]>,
@@ -89,7 +89,8 @@ impl Reception {
             let mut role = &roles[0];
             if self.is_server() {
                 let addressee = Addressee::of(&mut socket).await?;
-                // Any role can say who the members are. The first is the acceptor, which has them
+                // If the peer names none of these roles, use the first running role, because any
+                // role can report the roster. The acceptor is first in the list, and has the roster
                 // on its disk.
                 let named = roles.iter().find(|role| addressee.is(role.node()));
                 role = named.or_else(|| roles.iter().find(|role| role.is_open())).unwrap_or(role);
@@ -126,7 +127,8 @@ impl Reception {
         let waits_for_disk = disk_waits().contains_key(&role.node());
         let spawner = if waits_for_disk { None } else { role.loaded().await };
 
-        // A stuck thread drops no aborted task. So the socket is owned here until its task runs.
+        // If the role's thread is stuck, it never drops an aborted task, and the socket would leak.
+        // This future therefore owns the socket until the task starts running.
         let socket = Arc::new(Mutex::new(Some(socket)));
         let offered = Arc::downgrade(&socket);
         let reception = Arc::clone(self);
@@ -198,7 +200,7 @@ impl Reception {
         Ok(())
     }
 
-    /// Runs a handshake within its time, and lets `role` log its failure.
+    /// Runs a handshake with a timeout, and has `role` log a failure.
     async fn run(
         &self,
         role: &InboxHandle,
