@@ -1,8 +1,9 @@
-//! etcd's KV service.
+//! Serves etcd's KV service, which reads and writes keys.
 //!
 //! [`range`] serves reads, through [`pagination`] or [`sorted_range`]. [`mod@write`] serves single
-//! writes and compaction. [`txn`] serves transactions: [`txn_validation`] checks them,
-//! [`txn_plan`] translates them, and [`txn_replay`] evaluates them by reads.
+//! writes and compaction. [`txn`] serves transactions. It uses [`txn_validation`] to check them,
+//! [`txn_plan`] to translate them, and [`txn_replay`] to evaluate them in the gateway by reading
+//! their keys.
 
 mod compare;
 mod moved_ticket;

@@ -68,7 +68,7 @@ pub(crate) struct RangeCursor {
     total: Option<u64>,
     /// How many more keys the limit allows.
     remaining: u64,
-    /// The maximum number of keys in the next page, if pages are the messages of a stream.
+    /// The maximum number of keys in the next page, if each page is a message of a RangeStream.
     chunk_keys: Option<usize>,
     /// The maximum size of one reply from a learner.
     reply_bytes: usize,
@@ -168,9 +168,9 @@ impl RangeCursor {
             u64::MAX
         });
 
-        // With filters or sorting, only some of the keys are needed. A selection lets the learner
-        // omit the others. Values may share the memory of the learner's reply only if all of them
-        // are kept.
+        // With filters or sorting, only some of the keys are needed, and a selection lets the
+        // learner omit the others. Otherwise all records are kept, so they can share the memory of
+        // the learner's reply instead of being copied.
         let list = if is_limited && is_key_order(&self.request) {
             list.sharing_frames()
         } else if self.request.count_only || limits_before_sorting(&self.request) {

@@ -123,8 +123,9 @@ impl CallContext {
             let mark = request.serializable.then(|| self.membership.poller().high_water().get());
             let ReadResult { record, revision } =
                 self.client.record(key.clone(), read_consistency(&request)).await?.value;
-            // If the learner is behind the high-water mark, fall back to a paginated read, which
-            // waits for the learner to catch up.
+            // The learner may be behind a revision that this gateway has already reported (the
+            // high-water mark). In that case, fall back to a paginated read, which waits for the
+            // learner to catch up.
             if mark.is_none_or(|mark| revision >= mark) {
                 let found = record.map(|record| KeyValue { key, record });
                 let mut response = build_range_response(&request, found.into_iter().map(key_value).collect());

@@ -1,10 +1,11 @@
 //! Serves the Txn RPC. It turns an etcd transaction into a plan, runs the plan, and finds etcd's
 //! error if the cluster rejects the plan.
 //!
-//! Synod's transactions can't read older revisions, or keep a key's value or lease. So the gateway
-//! prefetches historical reads, and the records of puts with `ignore_value` or `ignore_lease`. It
-//! then adds *guards*: conditions that the kept values and leases haven't changed. If a guard
-//! fails, the gateway retries the transaction. This is optimistic concurrency control.
+//! Synod's transactions can't read older revisions, and their puts can't keep a key's current value
+//! or lease. So the gateway prefetches historical reads, and the records of puts with
+//! `ignore_value` or `ignore_lease`. It then adds *guards*, which are conditions that the kept
+//! values and leases haven't changed. If a guard fails, the gateway retries the transaction. This
+//! is optimistic concurrency control.
 
 use std::vec::IntoIter;
 
@@ -151,8 +152,8 @@ impl CallContext {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
             }
 
-            // A linearizable transaction is retried through the log. There it needs no history,
-            // which a compaction may have removed.
+            // A linearizable transaction is retried through the log, because a compaction may have
+            // removed the history that the reads need.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
                 Some(consistency) => Box::pin(self.evaluate(&plan, consistency, share)).await?,
                 None => match self.commit(&plan, &mut form, attempt >= UNEXPLAINED_REFUSALS, share).await {
@@ -209,8 +210,8 @@ impl CallContext {
                     // No operation explains the refusal, so the transaction both puts and deletes a
                     // key. etcd allows that in nested transactions, but Synod doesn't.
                     None if is_last => Err(refusal.into()),
-                    // Concurrent changes may have led the probe into a different branch, so try
-                    // again.
+                    // Concurrent changes may have made `explain_refusal` examine a different
+                    // branch, so try again.
                     None => Ok(None),
                 }
             }

@@ -4,9 +4,12 @@
 //! The status poller of `synod-operator` requests the status of each learner and proposer once a
 //! second. With each request to a learner, it sends this gateway's *card*, which consists of the
 //! gateway's entry for the member list, a heartbeat, and the keys that sign tokens. Learners gossip
-//! each card to the other gateways. Gateways therefore don't need to reach each other, and nothing
-//! is written to the log. In addition, the gateway *probes* the cluster about once a second, with a
-//! linearizable read or an empty transaction.
+//! each card to the other gateways. Gateways therefore don't need to reach each other, and no card
+//! is written to the log.
+//!
+//! In addition, the gateway *probes* the cluster about once a second, with a linearizable read or
+//! an empty transaction. A probe shows whether the cluster is serving. It also raises the
+//! high-water mark, which is the revision that the gateway's serializable reads must reach.
 //!
 //! The Raft term in responses is the round of the leader's ballot plus one, because etcd's first
 //! leader has term 2. Clients such as Patroni treat a response with a lower term as stale. The term
@@ -43,7 +46,7 @@ use crate::util::{lock, unix_seconds};
 
 /// The interval between two polls of a process.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a reply may take, and how long it stays valid.
+/// The timeout of a poll or a probe, and the time for which a reply stays valid.
 const POLL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The number of consecutive failed probes after which the cluster is considered to have no leader.
 /// A single probe can fail just because this process was paused.
@@ -208,7 +211,7 @@ pub(crate) struct ClusterPoller {
     instance: u64,
     successful_probes: AtomicU64,
     high_water: HighWaterMark,
-    /// The highest maximum value size that a lookup has found, in bytes.
+    /// The limit on the size of a value, in bytes: the highest that any lookup has found.
     value_limit: AtomicU64,
     /// The client that sends the probes. It is set when `run` starts.
     client: OnceLock<Client>,
@@ -421,8 +424,8 @@ impl ClusterPoller {
         }
     }
 
-    /// Whether this gateway's probes are failing, and no proposer has reported that it leads for at
-    /// least `time`.
+    /// Whether this gateway's probes are failing, and at least `time` has passed since a proposer
+    /// last reported that it leads.
     pub(crate) fn is_cut_off_for(&self, time: Duration) -> bool {
         !self.has_leader() && self.leader_seen_at.borrow().elapsed() >= time
     }
@@ -443,6 +446,9 @@ impl ClusterPoller {
         let card = |(bytes, (since, _)): (&Bytes, &(Instant, Instant))| {
             let Heartbeat { probes, instance, proposer, .. } = Heartbeat::decode(bytes.clone()).ok()?;
             let is_serving = probes.is_none_or(|probes| probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT);
+
+            // A card from a learner's first report may be old, so it doesn't prove a recent
+            // heartbeat.
             let is_news = reports.first_reports.values().all(|first| first != since);
             Some(Card {
                 bytes: bytes.clone(),
