@@ -196,15 +196,16 @@ impl Handover {
 
     /// The other proposers that have no handicap, and reach at least as many members as this
     /// leader.
-    pub(crate) fn standbys(&self, now: &Situation) -> impl Iterator<Item = ProposerId> {
-        self.succession.reaching(now.peers().unwrap_or(0))
+    pub(crate) fn standbys(&self, situation: &Situation) -> impl Iterator<Item = ProposerId> {
+        self.succession.reaching(situation.peers().unwrap_or(0))
     }
 
     /// All other proposers, in the order in which to offer them leadership: first the known
     /// candidates, best first, and then the proposers that haven't reported as candidates.
-    fn successors(&self, now: &Situation) -> Vec<ProposerId> {
-        let known = self.succession.ranking(now.times);
-        let unknown = now.rosters.now.proposers().filter(|id| *id != now.id && !known.contains(id));
+    fn successors(&self, situation: &Situation) -> Vec<ProposerId> {
+        let known = self.succession.ranking(situation.times);
+        let unknown =
+            situation.rosters.now.proposers().filter(|id| *id != situation.id && !known.contains(id));
         known.iter().copied().chain(unknown).collect()
     }
 
@@ -220,28 +221,30 @@ impl Handover {
 
     /// Runs one tick. A proposer that doesn't lead reports to the leader. The leader checks whether
     /// it should hand over.
-    pub(crate) fn on_tick(&mut self, now: &Situation, effects: &mut Out) -> Action {
-        Handover::set_tick(now.times, effects);
-        self.succession.measure(now.backlog.bytes, now.times);
+    pub(crate) fn on_tick(&mut self, situation: &Situation, effects: &mut Out) -> Action {
+        Handover::set_tick(situation.times, effects);
+        self.succession.measure(situation.backlog.bytes, situation.times);
         self.abstain_ticks = self.abstain_ticks.saturating_sub(1);
 
-        if !now.leads {
-            self.probe_links(now, effects);
-            self.report(now, effects);
+        if !situation.leads {
+            self.probe_links(situation, effects);
+            self.report(situation, effects);
             return Action::None;
         }
 
         self.link_probe.cancel();
-        let handicap = self.handicap(now.handicap);
-        let own = self.succession.fitness(self.placement.priority(now.id), now.peers().unwrap_or(0));
-        let Some((to, reason)) = self.succession.review(handicap, own, now.backlog, now.times) else {
+        let handicap = self.handicap(situation.handicap);
+        let own =
+            self.succession.fitness(self.placement.priority(situation.id), situation.peers().unwrap_or(0));
+        let Some((to, reason)) = self.succession.review(handicap, own, situation.backlog, situation.times)
+        else {
             return Action::None;
         };
 
         // A handover usually waits for a reconfiguration to end. An urgent handover doesn't,
         // because this leader may be unable to finish the reconfiguration.
         let is_urgent = matches!(reason, Reason::Handicap(_) | Reason::Bottleneck(_));
-        if self.step != Step::Idle || (now.is_reconfiguring && !is_urgent) {
+        if self.step != Step::Idle || (situation.is_reconfiguring && !is_urgent) {
             return Action::None;
         }
 
@@ -253,58 +256,58 @@ impl Handover {
             Reason::Bottleneck(bytes_per_s) => {
                 warn!(%to, bytes_per_s, "its links are the bottleneck: steps down for a proposer with wider ones");
                 self.link_probe.on_bottleneck(bytes_per_s);
-                self.abstain_ticks =
-                    ABSTAIN_TICKS + 6 * self.distance_ms(to, now) / now.times.succession_tick_ms();
+                self.abstain_ticks = ABSTAIN_TICKS
+                    + 6 * self.distance_ms(to, situation) / situation.times.succession_tick_ms();
                 return Action::Abdicate;
             }
         }
 
-        self.offer(vec![to], if reason == Reason::Slow { own.delay_ms } else { 0 }, now, effects);
+        self.offer(vec![to], if reason == Reason::Slow { own.delay_ms } else { 0 }, situation, effects);
         Action::None
     }
 
     /// Measures this proposer's bandwidth if a measurement is due, and sends the result to the
     /// leader.
-    fn probe_links(&mut self, now: &Situation, effects: &mut Out) {
-        if now.acceptors.is_none() {
+    fn probe_links(&mut self, situation: &Situation, effects: &mut Out) {
+        if situation.acceptors.is_none() {
             return self.link_probe.cancel();
         }
 
-        let quorums = &now.rosters.now.quorums;
+        let quorums = &situation.rosters.now.quorums;
         let targets = Targets {
             all: quorums.acceptors().collect(),
-            with_leader: now.acceptors_with_leader,
+            with_leader: situation.acceptors_with_leader,
             quorum: quorums.phase2(),
         };
 
-        let tick_ms = now.times.succession_tick_ms();
+        let tick_ms = situation.times.succession_tick_ms();
         let distance_ticks = 2 * link_probe::ROUND_TRIPS * self.succession.usual_ms() / tick_ms;
         if let Some(bytes_per_s) = self.link_probe.on_tick(&targets, tick_ms, distance_ticks, effects)
-            && let Some(leader) = now.other_leader()
+            && let Some(leader) = situation.other_leader()
         {
-            now.send(leader, HandoverNote::Bandwidth(bytes_per_s), effects);
+            situation.send(leader, HandoverNote::Bandwidth(bytes_per_s), effects);
         }
     }
 
     /// Reports to the leader whether this proposer could take over. A report is sent when that
     /// answer or the leader's ballot changes, and a candidate repeats it every `REPORT_TICKS`
     /// ticks.
-    fn report(&mut self, now: &Situation, effects: &mut Out) {
-        let Some(leader) = now.other_leader() else { return };
-        match (now.peers().filter(|_| !self.is_stopping), self.reported.take()) {
+    fn report(&mut self, situation: &Situation, effects: &mut Out) {
+        let Some(leader) = situation.other_leader() else { return };
+        match (situation.peers().filter(|_| !self.is_stopping), self.reported.take()) {
             (None, None) => {}
-            (None, Some(_)) => now.send(leader, HandoverNote::Withdraw, effects),
-            (Some(_), Some((ballot, ticks))) if ballot == now.ballot && ticks < REPORT_TICKS => {
+            (None, Some(_)) => situation.send(leader, HandoverNote::Withdraw, effects),
+            (Some(_), Some((ballot, ticks))) if ballot == situation.ballot && ticks < REPORT_TICKS => {
                 self.reported = Some((ballot, ticks + 1));
             }
             (Some(peers), _) => {
-                let fitness = self.succession.fitness(self.placement.priority(now.id), peers);
-                let note = match self.handicap(now.handicap) {
+                let fitness = self.succession.fitness(self.placement.priority(situation.id), peers);
+                let note = match self.handicap(situation.handicap) {
                     Handicap::None => HandoverNote::Candidate(fitness),
                     handicap => HandoverNote::Fallback(handicap, fitness),
                 };
-                now.send(leader, note, effects);
-                self.reported = Some((now.ballot, 1));
+                situation.send(leader, note, effects);
+                self.reported = Some((situation.ballot, 1));
             }
         }
     }
@@ -315,47 +318,47 @@ impl Handover {
         &mut self,
         from: ClientId,
         to: Option<ProposerId>,
-        now: &Situation,
+        situation: &Situation,
         effects: &mut Out,
     ) {
-        let reply = if !now.leads {
+        let reply = if !situation.leads {
             MoveReply::NotLeading
-        } else if self.step != Step::Idle || now.is_reconfiguring {
+        } else if self.step != Step::Idle || situation.is_reconfiguring {
             MoveReply::Busy
-        } else if to == Some(now.id) {
-            MoveReply::Moved(now.id)
+        } else if to == Some(situation.id) {
+            MoveReply::Moved(situation.id)
         } else {
-            let mut all = self.successors(now);
+            let mut all = self.successors(situation);
             // A proposer with a greater handicap would soon hand leadership back.
-            let handicap = self.handicap(now.handicap);
+            let handicap = self.handicap(situation.handicap);
             all.retain(|id| to.is_none_or(|to| to == *id) && self.succession.handicap_of(*id) <= handicap);
             self.requester = Some(from);
-            return self.offer(all, 0, now, effects);
+            return self.offer(all, 0, situation, effects);
         };
         effects.send_control(from, Control::LeaderMoved(reply));
     }
 
     /// Prepares for the process to stop: a leader hands over first, and a candidate withdraws.
-    pub(crate) fn on_stop(&mut self, now: &Situation, effects: &mut Out) {
+    pub(crate) fn on_stop(&mut self, situation: &Situation, effects: &mut Out) {
         self.is_stopping = true;
-        if !now.leads {
-            self.refuse_held(now.other_leader(), effects);
-            return self.report(now, effects);
+        if !situation.leads {
+            self.refuse_held(situation.other_leader(), effects);
+            return self.report(situation, effects);
         }
 
         // A new leader may not have received the candidates' reports yet, so it tries all
         // proposers.
         let successors = if self.succession.is_new_leader() {
-            self.successors(now)
+            self.successors(situation)
         } else {
-            self.succession.ranking(now.times)
+            self.succession.ranking(situation.times)
         };
 
         match &mut self.step {
             Step::Offering { to, others, .. } | Step::Redirecting { to, others } => {
                 *others = successors.into_iter().filter(|id| id != to).collect();
             }
-            Step::Idle => self.offer(successors, 0, now, effects),
+            Step::Idle => self.offer(successors, 0, situation, effects),
             Step::Holding(..) => {}
         }
     }
@@ -374,31 +377,39 @@ impl Handover {
     }
 
     /// Offers leadership to the first of `successors`. Ends the handover if the list is empty.
-    fn offer(&mut self, mut successors: Vec<ProposerId>, delay_ms: u64, now: &Situation, effects: &mut Out) {
+    fn offer(
+        &mut self,
+        mut successors: Vec<ProposerId>,
+        delay_ms: u64,
+        situation: &Situation,
+        effects: &mut Out,
+    ) {
         if successors.is_empty() {
             return self.finish(MoveReply::NoSuccessor, effects);
         }
         let to = successors.remove(0);
-        now.send(to, HandoverNote::Offer(now.ballot), effects);
-        self.await_successor(to, now, effects);
+        situation.send(to, HandoverNote::Offer(situation.ballot), effects);
+        self.await_successor(to, situation, effects);
         self.step = Step::Offering { to, others: successors, delay_ms };
     }
 
-    fn await_successor(&self, to: ProposerId, now: &Situation, effects: &mut Out) {
+    fn await_successor(&self, to: ProposerId, situation: &Situation, effects: &mut Out) {
         // The successor's note and its Prepare may each be delayed by the acceptors' slow disks.
-        let timeout_ms = now.times.patience_ms() + now.times.disk_delay_ms() + 2 * self.distance_ms(to, now);
+        let timeout_ms = situation.times.patience_ms()
+            + situation.times.disk_delay_ms()
+            + 2 * self.distance_ms(to, situation);
         effects.set_named_timer(TIMEOUT, Delay::exactly(timeout_ms));
     }
 
     /// A candidate's usual round trip to a quorum. The reported value is capped, because it may be
     /// implausibly large.
-    fn distance_ms(&self, candidate: ProposerId, now: &Situation) -> u64 {
-        self.succession.round_trip_ms(candidate).min(10 * now.times.patience_ms())
+    fn distance_ms(&self, candidate: ProposerId, situation: &Situation) -> u64 {
+        self.succession.round_trip_ms(candidate).min(10 * situation.times.patience_ms())
     }
 
     /// Handles a successor that has refused or timed out. The leader resumes serving, and offers
     /// leadership to the next successor.
-    fn on_successor_failed(&mut self, now: &Situation, effects: &mut Out) {
+    fn on_successor_failed(&mut self, situation: &Situation, effects: &mut Out) {
         let (to, others, delay_ms) = match std::mem::take(&mut self.step) {
             Step::Offering { to, others, delay_ms } => (to, others, delay_ms),
             Step::Redirecting { to, others } => (to, others, 0),
@@ -406,7 +417,7 @@ impl Handover {
         };
         info!(%to, "the successor doesn't take over");
         self.succession.forget(to);
-        self.offer(others, delay_ms, now, effects);
+        self.offer(others, delay_ms, situation, effects);
     }
 
     /// Ends the handover, and reports the outcome to the operator who requested it, if any.
@@ -422,15 +433,16 @@ impl Handover {
         &mut self,
         (from, via): (ProposerId, AcceptorId),
         note: HandoverNote,
-        now: &Situation,
+        situation: &Situation,
         effects: &mut Out,
     ) -> Action {
         let is_successor = self.successor() == Some(from);
         // A note about any other ballot is stale, or is a duplicate of a note that has already
         // taken effect.
-        let is_from_leader = |ballot: Ballot| ballot == now.ballot && now.other_leader() == Some(from);
-        let can_lead = now.peers().is_some() && !self.is_stopping;
-        let is_candidate = now.leads && now.rosters.now.contains(from);
+        let is_from_leader =
+            |ballot: Ballot| ballot == situation.ballot && situation.other_leader() == Some(from);
+        let can_lead = situation.peers().is_some() && !self.is_stopping;
+        let is_candidate = situation.leads && situation.rosters.now.contains(from);
 
         match (note, &mut self.step) {
             (HandoverNote::Candidate(fitness), _) if is_candidate => {
@@ -442,31 +454,31 @@ impl Handover {
             (HandoverNote::Bandwidth(bytes_per_s), _) if is_candidate => {
                 self.succession.on_bandwidth(from, bytes_per_s);
             }
-            (HandoverNote::Withdraw, _) if is_successor => self.on_successor_failed(now, effects),
+            (HandoverNote::Withdraw, _) if is_successor => self.on_successor_failed(situation, effects),
             (HandoverNote::Withdraw, _) => self.succession.forget(from),
-            (HandoverNote::Offer(ballot), _) if is_from_leader(ballot) && !now.leads => {
+            (HandoverNote::Offer(ballot), _) if is_from_leader(ballot) && !situation.leads => {
                 let reply = if can_lead { HandoverNote::Ready(ballot) } else { HandoverNote::Withdraw };
                 effects.send_control(via, Control::Relay(from, reply));
                 if can_lead {
-                    self.hold(now, effects);
+                    self.hold(situation, effects);
                 }
             }
             (HandoverNote::Ready(ballot), Step::Offering { others, delay_ms, .. })
-                if is_successor && ballot == now.ballot =>
+                if is_successor && ballot == situation.ballot =>
             {
                 let (to, others, delay_ms) = (from, std::mem::take(others), *delay_ms);
                 info!(%ballot, %to, "hands over");
-                now.send(to, HandoverNote::TakeOver { ballot, delay_ms }, effects);
-                self.await_successor(to, now, effects);
+                situation.send(to, HandoverNote::TakeOver { ballot, delay_ms }, effects);
+                self.await_successor(to, situation, effects);
                 self.step = Step::Redirecting { to, others };
                 return Action::Redirect(to);
             }
             (HandoverNote::TakeOver { ballot, delay_ms }, _)
-                if is_from_leader(ballot) && can_lead && !now.leads =>
+                if is_from_leader(ballot) && can_lead && !situation.leads =>
             {
                 info!(%ballot, %from, "takes over");
                 self.succession.inherit(delay_ms);
-                self.hold(now, effects);
+                self.hold(situation, effects);
                 return Action::Campaign;
             }
             _ => {}
@@ -475,17 +487,17 @@ impl Handover {
     }
 
     /// Starts to hold proposals as the successor, and restarts the timeout that ends the holding.
-    fn hold(&mut self, now: &Situation, effects: &mut Out) {
+    fn hold(&mut self, situation: &Situation, effects: &mut Out) {
         if self.step == Step::Idle {
             self.step = Step::Holding(Vec::new(), 0);
         }
-        effects.set_named_timer(TIMEOUT, Delay::exactly(now.times.patience_ms()));
+        effects.set_named_timer(TIMEOUT, Delay::exactly(situation.times.patience_ms()));
     }
 
     /// Handles [`TIMEOUT`]. That timer is never cancelled, so the handover may already be over.
-    pub(crate) fn on_timeout(&mut self, now: &Situation, effects: &mut Out) {
-        self.refuse_held(now.other_leader(), effects);
-        self.on_successor_failed(now, effects);
+    pub(crate) fn on_timeout(&mut self, situation: &Situation, effects: &mut Out) {
+        self.refuse_held(situation.other_leader(), effects);
+        self.on_successor_failed(situation, effects);
     }
 
     /// Whether a handover is in progress, so that proposals must pass [`Handover::intercept`].

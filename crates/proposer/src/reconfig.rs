@@ -178,7 +178,7 @@ pub(crate) struct Reconfiguration {
     roll_calls: u64,
     /// In step 2, the slot that a quorum of the next roster must hold before the step's timeout is
     /// restarted again.
-    next_mark: Slot,
+    keep_up_slot: Slot,
 }
 
 impl Reconfiguration {
@@ -200,7 +200,7 @@ impl Reconfiguration {
             is_removal_pending: false,
             initial_prefix: chosen,
             roll_calls: 0,
-            next_mark: Slot::ZERO,
+            keep_up_slot: Slot::ZERO,
         }
     }
 
@@ -481,9 +481,9 @@ impl Reconfiguration {
     /// new barrier would require even newer checkpoints.
     pub(crate) fn check_progress(&mut self, progress: &ProgressTracker, last_opened: Slot) {
         if let Step::Joint { target, barrier, waited_ms, roll_call: None, .. } = &mut self.step
-            && progress.held_by_quorum(&target.roster) >= self.next_mark.max(*barrier)
+            && progress.held_by_quorum(&target.roster) >= self.keep_up_slot.max(*barrier)
         {
-            self.next_mark = last_opened;
+            self.keep_up_slot = last_opened;
             *waited_ms = 0;
         }
     }

@@ -134,8 +134,8 @@ impl Truncation {
             let synced_by_connected =
                 rosters.all().map(|roster| reports.synced_among(roster, |id| subscribers.has(id)));
             let expired = self.grace.last_older_than(input.grace_bytes(), chosen, tuning);
-            let abandoned = synced_by_connected.fold(expired, Slot::min);
-            floor = allowed.min(synced_by_all.max(abandoned).next());
+            let expired_and_synced = synced_by_connected.fold(expired, Slot::min);
+            floor = allowed.min(synced_by_all.max(expired_and_synced).next());
         }
 
         self.floor.raise(floor, chosen);

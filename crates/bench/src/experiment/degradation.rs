@@ -198,7 +198,7 @@ async fn measure(
     let mut guard: ConditionGuard = ConditionGuard::default();
     let mut note = match condition {
         Condition::SlowAcceptor => {
-            guard.slow = Some(slow(&mut degraded.synod)?);
+            guard.slow_acceptor = Some(slow_acceptor(&mut degraded.synod)?);
             format!("stopped {:?} of every {:?}", SLOW_DUTY_CYCLE.0, SLOW_DUTY_CYCLE.0 + SLOW_DUTY_CYCLE.1)
         }
         Condition::DeadAcceptor => {
@@ -285,7 +285,7 @@ async fn measure(
 /// Maintains a condition until this is dropped.
 #[derive(Default)]
 struct ConditionGuard {
-    slow: Option<SlowAcceptorTask>,
+    slow_acceptor: Option<SlowAcceptorTask>,
     processes: Vec<Process>,
     others: Option<OtherClients>,
 }
@@ -299,7 +299,7 @@ impl Drop for SlowAcceptorTask {
     }
 }
 
-fn slow(synod: &mut Synod) -> Result<SlowAcceptorTask> {
+fn slow_acceptor(synod: &mut Synod) -> Result<SlowAcceptorTask> {
     let found = synod.processes.iter().position(|process| process.part == ProcessKind::Acceptor);
     let acceptor = synod.processes.swap_remove(found.context("no acceptor runs")?);
     Ok(SlowAcceptorTask(tokio::spawn(async move {

@@ -136,7 +136,7 @@ async fn watch(synod: &Synod, case: Case, window: Duration) -> Result<()> {
 }
 
 /// Measures the removal of many keys: first by one range delete, and then by revoking one lease.
-async fn remove(
+async fn measure_deletes(
     client: &Client,
     numbers: std::ops::Range<usize>,
     background: &BackgroundLoad,
@@ -205,7 +205,7 @@ async fn run_maintenance(
     let backup = dir.join("backup");
     report_impact("backup", background, dir, command(&["backup", &backup.to_string_lossy()])).await?;
     println!("{}", space_report(synod, dir));
-    remove(&client, first..case.keys, background, window, dir).await?;
+    measure_deletes(&client, first..case.keys, background, window, dir).await?;
     println!("{}", space_report(synod, dir));
 
     report_impact("restart l1", background, dir, restart(synod, 1, None, &case)).await?;

@@ -147,7 +147,7 @@ async fn phases(
 
     synod.start_process(ProcessKind::Learner, joiner.0.into())?;
     recorder.begin(synod);
-    let process = Instant::now();
+    let joined_at = Instant::now();
     wait_for_learner(synod, joiner, LOADED_POLL_INTERVAL, |status| {
         status.applied.0 > 0 && status.transfer.is_none()
     })
@@ -161,15 +161,15 @@ async fn phases(
         {
             break;
         }
-        ensure!(process.elapsed() < STEP_TIMEOUT, "{joiner} hasn't caught up in {STEP_TIMEOUT:?}");
+        ensure!(joined_at.elapsed() < STEP_TIMEOUT, "{joiner} hasn't caught up in {STEP_TIMEOUT:?}");
         sleep(LOADED_POLL_INTERVAL).await;
     }
     recorder.end(synod, "log catch-up");
-    let took = process.elapsed();
+    let took = joined_at.elapsed();
 
     wait_for_learner(synod, joiner, LOADED_POLL_INTERVAL, |status| status.synced.0 > 0).await?;
     recorder.end(synod, "first checkpoint");
-    let synced = process.elapsed();
+    let synced = joined_at.elapsed();
     sleep(join.window).await;
     recorder.end(synod, "after");
     println!(

@@ -63,7 +63,7 @@ impl BackgroundLoad {
             put_forever(service, *case, number as u64, stats)
         };
         let mut callers: JoinSet<()> = (0..case.in_flight).map(caller).collect();
-        callers.spawn(count(Arc::clone(&stats)));
+        callers.spawn(sample_each_second(Arc::clone(&stats)));
         BackgroundLoad { stats, _callers: callers }
     }
 
@@ -177,7 +177,7 @@ async fn put_forever(service: Service, case: Case, number: u64, stats: Arc<Mutex
     }
 }
 
-async fn count(stats: Arc<Mutex<Stats>>) {
+async fn sample_each_second(stats: Arc<Mutex<Stats>>) {
     let mut ticks = interval(SECOND);
     loop {
         ticks.tick().await;

@@ -97,7 +97,7 @@ async fn drive(
                     return Ok(());
                 }
                 for (key, value, reply) in batch.drain(..) {
-                    [&[0; HEADER_BYTES][..], &key, &value].into_iter().for_each(|kind| out.put_slice(kind));
+                    [&[0; HEADER_BYTES][..], &key, &value].into_iter().for_each(|part| out.put_slice(part));
                     pending_replies.push_back(reply);
                 }
                 leader.write_all_buf(&mut out).await?;

@@ -14,7 +14,7 @@ use synod_protocol::{ProposerId, Slot};
 /// A candidate must measure more than this many times the leader's bandwidth. The margin is wide
 /// because probes overestimate: a leader sends more copies of its data than a probe does, and a
 /// traffic shaper lets an initial burst through.
-const ADVANTAGE: u64 = 8;
+const ADVANTAGE_FACTOR: u64 = 8;
 /// A congestion is over after this many consecutive ticks that aren't congested.
 pub(super) const CALM_TICKS: u64 = 50;
 
@@ -111,6 +111,6 @@ impl Bottleneck {
     /// Whether `candidate` has reported a bandwidth far above `bytes_per_s`.
     pub(super) fn is_wider(&self, candidate: ProposerId, bytes_per_s: u64) -> bool {
         let bandwidth = self.congestion.as_ref().and_then(|congestion| congestion.bandwidths.get(&candidate));
-        bandwidth.is_some_and(|bandwidth| bandwidth / ADVANTAGE > bytes_per_s)
+        bandwidth.is_some_and(|bandwidth| bandwidth / ADVANTAGE_FACTOR > bytes_per_s)
     }
 }

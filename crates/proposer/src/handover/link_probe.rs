@@ -40,7 +40,7 @@ const PAUSE_TICKS: u64 = 50;
 const MAX_DOUBLINGS: u32 = 3;
 /// Links that were the bottleneck count as recovered once their bandwidth has grown by this factor,
 /// or a probe completes.
-const RECOVERY: u64 = 4;
+const RECOVERY_FACTOR: u64 = 4;
 
 /// A probe in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -166,7 +166,10 @@ impl LinkProbe {
         self.pause_ticks = PAUSE_TICKS << if is_complete { 0 } else { self.doublings };
         self.doublings = if is_complete { 0 } else { MAX_DOUBLINGS.min(self.doublings + 1) };
 
-        if self.narrow_bytes_per_s.take_if(|narrow| is_complete || bytes_per_s > RECOVERY * *narrow).is_some()
+        if self
+            .narrow_bytes_per_s
+            .take_if(|narrow| is_complete || bytes_per_s > RECOVERY_FACTOR * *narrow)
+            .is_some()
         {
             info!(bytes_per_s, "its links are wide enough to lead again");
         }

@@ -39,7 +39,7 @@ const SLOW_TICKS: u64 = 20;
 /// How long a candidate with a higher priority must have been healthy before the leader hands over.
 const HEALTHY_TICKS: u64 = 50;
 /// How long the candidates may need to report to a new leader, or to report a new priority.
-const NEWS_TICKS: u64 = 10;
+const REPORT_DELAY_TICKS: u64 = 10;
 /// How long the successor of a slow leader must be fast before it hands over to a proposer with a
 /// higher priority again.
 const RELIEF_TICKS: u64 = 100;
@@ -134,7 +134,7 @@ pub(super) struct Succession {
     /// Whether `relief_ticks` has reached [`SLOW_TICKS`]. This leader has then handled the same
     /// workload faster than its predecessor, so a later delay has another cause.
     was_quick: bool,
-    /// Ticks as leader, up to [`NEWS_TICKS`].
+    /// Ticks as leader, up to [`REPORT_DELAY_TICKS`].
     led_ticks: u64,
     /// The damping of handovers for a handicap, for slowness or for a bottleneck.
     slow_damping: Damping,
@@ -188,18 +188,18 @@ impl Succession {
     }
 
     /// Handles an operator's change of sites or priorities. The resulting handover isn't flapping,
-    /// so the damping is reset. The handover still waits for `NEWS_TICKS`, because the candidates'
-    /// last reports may contain their old priorities.
+    /// so the damping is reset. The handover still waits for `REPORT_DELAY_TICKS`, because the
+    /// candidates' last reports may contain their old priorities.
     pub(super) fn on_placement(&mut self) {
         self.priority_damping = Damping::default();
         for candidate in self.candidates.values_mut() {
-            candidate.healthy_ticks = candidate.healthy_ticks.min(HEALTHY_TICKS - NEWS_TICKS);
+            candidate.healthy_ticks = candidate.healthy_ticks.min(HEALTHY_TICKS - REPORT_DELAY_TICKS);
         }
     }
 
     /// Whether this leader is so new that some candidates may not have reported to it yet.
     pub(super) fn is_new_leader(&self) -> bool {
-        self.led_ticks < NEWS_TICKS
+        self.led_ticks < REPORT_DELAY_TICKS
     }
 
     /// The candidates that have no handicap, and reach at least `peers` acceptors and learners.
@@ -284,7 +284,7 @@ impl Succession {
         self.relief_ticks =
             if is_relieved { self.relief_ticks + 1 } else { self.relief_ticks.saturating_sub(4) };
         self.was_quick |= self.relief_ticks >= SLOW_TICKS;
-        self.led_ticks = NEWS_TICKS.min(self.led_ticks + 1);
+        self.led_ticks = REPORT_DELAY_TICKS.min(self.led_ticks + 1);
 
         // A leader that is starved of CPU runs fewer ticks, so a late tick counts as up to three.
         // The cap keeps a single long pause from counting as many ticks.
@@ -318,19 +318,22 @@ impl Succession {
         let slow_ticks = SLOW_TICKS << self.slow_damping.doublings;
         // A leader without a learner answers no client, so flapping would cost nothing, and the
         // wait is short.
-        let unfit_ticks = if handicap == Handicap::NoLearner { NEWS_TICKS } else { slow_ticks };
+        let unfit_ticks = if handicap == Handicap::NoLearner { REPORT_DELAY_TICKS } else { slow_ticks };
 
         let overdue_ms = times.step_down_ms.min(times.patience_ms()) + 4 * own.usual_ms;
         let overdue_ticks = overdue_ms.div_ceil(times.succession_tick_ms()) as usize;
-        let carried = self.bottleneck.measure(backlog, times.succession_tick_ms(), overdue_ticks, slow_ticks);
+        let own_bytes_per_s =
+            self.bottleneck.measure(backlog, times.succession_tick_ms(), overdue_ticks, slow_ticks);
 
         // Pick the best candidate for which there is a reason to hand over.
         let ranking = self.ranking(times).into_iter();
         ranking.filter(|id| self.handicap_of(*id) <= handicap).find_map(|id| {
             let Candidate { fitness, fitter_ticks, healthy_ticks, quicker_ticks, .. } = self.candidates[&id];
             let is_preferred = fitness.priority > own.priority && self.inherited_delay_ms == 0;
-            if let Some(carried) = carried.filter(|carried| self.bottleneck.is_wider(id, *carried)) {
-                Some((id, Reason::Bottleneck(carried)))
+            if let Some(own_bytes_per_s) =
+                own_bytes_per_s.filter(|own_bytes_per_s| self.bottleneck.is_wider(id, *own_bytes_per_s))
+            {
+                Some((id, Reason::Bottleneck(own_bytes_per_s)))
             } else if fitter_ticks >= unfit_ticks {
                 Some((id, Reason::Handicap(handicap)))
             } else if quicker_ticks >= slow_ticks {

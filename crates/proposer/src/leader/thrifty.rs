@@ -149,13 +149,13 @@ impl Thrifty {
         let spares = self.order[self.quorum_size..self.member_count].iter();
         let ahead = spares.filter_map(|spare| Some(self.lags.get(spare)?.voted)).max().unwrap_or_default();
 
-        let mut is_any = false;
+        let mut has_marked = false;
         for acceptor in &self.order[..self.quorum_size] {
             if let Some(lag) = self.lags.get_mut(acceptor).filter(|lag| lag.voted < ahead) {
-                (lag.expected, is_any) = (lag.expected.max(ahead), true);
+                (lag.expected, has_marked) = (lag.expected.max(ahead), true);
             }
         }
-        is_any
+        has_marked
     }
 
     /// Returns what to send to the spares. Spares that keep up replace lagging acceptors in the

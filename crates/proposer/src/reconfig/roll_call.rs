@@ -31,11 +31,11 @@ impl RollCall {
 
     /// Records a reply. Returns true if it answers this roll call, and isn't a duplicate.
     pub(crate) fn record_reply(&mut self, voter: Voter, probe: u64) -> bool {
-        let is_news = probe == self.probe && !self.present.contains(&voter);
-        if is_news {
+        let is_new = probe == self.probe && !self.present.contains(&voter);
+        if is_new {
             self.present.push(voter);
         }
-        is_news
+        is_new
     }
 
     pub(crate) fn on_disconnect(&mut self, acceptor: AcceptorId) {

@@ -31,19 +31,19 @@ pub(super) struct OtherClients {
     /// Number of watch events received, or of keys listed.
     events: Arc<AtomicU64>,
     /// The revision after which the watchers' events are counted.
-    started_at: Revision,
+    start_revision: Revision,
 }
 
 impl OtherClients {
     async fn new(synod: &Synod) -> Result<OtherClients> {
         let client = synod.client();
-        let started_at = client.watch(KeyRange::one("first")).begin().await?;
+        let start_revision = client.watch(KeyRange::one("first")).begin().await?;
         Ok(OtherClients {
             client,
             tasks: JoinSet::new(),
             _leases: Vec::new(),
             events: Arc::default(),
-            started_at,
+            start_revision,
         })
     }
 
@@ -55,8 +55,8 @@ impl OtherClients {
             let mut watch = others.client.watch(KeyRange::one(load::key(number % keys)));
             async move { watch.begin().await.map(|_| watch) }
         };
-        let started_at = stream::iter(0..count).map(begin).buffer_unordered(CONCURRENCY);
-        let watches: Vec<_> = started_at.try_collect().await.context("a watch could not begin")?;
+        let starting = stream::iter(0..count).map(begin).buffer_unordered(CONCURRENCY);
+        let watches: Vec<_> = starting.try_collect().await.context("a watch could not begin")?;
 
         for mut watch in watches {
             let events = Arc::clone(&others.events);
@@ -71,7 +71,7 @@ impl OtherClients {
         let mut last = others.client.watch(KeyRange::one("last"));
         last.begin().await?;
         others.client.put("last", "").await?;
-        others.started_at = last.next().await?.revision;
+        others.start_revision = last.next().await?.revision;
 
         let more_mib = usage(synod).resident_bytes.saturating_sub(before.resident_bytes) >> 20;
         Ok((others, format!("{count} watchers, for which the servers took {more_mib} MiB")))
@@ -109,19 +109,22 @@ impl OtherClients {
         self.events.load(Relaxed)
     }
 
-    /// Waits until the watchers have received all changes so far. `each` is the number of watchers
-    /// per key. Returns a note with the number of changes, and the time that the wait took.
-    pub(super) async fn wait_until_caught_up(&mut self, each: u64) -> Result<String> {
+    /// Waits until the watchers have received all changes so far. Returns a note with the number of
+    /// changes, and the time that the wait took.
+    pub(super) async fn wait_until_caught_up(&mut self, watchers_per_key: u64) -> Result<String> {
         let since = Instant::now();
         let last = self.client.watch(KeyRange::one("first")).begin().await?;
-        let changes = last.0 - self.started_at.0;
-        while self.events() < changes * each {
+        let changes = last.0 - self.start_revision.0;
+        while self.events() < changes * watchers_per_key {
             if self.tasks.try_join_next().is_some() {
                 bail!("a watcher fell further behind than learners remember");
             }
             sleep(Duration::from_millis(1)).await;
         }
-        Ok(format!("{changes} changes, heard by {each} each; level {:.0?} after the last", since.elapsed()))
+        Ok(format!(
+            "{changes} changes, heard by {watchers_per_key} each; level {:.0?} after the last",
+            since.elapsed()
+        ))
     }
 }
 
