@@ -23,7 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpgradeError {
-    /// These members don't answer, or don't support the new cluster version.
+    /// These members can't take part, for example because they don't answer, run an older release,
+    /// or have a full disk.
     #[error(
         "the upgrade needs every member, and waits for {0}; nothing was changed; run this release on each of them, or \
          remove those that are gone with `synod admin change --remove` (with etcd's flags, `etcdctl member remove`), then run this again"

@@ -94,7 +94,7 @@ impl Archiver<'_> {
         self.unlinked_base.set(Some(base.position().spot));
         while self.unlinked_base.get().is_some() {
             sleep(POLL_INTERVAL).await;
-            // Those changes may be waiting for free disk space.
+            // The history stream may need free disk space before it can get there.
             self.remove_expired()?;
         }
         self.add_base(base).map(drop)

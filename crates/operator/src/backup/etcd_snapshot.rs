@@ -100,8 +100,8 @@ pub(super) struct EtcdState {
     pub(super) is_bumped: bool,
     /// The revision of the last change to a key in the file.
     changed_at: Revision,
-    /// Present if a gateway has written the file, and etcd hasn't run on it since. Its `rights`
-    /// field is empty, because the users and roles are in the field `rights` above.
+    /// Present if a gateway has written the file, and etcd hasn't run on the file since.
+    /// `facts.rights` is empty, because the users and roles were moved to `self.rights`.
     pub(super) facts: Option<GatewayFacts>,
     /// The bcrypt hashes of the users whose stored hash in `rights` is a different one.
     pub(super) etcd_passwords: Vec<EtcdPassword>,

@@ -113,8 +113,8 @@ impl LastMinute {
         self
     }
 
-    /// Drops the messages and outages that are older than a minute, except each acceptor's latest
-    /// promise.
+    /// Drops the messages and outages that are older than a minute. Keeps each acceptor's last
+    /// promise from before that minute.
     fn drop_older_messages(&mut self) {
         let mut known = BTreeSet::new();
         let mut is_kept = |message: &RecordedMessage| {

@@ -272,8 +272,8 @@ impl ProcessSamples {
         self.periods.iter().skip(1).last().map(|period| period.since)
     }
 
-    /// The histogram of the time until a slot was chosen, over the last few seconds in which the
-    /// process was the leader.
+    /// The histogram of the time until a slot was chosen, over the last few seconds. It has entries
+    /// only if the process was the leader.
     pub(super) fn latencies(&self) -> Option<DurationHistogram> {
         let (_, incarnation, latest) = self.latencies.back()?;
         let (.., first) = self.latencies.iter().find(|(_, same, _)| same == incarnation)?;

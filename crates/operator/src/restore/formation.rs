@@ -1,5 +1,6 @@
-//! Forms the cluster into which a backup is restored, unless that cluster is already formed. A
-//! cluster that is formed here starts in the loading stage, so it never serves an empty store.
+//! Forms the cluster into which a backup is restored, unless that cluster is already formed. The
+//! new cluster starts in the loading stage, so that clients never see its empty store. Only a
+//! restore that ends at revision 0 is exempt from this.
 
 use std::time::Duration;
 

@@ -78,7 +78,7 @@ pub(super) async fn examine(cluster: &ScopedCluster, answers: &mut Answers) -> D
         rosters.merge(&state.rosters);
     }
 
-    // Discovery has found a newer roster than the acceptors report, so their vote on a next roster
+    // If discovery has found a newer roster than the acceptors report, their vote on a next roster
     // is outdated.
     if rosters.now.number < cluster.members {
         rosters.heir = None;
@@ -106,8 +106,8 @@ async fn acceptor_states(cluster: &ScopedCluster, ids: Vec<AcceptorId>) -> BTree
     replies.into_iter().filter_map(|(id, reply)| Some((id, reply.ok()??))).collect()
 }
 
-/// Finds the processes that have chosen slots which the leader lacks. That means that the leader's
-/// quorum has lost those slots in a rollback.
+/// Finds the processes that hold a later slot than the leader has chosen. That shows that the
+/// acceptors of the leader's quorum have lost slots in a rollback.
 async fn ahead_of_leader(cluster: &ScopedCluster, answers: &Answers) -> BTreeMap<String, String> {
     let leaders = answers.iter().filter_map(|(_, answer)| leading(answer.as_ref().ok()?));
     let Some(leader) = leaders.max_by_key(|leader| leader.ballot) else { return BTreeMap::new() };

@@ -179,8 +179,8 @@ impl Facts {
         let is_unreliable = self.has_trouble(node, TroubleKind::Unreliable);
         match self.status(node) {
             Some(Status::Acceptor(acceptor)) => {
-                // During an election, every acceptor reports that its vote doesn't count. So that
-                // trouble matters only while there is a leader.
+                // During an election, no acceptor's vote counts, and any acceptor may report that
+                // as a trouble. So the trouble matters only while there is a leader.
                 let has_no_vote = is_unready || (is_unreliable && table.leader.is_some());
                 table.acceptors.behind.iter().all(|it| it.id != name) && (acceptor.full || !has_no_vote)
             }
