@@ -1,16 +1,18 @@
 //! Checkpoint files of the memory engine: a full checkpoint, followed by incremental ones.
 //!
 //! A checkpoint is written under a temporary name, in small steps. It is synced and renamed, and
-//! then the directory is synced. Only then does it count, and only then are the files that it
-//! replaces removed. Once the incremental files are as large as the full one, the next checkpoint
-//! is full again. So that a quiet learner doesn't collect thousands of tiny files, a small file at
-//! the end of a long chain is replaced by one that has its changes too.
+//! then the directory is synced. Only then is the checkpoint durable, and only then are the files
+//! that it replaces removed. A full checkpoint and the incremental ones after it form a *chain*.
 //!
-//! This upholds the disk's part of S7 (each checkpoint is the state of one slot), and of S8 and S11
-//! (a slot is reported as synced only when it is). A crash at any moment leaves the latest synced
-//! checkpoint (I16). Recovery quarantines corrupt files under another name, and never serves or
-//! removes them (I12). If a scrub finds one, the next checkpoint is full. The caller provides the
-//! thread.
+//! Once the incremental files together are as large as the full one, the next checkpoint is full
+//! again. If a long chain ends in a small file, the next checkpoint replaces that file and includes
+//! its changes. This keeps a mostly idle learner from collecting thousands of tiny files.
+//!
+//! Each checkpoint is the state at exactly one slot (S7). A slot is reported as synced only when
+//! its checkpoint is durable, so acceptors don't discard acknowledged writes too early (S8, S11). A
+//! crash at any moment leaves the latest synced checkpoint (I16). Recovery quarantines corrupt
+//! files under another name, and never serves or removes them (I12). If a scrub finds a corrupt
+//! file, the next checkpoint is full. The caller provides the thread that writes.
 
 mod format;
 mod recovery;
@@ -79,7 +81,7 @@ pub enum CheckpointError {
     /// Another disk operation failed.
     #[error("can't {what}: {source}; earlier checkpoints are unchanged")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
         /// The I/O error.
         source: io::Error,
@@ -96,7 +98,7 @@ pub enum CheckpointError {
          --data-dir"
     )]
     OtherLearner {
-        /// The learner that they belong to.
+        /// The learner that the checkpoints belong to.
         found: LearnerId,
         /// The learner that was started.
         wanted: LearnerId,
@@ -140,7 +142,7 @@ impl From<CheckpointError> for ClassifiedError {
     }
 }
 
-/// A checkpoint file that belongs to the latest state.
+/// One file in the chain of the latest checkpoint.
 #[derive(Clone, Copy, Debug)]
 struct CheckpointFile {
     header: FileHeader,
@@ -168,9 +170,10 @@ pub struct CheckpointFiles<D: Disk> {
     chain: Vec<CheckpointFile>,
     /// The base for the next incremental checkpoint. `None` if the next checkpoint must be full.
     latest: Option<DeltaBase<MemorySnapshot>>,
-    /// The base on which the last file of the chain was built, while that file is small.
+    /// The base on which the last file of the chain was built. It is set only if that file is small
+    /// and the chain is long, in which case the next checkpoint replaces the file.
     before_latest: Option<DeltaBase<MemorySnapshot>>,
-    /// The highest number that any file here ever had.
+    /// The highest number that any checkpoint file in this directory has had.
     number: u64,
     pending: Option<PendingCheckpoint<D::File>>,
     integrity: ChainIntegrity,
@@ -221,14 +224,17 @@ impl<D: Disk> CheckpointFiles<D> {
             Some(delta) => delta.chunk(&pending.cursor, chunk_bytes),
             None => pending.snapshot.chunk(&pending.cursor, chunk_bytes),
         };
+
         pending.writer.chunk(&chunk.bytes).map_err(CheckpointError::io("write a checkpoint"))?;
         if let Some(next) = chunk.next {
             pending.cursor = next;
             self.pending = Some(pending);
             return Ok(CheckpointStep::Wrote(chunk_bytes));
         }
+
         let PendingCheckpoint { writer, header, snapshot, .. } = pending;
         let bytes = writer.finish().map_err(CheckpointError::io("sync a checkpoint"))?;
+
         let replaces_last = self.chain.last().is_some_and(|last| last.header.number == header.number);
         let base = if replaces_last { self.before_latest.clone() } else { self.latest.clone() };
         self.commit(CheckpointFile { header, bytes })?;
@@ -238,7 +244,8 @@ impl<D: Disk> CheckpointFiles<D> {
         Ok(CheckpointStep::Over(Some(snapshot.applied())))
     }
 
-    /// Renames the finished file: it becomes the latest checkpoint.
+    /// Renames the finished file, which makes it the latest checkpoint, and removes the files that
+    /// it replaces.
     fn commit(&mut self, file: CheckpointFile) -> Result<(), CheckpointError> {
         let obsolete = if file.header.base.is_none() { std::mem::take(&mut self.chain) } else { Vec::new() };
         let name = checkpoint_name(file.header.number);
@@ -247,12 +254,14 @@ impl<D: Disk> CheckpointFiles<D> {
             return Err(CheckpointError::io("name a checkpoint")(error));
         }
         self.disk.sync_directory().map_err(CheckpointError::io("sync the directory"))?;
+
         // If a removal below fails, the next checkpoint must not build on the old delta base.
         self.latest = None;
         self.number = self.number.max(file.header.number);
         self.chain.pop_if(|last| last.header.number == file.header.number);
         self.chain.push(file);
         self.integrity.set_chain(&self.chain);
+
         for file in &obsolete {
             match self.disk.remove(&checkpoint_name(file.header.number)) {
                 // This checkpoint may be the repair of a missing file.
@@ -292,28 +301,33 @@ impl<D: Disk> CheckpointWriter for CheckpointFiles<D> {
         is_replaced: bool,
     ) -> Result<CheckpointStep, CheckpointError> {
         assert!(self.pending.is_none(), "one checkpoint at a time");
+
         if is_replaced
             || self.integrity.corruption().is_some()
             || self.latest.iter().chain(&self.before_latest).any(|base| snapshot.removes_quota_of(base))
         {
             self.latest = None;
         }
+
         let base = self.latest.as_ref().and(self.chain.last()).filter(|_| !self.is_full_due());
         let base = base.filter(|latest| latest.header.cluster == cluster).map(|latest| latest.header.number);
         let is_upgraded = snapshot.cluster_version().is_some();
         let mut header =
             FileHeader { learner: self.options.learner, cluster, number: self.number + 1, base, is_upgraded };
+
         let replaced = base.and(self.chain.last()).zip(self.before_latest.as_ref());
         if let Some((last, _)) = replaced {
             // The rename replaces the last file atomically.
             (header.number, header.base) = (last.header.number, last.header.base);
         }
+
         let older = replaced.map(|(_, older)| older).or(self.latest.as_ref());
         let delta = base.and(older).map(|older| snapshot.delta_since(older));
+
         match create_empty(&mut self.disk, TEMPORARY_NAME) {
             Ok(file) => {
                 let mut writer = Writer::begin(file, &header);
-                // The cluster lacks a copy until a peer's snapshot is saved.
+                // The cluster is short of one copy of the state until a peer's snapshot is saved.
                 if is_replaced {
                     writer.hurry();
                 }

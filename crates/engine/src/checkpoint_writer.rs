@@ -20,16 +20,17 @@ pub enum CheckpointStep {
     Over(Option<Slot>),
 }
 
-/// Makes the checkpoints of one learner durable, one at a time. After an error the process must end
-/// (S3).
+/// Makes the checkpoints of one learner durable, one at a time. After an error, the process must
+/// exit, because a failed sync is never retried (S3).
 pub trait CheckpointWriter {
-    /// The keys of a snapshot.
+    /// The engine's snapshot of the keys.
     type Snapshot: Snapshot;
-    /// Why the process must end.
+    /// A fatal error, after which the process must exit.
     type Error: Display;
 
-    /// Begins a checkpoint of `snapshot`, which is no older than the last one. `is_replaced` says
-    /// that a snapshot from a peer has replaced the learner's state since the last checkpoint.
+    /// Begins a checkpoint of `snapshot`, which must be no older than the last checkpoint.
+    /// `is_replaced` means that a snapshot from a peer has replaced the learner's state since the
+    /// last checkpoint.
     fn begin(
         &mut self,
         snapshot: StateSnapshot<Self::Snapshot>,
@@ -40,18 +41,20 @@ pub trait CheckpointWriter {
     /// Runs the next step of the checkpoint.
     fn step(&mut self) -> Result<CheckpointStep, Self::Error>;
 
-    /// Compacts after a checkpoint, which may take long. Returns true if there may be more to do.
+    /// Compacts the engine's files after a checkpoint, which may take a long time. Returns true if
+    /// there may be more to do.
     fn tidy(&mut self) -> Result<bool, Self::Error> {
         Ok(false)
     }
 
-    /// Has [`CheckpointWriter::tidy`] catch up on what it has put off, if little was written since
-    /// the last call. Call it a few times a minute.
+    /// Makes [`CheckpointWriter::tidy`] run the compactions that it has postponed, if little was
+    /// written since the last call. Call this a few times a minute.
     #[doc(hidden)]
     fn request_review(&mut self) {}
 
-    /// Has [`CheckpointWriter::tidy`] free the space of old records at once. The reply says whether
-    /// the disk had room for that. Its sender is dropped if there is nothing to do.
+    /// Makes [`CheckpointWriter::tidy`] reclaim the space of old records immediately. The reply is
+    /// whether the disk had enough free space for that. The sender is dropped without a reply if
+    /// there is nothing to do.
     #[doc(hidden)]
     fn request_defragmentation(&mut self, _reply: Sender<bool>) {}
 }

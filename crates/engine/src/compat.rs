@@ -1,4 +1,5 @@
-//! The names of release 15f95a26, for programs that use them. No other code of ours does.
+//! Aliases for names that release 15f95a26 exported, so that programs written for that release
+//! still compile. Synod's own code doesn't use them.
 
 use std::path::{Path, PathBuf};
 

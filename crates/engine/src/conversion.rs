@@ -1,15 +1,16 @@
-//! What a learner needs in order to choose its engine, and to move to the disk engine.
+//! The functions with which a learner chooses its storage engine, and converts its data from the
+//! memory engine to the disk engine.
 //!
 //! | question | answer |
 //! |---|---|
 //! | Which engine's state is in a directory, and how large is it? | [`contents`] |
-//! | Does it fit into memory? | [`open_in_memory`] loads it unless it doesn't. |
-//! | How much memory does the state take meanwhile? | `StateMachine::memory_bytes` |
-//! | Is there disk space for a move? | [`room`] |
-//! | How does it move? | [`open_or_convert`]; [`prepare_store`] to open it later; or [`copy`] to leave the directory unchanged |
-//! | What memory does the disk engine take? | [`with_cache`](crate::Options::with_cache) says. |
+//! | Does that state fit into memory? | [`open_in_memory`] loads it only if it fits. |
+//! | How much memory does the state take while the learner runs? | `StateMachine::memory_bytes` |
+//! | Is there enough disk space for a conversion? | [`room`] |
+//! | How is the state converted? | [`open_or_convert`]; [`prepare_store`] to open it later; or [`copy`] to leave the directory unchanged |
+//! | How much memory does the disk engine take? | See [`with_cache`](crate::Options::with_cache). |
 //!
-//! The disk engine takes every `key_bytes` that a cluster may have.
+//! The disk engine supports every `key_bytes` limit that a cluster may have.
 
 use std::io;
 use std::path::Path;
@@ -22,26 +23,29 @@ pub use crate::lsm::convert::{ConversionError, copy, prepare_store};
 pub use crate::lsm::room::{Room, room};
 pub use crate::lsm::stores::open_or_convert;
 
-/// About how much more a key takes in memory than in a checkpoint, in bytes.
+/// The approximate number of additional bytes that a key takes in memory, compared with a
+/// checkpoint.
 const INDEX_BYTES_PER_KEY: u64 = 128;
 
-/// The state in a learner's directory.
+/// The kind of state that a learner's directory holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// None, so either engine can begin there.
+    /// No state, so either engine can start there.
     Nothing,
-    /// Checkpoints of the memory engine, perhaps beside an unfinished conversion.
+    /// Checkpoints of the memory engine. An unfinished conversion may be present too.
     Checkpoints {
-        /// About how much memory they take once loaded. Overwritten values count too, which may
-        /// triple the figure, while long keys and leases take more than it says. Only
+        /// An estimate of the memory that the loaded state takes. It includes overwritten values,
+        /// which may triple the figure, and it underestimates long keys and leases. Only
         /// [`open_in_memory`] is exact.
         memory_bytes: u64,
     },
-    /// A store, which only the disk engine opens. Converted checkpoints may remain beside it.
+    /// A store, which only the disk engine can open. Checkpoints that were already converted may be
+    /// present too.
     Store,
 }
 
-/// Finds out what `directory` holds, from names and headers. It needs no lock, and changes nothing.
+/// Determines what `directory` holds, from file names and headers. This needs no lock, and changes
+/// nothing.
 pub fn contents(directory: &Path) -> io::Result<Contents> {
     let names = match data_dir::names(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::Nothing),
@@ -60,14 +64,14 @@ pub fn contents(directory: &Path) -> io::Result<Contents> {
 
 /// The result of [`open_in_memory`].
 pub enum InMemory {
-    /// What [`CheckpointFiles::open`] returns.
+    /// The state fits. This holds the result of [`CheckpointFiles::open`].
     Opened(Box<(CheckpointFiles<Directory>, RecoveredState)>),
-    /// The state doesn't fit. Its memory is free again, and the directory is still locked.
+    /// The state doesn't fit. Its memory has been freed, and the directory is still locked.
     TooLarge(Directory),
 }
 
 /// Like [`CheckpointFiles::open`], but gives up once the state takes more than `max_memory_bytes`.
-/// It also frees the disk space of an unfinished conversion, so a daemon always calls this one.
+/// It also frees the disk space of an unfinished conversion, so daemons always use this function.
 pub fn open_in_memory(
     mut locked: Directory,
     options: Options,

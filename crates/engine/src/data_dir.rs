@@ -1,5 +1,6 @@
-//! What both engines share in a learner's data directory: the names of its entries, which say whose
-//! state it holds, and two rules for writing there.
+//! The layout of a learner's data directory, which both engines share. This module has the names of
+//! the entries, which show which engine's state the directory holds, and helpers for creating and
+//! removing them.
 
 use std::path::Path;
 use std::{fs, io};
@@ -13,10 +14,11 @@ pub const STORE_PREFIX: &str = "store-";
 pub(crate) const QUARANTINE_PREFIX: &str = "unusable-";
 /// The file that names the current store.
 pub(crate) const OWNER: &str = "owner";
-/// The folder of a store that is being made from checkpoints. No release takes it for a state.
+/// The directory in which a store is built from checkpoints. No release mistakes it for a usable
+/// state.
 pub(crate) const CONVERSION_DIR: &str = "converting";
 
-/// How a directory holds its state.
+/// The format in which a directory holds its state: the memory engine's or the disk engine's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Checkpoints,
@@ -24,8 +26,9 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// That of a directory with these entries. A conversion writes `owner` before it switches by
-    /// naming its store, and removes the checkpoints afterwards.
+    /// The format of a directory with these entries. The order of the tests follows from the steps
+    /// of a conversion, which writes `owner`, then commits by renaming its store, and then removes
+    /// the checkpoints.
     pub(crate) fn of(names: &[String]) -> Option<Format> {
         if names.iter().any(|name| store_number(name.as_ref()).is_some()) {
             Some(Format::Store)
@@ -42,8 +45,8 @@ pub(crate) fn names(directory: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// Removes what a conversion has written before its switch. Nothing trusts that, so a failure only
-/// wastes space.
+/// Removes the files of a conversion that wasn't committed. Those files are never used, so a
+/// failure only wastes space.
 pub(crate) fn discard_conversion(directory: &Path) {
     remove_store(&directory.join(CONVERSION_DIR));
     if names(directory).is_ok_and(|names| Format::of(&names) == Some(Format::Checkpoints)) {
@@ -51,7 +54,8 @@ pub(crate) fn discard_conversion(directory: &Path) {
     }
 }
 
-/// Removes an obsolete store. A failure, such as on a foreign file, only wastes space.
+/// Removes an obsolete store. A failure, for example because of another program's file, only wastes
+/// space.
 pub(crate) fn remove_store(folder: &Path) {
     if let Err(error) = fs::remove_dir_all(folder)
         && error.kind() != io::ErrorKind::NotFound
@@ -89,12 +93,12 @@ pub(crate) fn parse_number(digits: &str) -> Option<u64> {
     digits.parse().ok().filter(|number: &u64| number.to_string() == digits)
 }
 
-/// Creates an empty file. A crash may have left one with that name.
+/// Creates an empty file, replacing any file with that name that a crash has left behind.
 pub(crate) fn create_empty<D: Disk>(disk: &mut D, name: &str) -> io::Result<D::File> {
     if disk.names()?.iter().any(|other| other == name) {
         disk.remove(name)?;
-        // Sync the directory first: after a power loss the deleted file could be back under the new
-        // file's name.
+        // Make the removal durable first. Otherwise the old file could reappear in place of the new
+        // one after a power loss.
         disk.sync_directory()?;
     }
     disk.create(name)

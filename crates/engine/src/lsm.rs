@@ -6,19 +6,29 @@
 //! machine continues with a new one. Another thread then flushes the frozen overlay together with
 //! the sessions, applied slot, state hash and revision, as one atomic, synced batch
 //! ([`Flusher::write_checkpoint`]). A read tries the overlay, then the frozen overlay, then the
-//! tree. So the tree always holds exactly one checkpoint (I10).
+//! tree. The tree therefore always holds exactly one checkpoint, which is the complete state at one
+//! slot (I10).
 //!
-//! fjall's own database layer is not used: if its journal is corrupt, it replays the part before
-//! the corruption over newer tables, which yields a wrong state. Here every batch is ingested as
-//! new tables, which a manifest lists, so a crash leaves either the last checkpoint or the new one.
-//! The tree does not verify all of its checksums, so `manifest.rs` does before the tree is opened.
+//! The engine uses only the `lsm-tree` crate, and not fjall's database layer. If that layer's
+//! journal is corrupt, it replays the part before the corruption over newer tables, which yields a
+//! wrong state. Here every batch is ingested as new tables, which a manifest lists, so a crash
+//! leaves either the last checkpoint or the new one. `lsm-tree` doesn't verify all of its
+//! checksums, so `manifest.rs` does that before the tree is opened.
 //!
-//! Before the first checkpoint, nothing in the tree counts, and [`open`] clears it. This lets a
-//! snapshot transfer that is larger than memory spill its keys into a new tree as they arrive.
+//! Until the first checkpoint is written, the tree's contents aren't a valid state, and [`open`]
+//! clears them. This lets a snapshot transfer that is larger than memory spill its keys into a new
+//! tree as they arrive.
 //!
 //! Each block of the tree has a checksum, and so has each record. If a read finds corruption, the
 //! process stops and leaves a marker file, so that the next start refuses the store (S3). A corrupt
 //! value is never served.
+//!
+//! The submodules use these terms:
+//!
+//! - A *store* is a directory that holds one tree.
+//! - A *table* is an SSTable. A *run* is a sorted sequence of tables whose keys don't overlap.
+//! - A *batch* is one atomic write to the tree, usually a checkpoint.
+//! - A *merge* is an LSM compaction. It is unrelated to the compaction of etcd's revisions.
 
 mod block_prefix;
 mod bulk_load;

@@ -1,5 +1,5 @@
-//! The format of a checkpoint file. It holds a snapshot of the state, or a delta on the previous
-//! checkpoint (I10, I12).
+//! The format of a checkpoint file, which holds either a complete snapshot of the state (I10) or a
+//! delta on the previous checkpoint. Checksums cover every byte, so corruption is detected (I12).
 //!
 //! ```text
 //! header  magic, format, kind, learner, cluster, number, number of the checkpoint below it
@@ -9,9 +9,9 @@
 //!         chunks and bytes so far
 //! ```
 //!
-//! A file that was truncated, changed or exchanged is refused, and the error gives the offset.
-//! Numbers are little-endian. Out of scope: names, directories and syncs (the parent module has
-//! them), and the meaning of the chunks (the store decodes and checks them).
+//! A file that was truncated, modified or swapped with another is refused, and the error gives the
+//! offset. Numbers are little-endian. The parent module handles file names, directories and syncs.
+//! `synod-store` decodes and checks the contents of the chunks.
 
 use std::io::{IoSlice, Read};
 
@@ -24,29 +24,30 @@ use crate::integrity::{ensure_intact, hash_all};
 
 const MAGIC: [u8; 8] = *b"synodckp";
 const FORMAT: u32 = 1;
-/// The format from cluster version 3 on. Only its number differs, so that older releases refuse it.
+/// The format from cluster version 3 on. It differs only in this number, which makes older releases
+/// refuse the file.
 const UPGRADED_FORMAT: u32 = 2;
 const HEADER_BYTES: usize = 8 + 4 + 1 + 2 + 16 + 8 + 8 + 8;
 const FRAME_BYTES: usize = 4 + 8;
 const END: u32 = u32::MAX;
 const END_BYTES: usize = 16;
-/// Bytes of a disk block. Whole blocks are written directly to disk, not through the page cache,
-/// since they will not be read soon.
+/// The size of a disk block. Whole blocks bypass the page cache, because they won't be read soon.
 const PAGE_BYTES: usize = 4 << 10;
-/// The maximum number of bytes that are collected before they are written.
+/// Data is buffered until it reaches this size, and is then written.
 const BUFFER_BYTES: usize = 64 << 10;
+/// The buffer size after `Writer::hurry`.
 const HURRIED_BUFFER_BYTES: usize = 2 << 20;
-/// The maximum number of bytes of a chunk. More than the largest record can have.
+/// The maximum size of a chunk, which exceeds that of the largest possible record.
 const MAX_CHUNK_BYTES: u32 = 1 << 30;
 
 /// The header of a checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileHeader {
-    /// The learner that it belongs to.
+    /// The learner that the checkpoint belongs to.
     pub(crate) learner: LearnerId,
-    /// The cluster whose log it comes from.
+    /// The cluster whose log produced the state.
     pub(crate) cluster: ClusterId,
-    /// Its number; later checkpoints of this learner have higher ones.
+    /// The checkpoint's number. Later checkpoints of this learner have higher numbers.
     pub(crate) number: u64,
     /// The number of the checkpoint on which this incremental one builds. `None` in a full
     /// checkpoint.
@@ -64,7 +65,7 @@ pub(crate) enum FileError {
     /// The file is truncated: its end mark is missing.
     #[error("ends at offset {offset}, before its end mark: it was cut")]
     Cut {
-        /// Where more was expected.
+        /// The offset at which more data was expected.
         offset: u64,
     },
     /// The file is corrupt.
@@ -72,10 +73,10 @@ pub(crate) enum FileError {
     Damaged {
         /// Where the corrupt part starts.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         what: &'static str,
     },
-    /// Another release has written it.
+    /// The file was written by another release.
     #[error("has format {0}, which this release doesn't read")]
     Format(u32),
 }
@@ -134,8 +135,9 @@ fn seed(number: u64, offset: u64) -> u64 {
     number.rotate_left(32) ^ offset
 }
 
-/// Checks every byte of checkpoint `number`. Unlike [`Reader`], it buffers no chunk: a corrupt
-/// length must not exhaust the memory that holds the only intact copy.
+/// Checks every byte of checkpoint `number`. Unlike [`Reader`], this never buffers a whole chunk. A
+/// corrupt length could otherwise exhaust the memory of the process, which may hold the only intact
+/// copy of the state.
 pub(super) fn verify(number: u64, file: &mut dyn Read, size: u64) -> std::io::Result<()> {
     let mut header = [0; HEADER_BYTES];
     file.read_exact(&mut header)?;
@@ -163,12 +165,12 @@ pub(super) fn verify(number: u64, file: &mut dyn Read, size: u64) -> std::io::Re
 pub(crate) struct Writer<F> {
     file: F,
     number: u64,
-    /// Where the next frame comes.
+    /// The file offset of the next frame.
     offset: u64,
     chunks: u64,
     /// The tail of the file that has not been written yet.
     buffer: Vec<u8>,
-    /// The size at which it is written.
+    /// The buffer is written when it reaches this size.
     write_bytes: usize,
 }
 
@@ -186,7 +188,8 @@ impl<F: DiskFile> Writer<F> {
         }
     }
 
-    /// Waits for the disk less often. Others' syncs may then wait a few milliseconds.
+    /// Speeds up writing by using fewer, larger writes. Other syncs on the same disk may then be
+    /// delayed by a few milliseconds.
     pub(crate) fn hurry(&mut self) {
         self.write_bytes = HURRIED_BUFFER_BYTES;
     }
@@ -197,9 +200,11 @@ impl<F: DiskFile> Writer<F> {
         let length = length.expect("a chunk is bounded, or one record, which the limits bound");
         self.frame(length, bytes);
         self.chunks += 1;
+
         if self.buffer.len() < self.write_bytes {
             return Ok(());
         }
+
         let at = self.offset - self.buffer.len() as u64;
         let pages = ..self.buffer.len() / PAGE_BYTES * PAGE_BYTES;
         self.file.write_synced_at(at, &mut [IoSlice::new(&self.buffer[pages])])?;
@@ -279,21 +284,26 @@ impl<F: DiskFile> Reader<F> {
         let (length, stored) = (frame.get_u32_le(), frame.get_u64_le());
         let is_end = length == END;
         let bytes = if is_end { END_BYTES as u64 } else { u64::from(length) };
+
         let start = at + FRAME_BYTES as u64;
-        // Validate the length before allocating (I14).
+        // Validate the length before allocating, so that a corrupt length can't exhaust memory
+        // (I14).
         if (!is_end && length > MAX_CHUNK_BYTES) || start + bytes > self.size {
             return Err(FileError::Cut { offset: self.size });
         }
+
         let mut chunk = vec![0; bytes as usize];
         read(&self.file, self.size, start, &mut chunk)?;
         if checksum(self.header.number, at, &chunk) != stored {
             return damaged(at, "a checksum differs");
         }
+
         self.offset = start + bytes;
         if !is_end {
             self.chunks += 1;
             return Ok(Some(chunk.into()));
         }
+
         let totals = [self.chunks.to_le_bytes(), at.to_le_bytes()].concat();
         if chunk != totals || self.offset != self.size {
             return damaged(at, "the end mark doesn't fit the chunks");

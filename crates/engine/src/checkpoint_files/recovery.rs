@@ -1,10 +1,11 @@
 //! Recovery from a directory of checkpoint files: finds the latest usable state, and the files that
 //! can't be used.
 //!
-//! A full checkpoint and the incremental ones after it are read in the order of their numbers. A
-//! corrupt file is quarantined, and the others are read again: an older state will do, since the
-//! learner gets the rest from the log or a peer. Recovery is idempotent, so it may be interrupted
-//! (I16). A failed read moves no file; the caller retries.
+//! A full checkpoint and the incremental ones after it are read in the order of their numbers. If a
+//! file is corrupt, it is quarantined, and the remaining files are read again. An older state is
+//! sufficient, because the learner gets the missing slots from the log or from a peer. Recovery is
+//! idempotent, so it may be interrupted (I16). An I/O error doesn't quarantine any file, and the
+//! caller retries.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -27,11 +28,11 @@ const BASE_IS_MISSING: &str = "the checkpoint before it is missing";
 /// A checkpoint file that can't be used, and that recovery renames instead of removing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuarantinedFile {
-    /// Its name as a checkpoint.
+    /// The file's original name.
     pub name: String,
-    /// Its name in quarantine. Equal to `name` after [`verify`], which renames nothing.
+    /// The file's name in quarantine. Equal to `name` after [`verify`], which renames nothing.
     pub renamed: String,
-    /// What is wrong with it.
+    /// The reason why the file can't be used.
     pub why: String,
 }
 
@@ -40,7 +41,7 @@ pub struct QuarantinedFile {
 pub struct RecoveredState {
     /// The state of the latest usable checkpoint, or the empty state.
     pub machine: StateMachine<MemoryStorage>,
-    /// Its cluster, if there is a checkpoint.
+    /// The cluster that the state belongs to, if there is a checkpoint.
     pub cluster: Option<ClusterId>,
     /// The files that recovery has quarantined.
     pub set_aside: Vec<QuarantinedFile>,
@@ -55,26 +56,26 @@ pub struct VerifyReport {
     pub owner: Option<(LearnerId, ClusterId)>,
     /// The slot of the latest usable state.
     pub applied: Slot,
-    /// Its state hash.
+    /// The state hash at that slot.
     pub chain: u64,
-    /// Its number of keys.
+    /// The number of keys in that state.
     pub keys: u64,
-    /// Its number of sessions.
+    /// The number of sessions in that state.
     pub sessions: u64,
     /// The corrupt files, which recovery would quarantine.
     pub flaws: Vec<QuarantinedFile>,
 }
 
-/// Where the keys of checkpoints are loaded.
+/// The destination into which the keys of checkpoints are loaded.
 pub(crate) trait Target {
     type Storage: Storage;
 
-    /// Returns an empty storage for a chain of this many files. After a corrupt file, the loading
-    /// starts again.
+    /// Returns an empty storage for a chain of `files` files. This is called again each time
+    /// loading restarts after a corrupt file.
     fn start(&mut self, files: usize) -> Self::Storage;
 
-    /// Gives the next chunk to `loader`. A break stops the loading for good.
-    /// `reread` returns a chunk of an earlier file, by its number since the start.
+    /// Passes the next chunk to `loader`. Returning `Break` aborts the loading. `reread` returns a
+    /// chunk of an earlier file, given its index among all chunks since `start`.
     fn push(
         &mut self,
         loader: &mut SnapshotLoader<Self::Storage>,
@@ -83,7 +84,7 @@ pub(crate) trait Target {
     ) -> Result<ControlFlow<()>, SnapshotError>;
 }
 
-/// The memory engine, until its state takes more than `max_bytes`.
+/// Loads the keys into the memory engine, and aborts if the state takes more than `max_bytes`.
 struct IntoMemory {
     seed: u64,
     max_bytes: u64,
@@ -117,7 +118,7 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    /// Goes on writing checkpoints to the `disk` that was recovered.
+    /// Creates the writer for further checkpoints on the `disk` that was recovered.
     pub(crate) fn resume<D: Disk>(self, disk: D, options: Options) -> (CheckpointFiles<D>, RecoveredState) {
         let Recovery { state, chain, number } = self;
         let latest = state.cluster.map(|_| state.machine.snapshot().delta_base());
@@ -143,7 +144,8 @@ fn list<D: Disk>(disk: &D) -> Result<Vec<String>, CheckpointError> {
     disk.names().map_err(|source| CheckpointError::Unread { name: "the directory".into(), source })
 }
 
-/// Returns `None` if the state takes more than `max_bytes` of memory.
+/// Loads the latest usable state, quarantines corrupt files, and removes obsolete ones. Returns
+/// `None` if the state takes more than `max_bytes` of memory.
 pub(crate) fn recover<D: Disk>(
     disk: &mut D,
     options: Options,
@@ -153,11 +155,13 @@ pub(crate) fn recover<D: Disk>(
     if names.iter().any(|name| store_number(name.as_ref()).is_some()) {
         return Err(CheckpointError::OtherEngine);
     }
+
     let mut numbers = checkpoint_numbers(&names);
     // Never use a number twice, so that a renamed file never replaces another.
     let quarantined =
         names.iter().filter_map(|name| checkpoint_number(name.strip_prefix(QUARANTINE_PREFIX)?));
     let number = numbers.iter().copied().chain(quarantined).max().unwrap_or(0);
+
     let mut set_aside = Vec::new();
     let mut target = IntoMemory { seed: options.seed, max_bytes };
     loop {
@@ -174,14 +178,16 @@ pub(crate) fn recover<D: Disk>(
         }
         let LoadResult::Loaded(machine, chain) = loaded else { return Ok(None) };
 
-        // If the last process was killed, file names may not be durable yet. Sync them before the
-        // slot is reported as synced.
+        // If the previous process was killed, file names may not be durable yet. Sync them before
+        // the slot is reported as synced.
         disk.sync_directory().map_err(CheckpointError::io("sync the directory"))?;
+
         let first = chain.first().map_or(0, |file| file.header.number);
         for obsolete in numbers.iter().filter(|number| **number < first) {
             disk.remove(&checkpoint_name(*obsolete))
                 .map_err(CheckpointError::io("remove an older checkpoint"))?;
         }
+
         let cluster = chain.last().map(|file| file.header.cluster);
         return Ok(Some(Recovery {
             state: RecoveredState { machine: *machine, cluster, set_aside },
@@ -194,7 +200,7 @@ pub(crate) fn recover<D: Disk>(
 /// Checks a learner's directory: reads it as [`CheckpointFiles::open`] does, but changes nothing.
 ///
 /// # Errors
-/// If it can't be read, or belongs to another release or to a cluster with other limits.
+/// If the directory can't be read, or belongs to another release or to a cluster with other limits.
 pub fn verify<D: Disk>(disk: D, limits: Limits) -> Result<VerifyReport, CheckpointError> {
     read(disk, limits).map(|(_, report)| report)
 }
@@ -213,7 +219,7 @@ pub fn read<D: Disk>(
 
 type Found<S> = (StateMachine<S>, VerifyReport);
 
-/// Like [`read`], into any target. Returns `None` if that has stopped it.
+/// Like [`read`], but loads into any target. Returns `None` if the target aborted the loading.
 pub(crate) fn read_into<D: Disk, T: Target>(
     disk: &mut D,
     learner: Option<LearnerId>,
@@ -231,7 +237,8 @@ pub(crate) fn read_into<D: Disk, T: Target>(
                 let name = checkpoint_name(corrupt_file);
                 flaws.push(QuarantinedFile { renamed: name.clone(), name, why });
                 numbers.retain(|number| *number != corrupt_file);
-                // Otherwise all would be loaded again for each later file.
+                // Also reject the files that build on this one. Otherwise the whole chain would be
+                // loaded again for each of them.
                 corrupt = built_on(disk, corrupt_file, &numbers).map(|next| (next, BASE_IS_MISSING.into()));
             }
             continue;
@@ -251,7 +258,7 @@ pub(crate) fn read_into<D: Disk, T: Target>(
     }
 }
 
-/// The file among `numbers` that builds on the file `base`.
+/// The number of the file among `numbers` that builds on the file `base`.
 fn built_on<D: Disk>(disk: &mut D, base: u64, numbers: &[u64]) -> Option<u64> {
     let next = *numbers.iter().find(|number| **number > base)?;
     (open_file(disk, next).ok()?.header().base == Some(base)).then_some(next)
@@ -262,7 +269,7 @@ enum LoadResult<S: Storage> {
     Loaded(Box<StateMachine<S>>, Vec<CheckpointFile>),
     /// The first file that can't be used, with the reason.
     Corrupt(u64, String),
-    /// The target has stopped it.
+    /// The target aborted the loading.
     Stopped,
 }
 
@@ -276,6 +283,8 @@ fn read_latest<D: Disk, T: Target>(
     target: &mut T,
 ) -> Result<LoadResult<T::Storage>, CheckpointError> {
     let corrupt_file = |number, why: String| Ok(LoadResult::Corrupt(number, why));
+
+    // Open the files from newest to oldest, back to the latest full checkpoint.
     let mut readers = Vec::new();
     for number in numbers.iter().rev() {
         let reader = match open_file(disk, *number) {
@@ -297,6 +306,8 @@ fn read_latest<D: Disk, T: Target>(
             break;
         }
     }
+
+    // Load them from oldest to newest.
     let mut machine = StateMachine::new(limits, target.start(readers.len()));
     let mut chain: Vec<CheckpointFile> = Vec::new();
     let mut earlier = LoadedChunks { files: Vec::new(), positions: Vec::new() };
@@ -305,6 +316,7 @@ fn read_latest<D: Disk, T: Target>(
         if header.base != chain.last().map(|file| file.header.number) {
             return corrupt_file(header.number, BASE_IS_MISSING.into());
         }
+
         let mut loader = SnapshotLoader::on_top_of(machine);
         let built = load_chunks(&mut reader, &mut earlier, &mut loader, target);
         if matches!(built, Ok(ControlFlow::Break(()))) {
@@ -323,6 +335,7 @@ fn read_latest<D: Disk, T: Target>(
                     return corrupt_file(header.number, why.to_string());
                 }
             };
+
         chain.push(CheckpointFile { header, bytes: reader.size() });
         earlier.files.push(reader);
     }
@@ -351,7 +364,7 @@ fn open_file<D: Disk>(disk: &mut D, number: u64) -> Result<Reader<D::File>, File
     Ok(reader)
 }
 
-/// Where the chunks are that a target has got.
+/// The locations of the chunks that a target has received so far.
 struct LoadedChunks<F> {
     /// The files that have been read completely.
     files: Vec<Reader<F>>,
@@ -364,7 +377,8 @@ impl<F: DiskFile> LoadedChunks<F> {
         let (index, offset) = self.positions[number];
         let file = &mut self.files[index];
 
-        // The error is reported for a later file, which must not be quarantined for it (I12).
+        // This error is attributed to the later file that is being loaded. Report it as unreadable
+        // instead of corrupt, so that the later file isn't quarantined (I12).
         file.reread(offset).map_err(|error| {
             if matches!(error, FileError::Unreadable(_)) {
                 return error;

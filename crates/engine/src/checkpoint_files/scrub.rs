@@ -1,4 +1,5 @@
-//! The [`Integrity`] of a chain of checkpoint files. A full checkpoint repairs any of them.
+//! Implements [`Integrity`], the interface for scrubs, for a chain of checkpoint files. The repair
+//! for any corrupt file is a full checkpoint.
 
 use std::sync::{Arc, Mutex};
 
@@ -18,7 +19,8 @@ struct Chain {
 }
 
 impl ChainIntegrity {
-    /// Call it when `files` are durable, and before the files that they replace are removed.
+    /// Sets the files to check. Call this when `files` are durable, and before the files that they
+    /// replace are removed.
     pub(super) fn set_chain(&self, files: &[CheckpointFile]) {
         let Chain { numbers, corrupt } = &mut *lock(&self.0);
         *numbers = files.iter().map(|file| file.header.number).collect();

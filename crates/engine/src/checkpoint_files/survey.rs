@@ -1,5 +1,6 @@
-//! The size of the latest checkpoint, found from the first bytes of its files. Most of these bytes
-//! aren't checked against a checksum, so only recovery says which state the files hold.
+//! Estimates the size of the latest checkpoint from the first bytes of its files, without loading
+//! it. Most of these bytes aren't verified against a checksum, so only recovery reliably determines
+//! which state the files hold.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -11,17 +12,17 @@ use synod_store::SnapshotHead;
 use super::format::peek;
 use crate::data_dir::{checkpoint_name, checkpoint_numbers, names};
 
-/// This many bytes hold the headers of a file and of its snapshot.
+/// The number of bytes to read, which covers the file's header and its snapshot's header.
 const HEAD_BYTES: u64 = 512;
-/// No key takes fewer bytes of a file.
+/// A lower bound on the bytes that one key takes in a file.
 const MIN_RECORD_BYTES: u64 = 32;
 
-/// The latest full checkpoint, with the incremental ones after it.
+/// A summary of the latest full checkpoint and the incremental ones after it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Survey {
-    /// The size of the files.
+    /// The total size of the files.
     pub(crate) bytes: u64,
-    /// The most keys that one of their states has.
+    /// The highest number of keys in the state of any of the files.
     pub(crate) keys: u64,
     pub(crate) newest: Option<NewestState>,
 }
@@ -36,7 +37,7 @@ pub(crate) fn survey(directory: &Path) -> io::Result<Survey> {
     let mut found = Survey::default();
     for number in checkpoint_numbers(&names(directory)?).into_iter().rev() {
         let file = match File::open(directory.join(checkpoint_name(number))) {
-            // A running learner has replaced it.
+            // A running learner has replaced the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             file => file?,
         };
@@ -54,6 +55,6 @@ pub(crate) fn survey(directory: &Path) -> io::Result<Survey> {
         }
     }
 
-    // The number may be corrupt.
+    // The key count is unverified and may be corrupt, so cap it by what the files could hold.
     Ok(Survey { keys: found.keys.min(found.bytes / MIN_RECORD_BYTES), ..found })
 }

@@ -1,8 +1,10 @@
-//! Puts a peer's pages before the oldest segment, as far as retention would keep them.
+//! Backfills the history: writes older pages that were fetched from a peer in front of the oldest
+//! segment, as far as the retention limits allow.
 //!
-//! Each run of pages becomes an ordinary segment with the next lower number. It gets its name only
-//! once it is synced, so a crash leaves no gap (I22), and earlier releases read it like any other.
-//! Its age is that of its changes, not of its arrival.
+//! Each batch of pages becomes an ordinary segment with the next lower number, which earlier
+//! releases can read too. The file is renamed into place only after it is synced, so a crash leaves
+//! no gap in the history (I22). For retention, the segment's age is the age of its changes, not the
+//! time since it was fetched.
 
 use std::io::Result;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,8 +18,8 @@ use super::writer::{disk_share, frames};
 use super::{FileSet, HistoryFiles, Segment, UNFINISHED_FILE, WRITE_BYTES, if_exists, lock, segment_name};
 
 impl<D: Disk + Clone> HistoryFiles<D> {
-    /// Writes the pages that were prepended. Call it after each [`HistoryFiles::write`]. If it
-    /// fails, the next call tries again.
+    /// Writes the pages that were prepended. Call this after each [`HistoryFiles::write`]. After a
+    /// failure, the next call tries again.
     #[doc(hidden)]
     pub fn write_older(&self, now_s: u64) -> Result<()> {
         if lock(&self.file_set).older.is_empty() {
@@ -28,29 +30,30 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let Some((mut segment, pages)) = self.plan_older(self.disk.capacity(), now_s) else { return Ok(()) };
         let mut disk = self.disk.clone();
         segment.bytes = self.write_segment(&mut disk, segment.number, &pages).inspect_err(|_| {
-            // The space is worth freeing, and the next attempt does so anyway.
+            // Free the space early. If this fails, the next attempt removes the file anyway.
             let _ = disk.remove(UNFINISHED_FILE);
         })?;
         segment.synced_bytes = segment.bytes;
 
-        // A segment that was dropped may have had this number.
+        // Evict cached headers, because a dropped segment may have had the same number.
         lock(&self.headers).indexes.retain(|(number, _), _| *number != segment.number);
         lock(&self.file_set).record_prepended(segment);
         Ok(())
     }
 
-    /// The segment to write, and its pages, oldest first.
+    /// Returns the segment to write and its pages, oldest first. Pages beyond the retention limits
+    /// are discarded.
     fn plan_older(&self, capacity: Capacity, now_s: u64) -> Option<(Segment, Vec<Page>)> {
         let mut file_set = lock(&self.file_set);
         let next = *file_set.files.front()?;
 
-        // The history may have lost its oldest pages meanwhile.
+        // The history may have dropped its oldest pages in the meantime, which would leave a gap.
         if !file_set.older.first()?.ends_at(next.from) {
             file_set.older.clear();
             return None;
         }
 
-        // Some slots have no time. They are no younger than those after them.
+        // Some slots have no timestamp. The time of later slots is an upper bound for them.
         let newest_s = file_set.older.iter().find_map(time_s).unwrap_or(next.written_s).min(now_s);
         let count = if next.number == 0 { 0 } else { self.count_kept(&file_set, newest_s, capacity, now_s) };
         file_set.is_full |= count < file_set.older.len();
@@ -71,7 +74,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         Some((segment, pages))
     }
 
-    /// How many of the prepended pages retention would keep. The newest is from `changed_s`.
+    /// The number of prepended pages that fit the retention limits. `changed_s` is the time of the
+    /// newest of these pages, in seconds since 1970.
     fn count_kept(&self, file_set: &FileSet, mut changed_s: u64, capacity: Capacity, now_s: u64) -> usize {
         let FileSet { files, pending_bytes, older, .. } = file_set;
         let page_bytes = pending_bytes + files.iter().map(|file| file.page_bytes).sum::<u64>();
@@ -99,7 +103,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         older.len()
     }
 
-    /// Makes a whole segment durable. Returns its bytes.
+    /// Writes a whole segment and makes it durable. Returns its size in bytes.
     fn write_segment(&self, disk: &mut D, number: u64, pages: &[Page]) -> Result<u64> {
         if_exists(disk.remove(UNFINISHED_FILE))?;
         let mut file = disk.create(UNFINISHED_FILE)?;
@@ -108,7 +112,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let mut bytes = 0;
         let mut synced_bytes = 0;
         for frame in frames(pages, 0, packer.as_mut()) {
-            // Votes on the same disk would queue behind one large sync.
+            // Sync in parts, because an acceptor's votes on the same disk would queue behind one
+            // large sync.
             if bytes >= synced_bytes + WRITE_BYTES {
                 file.sync()?;
                 synced_bytes = bytes;
@@ -124,7 +129,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     }
 }
 
-/// When a page ends, in seconds since 1970, if its header has any time.
+/// The time at which a page ends, in seconds since 1970. `None` if its header has no timestamp.
 fn time_s(page: &Page) -> Option<u64> {
     let time_us = page.head.to.time_us.max(page.head.from.time_us);
     (time_us > 0).then(|| time_us.div_ceil(1_000_000))
@@ -142,7 +147,8 @@ impl FileSet {
     fn record_prepended(&mut self, segment: Segment) {
         self.older.clear();
         if self.files.front().is_none_or(|next| next.number != segment.number + 1) {
-            // What it precedes was dropped while it was written.
+            // The following segment was dropped while this one was being written, which leaves a
+            // gap.
             self.dropped.push(segment.number);
             return;
         }

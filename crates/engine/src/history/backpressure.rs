@@ -1,26 +1,32 @@
-//! Backpressure from the history's writer: a learner waits for a slow disk instead of dropping
-//! pages (I14, I23), like RocksDB's write stalls.
+//! Backpressure from the history's writer, like RocksDB's write stalls. A learner waits for a slow
+//! disk, so that its memory stays bounded (I14) without dropping pages that an archive may need
+//! (I23).
 //!
-//! At half of the limit on pending bytes, the learner stops between two slots, and still serves
-//! its clients. Only a single slot that fills the other half makes it wait within the slot.
+//! When the pages that wait to be written reach half of their limit, the learner stops applying at
+//! the next slot boundary, and keeps serving its clients. It blocks in the middle of a slot only if
+//! that single slot fills the other half.
 //!
-//! A disk that is full or hangs must not stop the learner. So waiting has a budget, which the
-//! writer's progress refills.
+//! A disk that is full or hangs must not stop the learner. The waiting time therefore has a budget,
+//! which is refilled when the writer makes progress.
 
-/// The limit on pending bytes. The learner waits at half of it, or else drops the oldest pages.
+/// The limit on pending bytes. The learner starts waiting at half of the limit. If it may not wait
+/// any longer, it drops the oldest pages that exceed the limit.
 pub(super) const MAX_PENDING_BYTES: u64 = 64 << 20;
-/// The limit with little memory. Its half holds the largest value and the one that it replaces.
+/// The limit in a process with little memory. Half of it fits one change with an old and a new
+/// value of the largest size.
 pub(super) const MIN_PENDING_BYTES: u64 = 20 << 20;
-/// Milliseconds of one pause within a slot.
+/// The length of one pause in the middle of a slot, in milliseconds.
 pub(super) const PAUSE_MS: u64 = 1;
-/// The budget in milliseconds while an archive needs the pages. Any progress refills it.
+/// The waiting budget in milliseconds while an archive needs the pages. Any successful write
+/// refills it completely.
 const ARCHIVE_BUDGET_MS: u64 = 30_000;
-/// The budget in milliseconds otherwise.
+/// The waiting budget in milliseconds without an archive.
 const BUDGET_MS: u64 = 2_000;
-/// Written bytes that refill a millisecond of that budget: a disk below 4 MB/s uses it up.
+/// Writing this many bytes refills one millisecond of `BUDGET_MS`. A disk that is slower than 4
+/// MB/s therefore exhausts the budget.
 const BYTES_PER_MS: u64 = 4_000;
 
-/// Decides whether the writer is worth waiting for.
+/// Decides whether the learner should keep waiting for the writer.
 #[derive(Default)]
 pub(super) struct Backpressure {
     /// The used part of the budget.
@@ -32,7 +38,7 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Charges a wait to the budget. Returns whether the learner should wait on.
+    /// Charges a wait to the budget. Returns whether the learner should keep waiting.
     pub(super) fn may_wait(&mut self, waited_ms: u64, has_archive: bool) -> bool {
         let budget_ms = if has_archive { ARCHIVE_BUDGET_MS } else { BUDGET_MS };
         self.waited_ms = (self.waited_ms + waited_ms).min(budget_ms);
@@ -52,7 +58,8 @@ impl Backpressure {
         self.is_disk_full
     }
 
-    /// A pending page was dropped. Returns whether it is the first since the last write.
+    /// Records that a pending page was dropped. Returns whether this is the first drop since the
+    /// last successful write.
     pub(super) fn on_dropped(&mut self) -> bool {
         !std::mem::replace(&mut self.is_dropping, true)
     }

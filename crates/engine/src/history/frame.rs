@@ -1,18 +1,20 @@
-//! How a page lies in a segment file: as it is (format 1), or packed (format 2).
+//! The encoding of a history page in a segment file. Each page is stored as one *frame*, which is
+//! either plain (format 1) or packed (format 2).
 //!
-//! An update has its old and its new value, so a history of plain pages writes each byte twice.
-//! Packing is LZ77 with the segment as its window, and with the entries as its only source of
-//! matches: an old value is what the key's last change wrote, or it shares its two ends with the
-//! new value. No search is needed, and no hash of a value.
+//! An update contains both its old and its new value, so a history of plain pages stores each value
+//! twice. Packing is LZ77 with the segment as its window, but it finds matches from the structure
+//! of the entries instead of searching or hashing values. An old value either equals the value that
+//! the key's previous change wrote, or may share a prefix and a suffix with the new value.
 //!
 //! ```text
 //! frame   magic, bytes of the frame, number of copies; the page's header; literals; copies
 //! copy    offset in the page's body, length, offset in the file
 //! ```
 //!
-//! Numbers have 8 bytes, little-endian. The literals are the body without the copied ranges. A copy
-//! refers to literals of its own segment, so segments are dropped independently. The checksum in
-//! the page's header covers the unpacked body, and so finds any damage to a frame or its sources.
+//! Numbers have 8 bytes, and are little-endian. The literals are the body without the copied
+//! ranges. A copy refers only to literals in its own segment, so segments can be dropped
+//! independently. The checksum in the page's header covers the unpacked body, and therefore detects
+//! corruption in a frame and in the sources of its copies.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -27,16 +29,16 @@ use synod_store::{Change, HistoryEntry};
 
 use super::if_exists;
 
-/// Its last letter is the version of this format.
+/// The magic number of a packed frame. Its last character is the format's version.
 const MAGIC: u64 = u64::from_le_bytes(*b"SYNODPG2");
-/// Bytes of a packed frame before the page's header, and bytes of a copy.
+/// The size of three numbers, which is the size of a packed frame's prefix and of one copy.
 const TRIPLE_BYTES: usize = 3 * 8;
-/// Fewer bytes than this are not worth a copy, which costs a read.
+/// Shorter ranges aren't replaced by a copy, because each copy costs an extra read.
 const MIN_COPY_BYTES: Cap<usize> = Cap::size(512, 25..=60);
-/// The two ends of values are compared in steps of this many bytes.
+/// Common prefixes and suffixes are found by comparing chunks of this many bytes.
 const STEP_BYTES: usize = 32;
 
-/// The bytes of a segment.
+/// Random access to the bytes of a segment.
 pub(super) trait FrameSource {
     /// See [`DiskFile::read_at`].
     fn fill(&self, offset: u64, buffer: &mut [u8]) -> Result<()>;
@@ -48,13 +50,13 @@ impl<F: DiskFile> FrameSource for F {
     }
 }
 
-/// The header of a page, and the form that the page has in its file.
+/// The header of a page, together with the layout of its frame.
 #[derive(Clone, Copy)]
 pub(super) struct FrameHeader {
     pub(super) page: PageHeader,
-    /// Bytes in the file.
+    /// The size of the frame in the file.
     pub(super) bytes: u64,
-    /// 0 for a page that isn't packed.
+    /// The number of copies, which is 0 for a plain page.
     copies: u64,
 }
 
@@ -72,6 +74,7 @@ impl FrameHeader {
                 copies: 0,
             }));
         };
+
         let rest = file.fill(offset + PageHeader::BYTES as u64, &mut bytes[PageHeader::BYTES..]);
         let page = if_exists(rest)?.and_then(|()| PageHeader::read(&bytes[TRIPLE_BYTES..]));
         let min_bytes = copies.saturating_mul(TRIPLE_BYTES as u64).saturating_add(bytes.len() as u64);
@@ -96,7 +99,8 @@ impl FrameHeader {
             literals += TRIPLE_BYTES as u64;
         }
 
-        // Reads what the part needs of a piece of the body, which the file has at `source`.
+        // Reads the overlap of `part` with `piece`, a range of the body that is stored at the file
+        // offset `source`.
         let mut bytes = vec![0; part.len()];
         let mut read = |piece: Range<u64>, source: u64| {
             let start = part.start.max(piece.start as usize);
@@ -126,9 +130,11 @@ impl FrameHeader {
         if self.copies == 0 {
             return Ok(Page::read(&frame.into()));
         }
+
         let (literals, copies) = frame.split_at(frame.len() - self.copies as usize * TRIPLE_BYTES);
         let (mut literals, mut page) =
             (&literals[TRIPLE_BYTES..], Vec::with_capacity(self.page.bytes as usize));
+
         for [at, length, source] in copies.chunks(TRIPLE_BYTES).map(decode_triple) {
             let at = at.saturating_add(PageHeader::BYTES as u64);
             let is_within = at.saturating_add(length) <= self.page.bytes && source < offset + self.bytes;
@@ -142,6 +148,7 @@ impl FrameHeader {
                 return Ok(None);
             };
         }
+
         page.extend_from_slice(literals);
         Ok(Page::read(&page.into()))
     }
@@ -152,19 +159,20 @@ pub(super) struct Frame<'a> {
     pub(super) page: &'a Page,
     prefix: [u8; TRIPLE_BYTES],
     header: [u8; PageHeader::BYTES],
-    /// The ranges of the body that are written.
+    /// The ranges of the body that are written as literals, up to the last copy.
     literals: Vec<Range<usize>>,
     /// The encoded copies.
     copies: Vec<u8>,
     /// Where the literals begin in the file if the page is packed.
     offset: u64,
-    /// How much of the body the literals and copies cover so far, and the bytes that copies cover.
+    /// The length of the body's prefix that the literals and copies cover so far.
     covered: usize,
+    /// The number of bytes of the body that copies have replaced.
     copied: usize,
 }
 
 impl<'a> Frame<'a> {
-    /// A page as it is, which will be written at `offset`.
+    /// Creates an unpacked frame for `page`, to be written at `offset`.
     pub(super) fn plain(page: &'a Page, offset: u64) -> Frame<'a> {
         Frame {
             page,
@@ -178,7 +186,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Bytes in the file.
+    /// The size of the frame in the file.
     pub(super) fn bytes(&self) -> u64 {
         self.page.head.bytes + (self.prefix().len() + self.copies.len()) as u64 - self.copied as u64
     }
@@ -195,17 +203,19 @@ impl<'a> Frame<'a> {
         if self.copies.is_empty() { &[] } else { &self.prefix }
     }
 
-    /// The offset in the body of `part`, which is a slice of it.
+    /// The offset of `part` in the body. `part` must be a slice of the body.
     fn offset_in_body(&self, part: &[u8]) -> usize {
         part.as_ptr().addr() - self.page.body.as_ptr().addr()
     }
 
-    /// Where a packed frame has `part`, which lies behind all copies so far and stays a literal.
+    /// The file offset at which `part` is stored if the frame is packed. `part` must come after all
+    /// copies so far, and remain a literal.
     fn offset_in_file(&self, part: &[u8]) -> u64 {
         self.offset + (self.offset_in_body(part) - self.copied) as u64
     }
 
-    /// Replaces `part`, which lies behind all copies so far, by the bytes at `source` in the file.
+    /// Replaces `part` by a reference to the file offset `source`, unless it is too short. `part`
+    /// must come after all copies so far.
     fn copy(&mut self, part: &[u8], source: u64) {
         if part.len() < MIN_COPY_BYTES.get() {
             return;
@@ -221,17 +231,21 @@ impl<'a> Frame<'a> {
 /// Packs the consecutive pages of one segment.
 #[derive(Default)]
 pub(super) struct Packer {
-    /// Where the segment has the current value of a key, by the key's hash. The metadata tells
-    /// whether a later change replaces that very record.
+    /// For the hash of each key, the metadata of its current record and the offset of its value in
+    /// the segment. The metadata shows whether a later change replaces exactly that record.
     values: HashMap<u64, (KeyMetadata, u64)>,
 }
 
 impl Packer {
-    /// Packs a page that will be written at `offset`. If that write fails, drop the packer.
+    /// Packs a page that will be written at `offset`. If that write fails, the caller must discard
+    /// the packer.
     pub(super) fn pack<'a>(&mut self, page: &'a Page, offset: u64) -> Frame<'a> {
         let (mut frame, PageHeader { from, to, bytes, .. }) = (Frame::plain(page, offset), page.head);
-        // A page of small changes isn't read, except for the end of a revision that has begun
-        // before: within one revision, a key may have the same metadata twice.
+
+        // A page of small changes isn't worth scanning. Skipping it leaves stale entries in
+        // `values`, which the metadata check detects. That check can fail within one revision,
+        // where a key may have the same metadata twice. So the rest of a revision that began on an
+        // earlier page is always scanned.
         let is_worthwhile = bytes / (2 * MIN_COPY_BYTES.get() as u64) >= to.revision.0 - from.revision.0;
         let mut written = Vec::new();
         for (_, entry) in page.entries().take_while(|(at, _)| is_worthwhile || at.revision == from.revision) {
@@ -239,8 +253,9 @@ impl Packer {
                 written.extend(self.pack_change(&mut frame, change));
             }
         }
+
         if frame.copies.is_empty() {
-            // A plain page has no prefix, so its values lie that much earlier.
+            // A plain frame has no prefix, so correct the offsets that assumed one.
             written.sort_unstable();
             written.dedup();
             for key in written {
@@ -250,7 +265,8 @@ impl Packer {
         frame
     }
 
-    /// Returns the key's hash if its new value is remembered.
+    /// Adds the copies for one change to `frame`. Returns the key's hash if the location of its new
+    /// value was recorded.
     fn pack_change(
         &mut self,
         frame: &mut Frame<'_>,
@@ -258,9 +274,10 @@ impl Packer {
     ) -> Option<u64> {
         let key = self.values.hasher().hash_one(key);
         let known = self.values.remove(&key);
-        // A key that is only created costs no entry.
+        // A newly created key isn't tracked, so keys that are never updated take no memory.
         let before = before?;
         let old_at = known.filter(|(stamp, _)| *stamp == before.stamp).map(|(_, source)| source);
+
         let after = after.filter(|after| after.value.len() >= MIN_COPY_BYTES.get());
         let new = after.map(|after| match old_at.filter(|_| after.value == before.value) {
             Some(source) => {
@@ -269,6 +286,7 @@ impl Packer {
             }
             None => (after, frame.offset_in_file(after.value)),
         });
+
         match (old_at, new) {
             (Some(source), _) => frame.copy(before.value, source),
             (None, Some((after, source))) => {
@@ -280,12 +298,13 @@ impl Packer {
             }
             (None, None) => {}
         }
+
         self.values.insert(key, new.map(|(after, source)| (after.stamp, source))?);
         Some(key)
     }
 }
 
-/// The bytes of the leading chunks that are equal.
+/// The total length of the leading chunks that are equal in both sequences.
 fn common_bytes<'a>(one: impl Iterator<Item = &'a [u8]>, other: impl Iterator<Item = &'a [u8]>) -> usize {
     one.zip(other).take_while(|(one, other)| one == other).map(|(chunk, _)| chunk.len()).sum()
 }

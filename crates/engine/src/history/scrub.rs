@@ -1,4 +1,5 @@
-//! Verifies a segment of the history while pages are appended to it (I12).
+//! Scrubs a segment of the history: verifies its checksums to detect corruption (I12), even while
+//! pages are being appended to it.
 
 use std::cell::RefCell;
 use std::io::{ErrorKind, Read, Result};
@@ -11,7 +12,7 @@ use super::frame::{FrameHeader, FrameSource};
 use super::{HISTORY_DIR, segment_name};
 use crate::integrity::mismatch;
 
-/// The segment with this number, whose pages end at `end`.
+/// The scrub target for segment `number`, whose pages end at `end`.
 pub(super) fn target<D: Disk + Clone + Send + 'static>(
     disk: D,
     number: u64,
@@ -26,7 +27,8 @@ pub(super) fn target_name(number: u64) -> String {
     format!("{HISTORY_DIR}/{}", segment_name(number))
 }
 
-/// Checks the pages up to `end`. Behind them, a file may have stale bytes or an unfinished write.
+/// Checks the pages up to `end`. After them, the file may contain stale bytes or an unfinished
+/// write.
 fn verify(stream: &mut dyn Read, file: &impl DiskFile, end: EntryOffset) -> Result<()> {
     let mut source =
         StreamedFrame { stream: RefCell::new(stream), file, offset: 0, bytes: RefCell::default() };
@@ -42,14 +44,15 @@ fn verify(stream: &mut dyn Read, file: &impl DiskFile, end: EntryOffset) -> Resu
     }
 }
 
-/// Reads one frame from the scrub's stream. Its copies refer to earlier bytes, which have been
-/// checked already, so those may come from the page cache.
+/// Reads one frame from the scrub's stream, which bypasses the page cache. The frame's copies may
+/// refer to earlier bytes. Those have already been verified, so they are read from `file`, through
+/// the cache.
 struct StreamedFrame<'a, F> {
     stream: RefCell<&'a mut dyn Read>,
     file: &'a F,
-    /// Where the frame begins.
+    /// The file offset at which the frame begins.
     offset: u64,
-    /// What the stream has yielded from there on.
+    /// The bytes that have been read from the stream, starting at `offset`.
     bytes: RefCell<Vec<u8>>,
 }
 

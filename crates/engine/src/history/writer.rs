@@ -1,5 +1,6 @@
-//! The write path of the history: appends pages to segments, syncs them, and enforces the retention
-//! budget (I22, I23).
+//! The write path of the history. It appends pages to segments, syncs them so that they survive a
+//! restart (I22), and drops the oldest pages beyond the retention budget, except those that an
+//! archive still needs (I23).
 
 use std::io::Result;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,32 +19,36 @@ use super::{
 
 /// The upper bound on the size at which a segment is closed, in bytes.
 const FILE_BYTES: Cap<u64> = Cap::size(64 << 20, 4_000..=40_000);
-/// Bytes of one write. The kernel keeps a long one in fewer and larger pages of its cache.
+/// The approximate maximum size of one write. Long writes let the kernel use fewer and larger pages
+/// in its cache.
 const RUN_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=3_000);
-/// A history that turns over completely within this many microseconds is not synced. Syncing would
-/// slow the disk under the highest load, and save only seconds of history from a power loss.
+/// A history whose retained pages span less than this many microseconds isn't synced. Syncing would
+/// slow the disk under the highest load, and would protect only seconds of history from a power
+/// loss.
 const SHORT_LIVED_US: u64 = 60_000_000;
-/// A file older than this many seconds is not recycled. By default Linux writes a file back 30 s
-/// after its first change, and votes would queue behind the whole history. A file that is removed
-/// earlier never reaches the disk.
+/// A file older than this many seconds isn't recycled. By default, Linux writes a file back 30 s
+/// after its first change, and an acceptor's votes would then queue behind the whole history. A
+/// file that is removed earlier never reaches the disk.
 const MAX_REUSE_AGE_S: u64 = 15;
-/// The number of expired segments that one write removes. Removing takes time, in which pages wait.
+/// The number of expired segments that one write removes. It is limited because pending pages have
+/// to wait during the removals.
 const MAX_REMOVALS: usize = 4;
-/// The least number of the first segment of a history that lacks its beginning. Lower numbers are
-/// left for a backfill.
+/// The lowest number for the first segment of a history that doesn't start at the first slot. Lower
+/// numbers are reserved for a backfill.
 const MIDWAY_NUMBER: u64 = 1_000_000_000;
 
 /// How much history is retained.
 #[derive(Clone, Copy)]
 struct Budget {
-    /// Bytes of pages that are retained, however old they are.
+    /// The total size of the pages that are retained regardless of their age.
     bytes: u64,
-    /// Seconds for which further pages are retained.
+    /// Pages younger than this many seconds are retained beyond `bytes`.
     min_age_s: u64,
     capacity: Capacity,
 }
 
-/// On a small disk, votes and checkpoints need the space more than the history does.
+/// The maximum size of the history on a disk of this capacity. On a small disk, votes and
+/// checkpoints need the space more than the history does.
 pub(super) fn disk_share(capacity: Capacity) -> u64 {
     capacity.total_bytes / 8
 }
@@ -56,6 +61,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let capacity = disk.capacity();
         let max_bytes = self.max_bytes.min(disk_share(capacity));
         let budget = Budget { bytes: max_bytes, min_age_s: self.min_age_s, capacity };
+
         let (retention, bytes, dropped, mut pages) = {
             let mut file_set = lock(&self.file_set);
             (
@@ -65,14 +71,17 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 file_set.pending.clone(),
             )
         };
+
         if dropped.len() >= MAX_REMOVALS - 1 {
-            // More may have expired. One of them may have been kept for recycling.
+            // `trim` may have stopped at `MAX_REMOVALS`, so more segments may have expired. The
+            // threshold is one lower because one of the segments may have been kept for recycling.
             (self.wake_writer)();
         }
         for number in dropped {
             if_exists(disk.remove(&segment_name(number)))?;
             lock(&self.file_set).dropped.retain(|other| *other != number);
         }
+
         let (file_bytes, mut open) = ((max_bytes.max(bytes) / 8).min(FILE_BYTES.get()), None);
         let mut pages = &*pages.make_contiguous();
         while let Some(page) = pages.first() {
@@ -94,6 +103,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                         written_s: now_s,
                     }
                 });
+
+            // A new segment reuses the file of the last dropped segment, if that file was kept.
             let recycled = lock(&self.file_set).recycled.take_if(|_| file.bytes == 0);
             if let Some(recycled) = recycled {
                 match disk.rename(&segment_name(recycled.number), &segment_name(file.number)) {
@@ -101,6 +112,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                     Err(_) => lock(&self.file_set).dropped.push(recycled.number),
                 }
             }
+
             let (run, rest) = pages.split_at(pages_within(
                 pages,
                 file_bytes.saturating_sub(file.page_bytes).min(RUN_BYTES.get()),
@@ -108,6 +120,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             pages = rest;
             let run = frames(run, file.bytes, Some(&mut *packer).filter(|_| self.is_packing.load(Relaxed)));
             let written = append(&mut disk, &mut open, file, &run);
+
             let mut file_set = lock(&self.file_set);
             if let Err(error) = &written {
                 file_set.backpressure.on_write_failed(is_full(error));
@@ -118,6 +131,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 return written;
             }
         }
+
         let first = lock(&self.file_set).first();
         self.index_files.write(&mut disk, first.map_or((Slot(u64::MAX), 0), |first| first.spot));
         if let Some(retention) = retention {
@@ -138,14 +152,14 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         if has_files { self.disk.clone().sync_directory() } else { Ok(()) }
     }
 
-    /// Syncs what was written, a megabyte at a time, like RocksDB's `bytes_per_sync`. Call it after
-    /// each write. Otherwise the next checkpoint, or the kernel, writes everything at once, and the
-    /// votes on the same disk queue behind it.
+    /// Syncs the written pages about a megabyte at a time, like RocksDB's `bytes_per_sync`. Call
+    /// this after each write. Otherwise the next checkpoint, or the kernel, flushes everything at
+    /// once, and an acceptor's votes on the same disk queue behind that flush.
     pub fn write_back(&self, _now_s: u64) -> Result<()> {
         self.sync_segments(WRITE_BYTES / 2)
     }
 
-    /// Syncs the segments with at least so many unsynced bytes.
+    /// Syncs the segments that have at least `min_bytes` of unsynced data.
     fn sync_segments(&self, min_bytes: u64) -> Result<()> {
         let unsynced: Vec<Segment> = {
             let file_set = lock(&self.file_set);
@@ -159,6 +173,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 .copied()
                 .collect()
         };
+
         let mut disk = self.disk.clone();
         for Segment { number, bytes, .. } in &unsynced {
             if_exists(disk.open(&segment_name(*number)))?.map_or(Ok(()), |mut file| file.sync())?;
@@ -170,7 +185,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     }
 }
 
-/// The frames of pages that are written from `offset` on.
+/// Encodes `pages` as consecutive frames that start at `offset`.
 pub(super) fn frames<'a>(
     pages: &'a [Page],
     mut offset: u64,
@@ -190,7 +205,7 @@ fn pages_within(pages: &[Page], max_bytes: u64) -> usize {
     starts.take_while(|start| *start < max_bytes).count().max(1)
 }
 
-/// Writes pages at the end of `file`. `open` is the file of the page before, if there was one.
+/// Writes frames at the end of `file`. `open` caches the file handle from the previous call.
 fn append<D: Disk>(disk: &mut D, open: &mut Option<D::File>, file: Segment, run: &[Frame<'_>]) -> Result<()> {
     let known = open.take().filter(|_| file.bytes > 0);
     let open = open.insert(known.map_or_else(|| disk.create(&segment_name(file.number)), Ok)?);
@@ -203,16 +218,19 @@ impl FileSet {
         oldest_us > 0 && newest_us < oldest_us + SHORT_LIVED_US && self.retention.lowest().is_none()
     }
 
-    /// Drops the oldest pages beyond the budget. Young pages, and those that an archive or a list
-    /// needs, are retained, as long as the history is no larger than the free space on the disk.
-    /// Returns the bytes of the pages that remain.
+    /// Drops the oldest pages that exceed the budget. Young pages, and pages that an archive or a
+    /// list in progress needs, are retained as long as the history is no larger than the free disk
+    /// space. Except for an archive, they must also fit `disk_share`. Returns the size of the
+    /// remaining pages.
     fn trim(&mut self, Budget { bytes: max_bytes, min_age_s, capacity }: Budget, now_s: u64) -> u64 {
         let (mut bytes, mut disk_bytes) = (self.pending_bytes, self.pending_bytes);
         for file in &mut self.files {
-            // The time is unknown after a restart, and lies ahead if the clock was set back.
+            // The time is unknown (`u64::MAX`) after a restart, and in the future if the clock was
+            // set back.
             file.written_s = file.written_s.min(now_s);
             (bytes, disk_bytes) = (bytes + file.page_bytes, disk_bytes + file.bytes);
         }
+
         let mut removals = 0;
         while bytes > max_bytes {
             let files = self.files.iter().map(|it| (it.from, it.page_bytes, it.bytes, it.written_s));
@@ -220,20 +238,25 @@ impl FileSet {
             let mut parts = files.chain(pending);
             let Some((oldest, (next, ..))) = parts.next().zip(parts.next()) else { break };
             let (_, oldest_bytes, oldest_disk_bytes, written_s) = oldest;
+
             let is_retained = self.retention.lowest().is_some_and(|slot| (slot, 0) < next.spot);
             if is_retained && disk_bytes <= capacity.free_bytes || bytes - oldest_bytes < max_bytes / 2 {
                 break;
             }
+
             let fits = disk_bytes <= disk_share(capacity).min(capacity.free_bytes);
             let is_listed = self.listed.is_some_and(|revision| revision < next.revision);
             if is_listed && fits {
                 break;
             }
+
             let mut is_early = is_retained || is_listed;
             if min_age_s > 0 {
-                // A watch may begin with the changes at the revision of the compaction.
+                // The changes at the compaction revision itself are kept, because a watch may start
+                // there.
                 let is_young = now_s - written_s < min_age_s && next.revision >= self.compacted;
-                // A segment of a long history is large. Without it, too little could remain.
+                // Segments of a long history are large, so dropping one could leave less than
+                // `max_bytes`.
                 let is_needed = bytes - oldest_bytes < max_bytes;
                 if fits && (is_young || is_needed || removals >= MAX_REMOVALS) {
                     break;
@@ -250,6 +273,7 @@ impl FileSet {
                     );
                 }
             }
+
             self.truncations += u64::from(is_early);
             self.is_full = true;
             match self.files.pop_front() {
@@ -264,6 +288,7 @@ impl FileSet {
                 }
                 None => self.pop_pending(),
             }
+
             (bytes, disk_bytes) = (bytes - oldest_bytes, disk_bytes - oldest_disk_bytes);
             self.times_us.0 = next.time_us;
         }
@@ -271,11 +296,12 @@ impl FileSet {
     }
 
     /// Records that `run` was written at the end of `file`. Returns false if the pages or the file
-    /// were dropped meanwhile.
+    /// were dropped in the meantime.
     fn record_written(&mut self, file: Segment, run: &[Frame<'_>], now_s: u64) -> bool {
         if self.pending.front().is_none_or(|first| first.head != run[0].page.head) {
             return false;
         }
+
         self.files.extend((file.bytes == 0).then_some(file));
         let Some(last) = self.files.back_mut() else { return false };
         for frame in run {
@@ -289,8 +315,10 @@ impl FileSet {
             (last.bytes, last.page_bytes) = (last.bytes + frame.bytes(), last.page_bytes + bytes);
         }
         last.written_s = now_s;
+
         self.sparse_index
             .drain(..self.sparse_index.partition_point(|((number, _), _)| *number < self.files[0].number));
+
         run.iter().for_each(|_| self.pop_pending());
         let page_bytes = run.iter().map(|frame| frame.page.head.bytes).sum();
         self.backpressure.on_written(page_bytes, self.retention.lowest().is_some());

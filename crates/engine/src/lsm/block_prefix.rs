@@ -1,12 +1,13 @@
 //! Reads a small record without the large value that shares its block.
 //!
-//! The tree ends a block after the record that fills it, and can't be told to end one earlier. So
-//! a large value is always the last record of its block, and all others lie in the first few
-//! kilobytes. This module reads and caches only that prefix.
+//! `lsm-tree` ends a block after the record that fills it, and has no way to end a block earlier. A
+//! large value is therefore always the last record of its block, and all other records are in the
+//! block's first few kilobytes. This module reads and caches only that prefix.
 //!
-//! A prefix can't be compared with the block's checksum. So only a record whose own checksum
-//! matches its key and value is returned (S3). In every other case, including errors, the caller
-//! reads the whole block. It relies on the tree's [internals](super::internals).
+//! A prefix can't be verified against the block's checksum. A record is therefore returned only if
+//! its own checksum matches its key and value, so that corrupt data is never served (S3). In every
+//! other case, including errors, the caller reads the whole block. This module relies on the
+//! [internals](super::internals) of `lsm-tree`.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -21,12 +22,14 @@ use lsm_tree::{CompressionType, SeqNo, ValueType};
 use super::encoding;
 use super::internals::{self, InternalValue, Table};
 
-/// Enough for a block of the usual size, with the headers of its entries.
+/// The size of a prefix. It fits a block of the usual size, including the headers of its entries.
 const PREFIX_BYTES: usize = 6 << 10;
-/// One of this many entries has its whole key. The following ones share a prefix with it.
+/// Every 16th entry is a restart point, which stores its whole key. The entries after it omit the
+/// prefix that they share with that key.
 const RESTART_INTERVAL: usize = 16;
 
-/// The record of `key`, if it lies in the prefix of its block. `None` proves nothing.
+/// Returns the record of `key`, if it is in the prefix of its block. `None` doesn't mean that the
+/// key is absent.
 pub(super) fn get(table: &Table, key: &[u8], hash: u64) -> Option<InternalValue> {
     let user_key = key.strip_prefix(encoding::RECORDS)?;
     let filter = seek(table, table.regions.filter_tli?, key)?.into_inner();
@@ -61,7 +64,8 @@ fn whole_block(table: &Table, handle: BlockHandle) -> Option<Block> {
     cached(table, handle, |file| Block::from_file(file, handle, CompressionType::None).ok())
 }
 
-/// Uses the tree's cache under another tree id, so that the tree never takes a prefix for a block.
+/// Looks up a block in the tree's cache, and reads it on a miss. It uses a different tree id, so
+/// that `lsm-tree` never mistakes a cached prefix for a whole block.
 fn cached(table: &Table, handle: BlockHandle, read: impl FnOnce(&File) -> Option<Block>) -> Option<Block> {
     let id = GlobalTableId::from((u64::MAX, table.id()));
     table.cache.get_block(id, handle.offset()).or_else(|| {
@@ -72,7 +76,8 @@ fn cached(table: &Table, handle: BlockHandle, read: impl FnOnce(&File) -> Option
 }
 
 fn read_prefix(file: &File, handle: BlockHandle, is_compressed: bool) -> Option<Block> {
-    // LZ4 puts the length of literals before them, and needs a byte for every 255.
+    // LZ4 stores the length of a run of literals before the literals, which takes one byte for
+    // every 255 literals.
     let size = handle.size() as usize;
     let mut stored = vec![0; size.min(PREFIX_BYTES + size / 255)];
     file.read_exact_at(&mut stored, handle.offset().0).ok()?;
@@ -87,12 +92,12 @@ fn read_prefix(file: &File, handle: BlockHandle, is_compressed: bool) -> Option<
     }
     data.truncate(PREFIX_BYTES);
 
-    // The cache weighs a block by this length.
+    // The cache uses this length as the block's size.
     Some(Block { header: Header { uncompressed_length: data.len() as u32, ..header }, data: data.into() })
 }
 
-/// Decodes one sequence of LZ4's block format, as far as the input and the prefix reach. `lz4_flex`
-/// has no equivalent of `LZ4_decompress_safe_partial`.
+/// Decodes one sequence of LZ4's block format, and tolerates truncated input. This is needed
+/// because `lz4_flex` has no equivalent of `LZ4_decompress_safe_partial`.
 fn decompress_sequence(input: &mut &[u8], output: &mut Vec<u8>) -> Option<()> {
     let token = *input.split_off_first()?;
     let literals = lz4_length(token >> 4, input).min(input.len());
@@ -117,7 +122,7 @@ fn lz4_length(nibble: u8, input: &mut &[u8]) -> usize {
     length
 }
 
-/// The value of the first entry for `key` in the beginning of a data block.
+/// Returns the value of the first entry for `key` in `data`, which is the prefix of a data block.
 fn find<'a>(mut data: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
     let mut base: &[u8] = &[];
     for is_restart in (0..RESTART_INTERVAL).map(|number| number == 0).cycle() {

@@ -1,8 +1,10 @@
-//! Loads a new store from sorted runs of changes, of which later ones win: an external merge sort
-//! whose runs are the tree's tables. One batch is in memory at a time (I14).
+//! Loads a new store from sorted runs of changes, in which later runs override earlier ones. This
+//! is an external merge sort whose runs are the tree's tables. Only one batch is in memory at a
+//! time (I14).
 //!
-//! Calls may be waiting, so it looks no key up, and leaves what it can to the store's own threads:
-//! the key index, and all merges that reads can do without.
+//! Client requests may be waiting for the load, so it does as little as possible. It looks up no
+//! keys. Building the key index, and all merges that reads don't depend on, are left to the store's
+//! own threads.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -20,7 +22,7 @@ use super::room::free_bytes;
 use super::tables::Tables;
 use super::tree::{self, Tree};
 
-/// About how many bytes a write takes in a batch, beside its key and value.
+/// The approximate memory overhead of one write in a batch, in addition to its key and value.
 const WRITE_BYTES: u64 = 128;
 /// A larger batch would become several tables anyway.
 const MAX_BATCH_BYTES: u64 = 64 << 20;
@@ -32,10 +34,10 @@ pub(super) struct BulkLoad {
     limits: Limits,
     options: Options,
     tree: Tree,
-    /// Writes that the tree lacks, oldest first.
+    /// The writes that aren't in the tree yet, oldest first.
     batch: Vec<Write>,
     batch_bytes: u64,
-    /// Whether the batch continues a run whose beginning is in the tree.
+    /// Whether the batch continues a run whose first part is already in the tree.
     continues_run: bool,
     /// How many runs have ended.
     ended_runs: u64,
@@ -59,21 +61,23 @@ impl BulkLoad {
         })
     }
 
-    /// Forgets all changes.
+    /// Discards all changes so far.
     pub(super) fn clear(&mut self) -> Result<(), EngineError> {
         self.tree.clear()?;
         self.tree.remove_obsolete_tables();
 
-        // The tree is opened again, since an older state may not allow compression.
+        // Reopen the tree to reset its compression, because the state that is loaded next may have
+        // an older cluster version that doesn't allow compression.
         *self = BulkLoad::new(&self.folder, self.limits, self.options)?;
         Ok(())
     }
 
-    /// Takes the next part of the state.
+    /// Adds the next part of the state.
     pub(super) fn push(&mut self, part: SplitPart<'_>) -> Result<(), EngineError> {
         match part {
             SplitPart::Version(version) => {
-                // No release reads this store until an `owner` of that format names it.
+                // Compression is safe already, because no release reads this store until an `owner`
+                // file with that format names it.
                 if StoreFormat::of(Some(version)) == StoreFormat::Compressed {
                     self.tree.allow_compression();
                     self.tree.request_compression();
@@ -92,7 +96,8 @@ impl BulkLoad {
     }
 
     fn add(&mut self, (key, value): Write) -> Result<(), EngineError> {
-        // Short runs share a batch. A long one ends its own, so that its tables don't overlap.
+        // Short runs share a batch. A run that spans several batches doesn't share its last batch
+        // with the next run, so that the run's tables don't overlap.
         let is_next_run = self.batch.last().is_some_and(|(last, _)| *last >= key);
         let is_full = self.batch_bytes >= self.options.spill_bytes.min(MAX_BATCH_BYTES);
         if is_full || (is_next_run && self.continues_run) {
@@ -111,7 +116,8 @@ impl BulkLoad {
             return Ok(());
         }
 
-        // The sort is stable, and the first write of each key stays.
+        // Keep the newest write of each key. It comes first after the reversal, and the sort is
+        // stable.
         self.batch.reverse();
         self.batch.sort_by(|(one, _), (other, _)| one.cmp(other));
         self.batch.dedup_by(|(one, _), (other, _)| one == other);
@@ -121,8 +127,8 @@ impl BulkLoad {
         self.tree.write(self.batch.drain(..))?;
         self.batch_bytes = 0;
 
-        // The first run's tables go to the last level as they are. Others need a merge, which the
-        // room that was checked doesn't include.
+        // The first run's tables move to the last level without being rewritten. Later runs need a
+        // real merge, which the check for free space before the conversion doesn't include.
         if self.ended_runs == 0
             || (self.tree.has_backlog() && free_bytes(&self.folder) > 2 * self.tree.bytes())
         {
@@ -132,11 +138,12 @@ impl BulkLoad {
         Ok(())
     }
 
-    /// Makes the parts a checkpoint with this many `keys`, and verifies it.
+    /// Completes the checkpoint by writing its header, and verifies the store. `keys` is the number
+    /// of keys that the state must have.
     pub(super) fn finish(mut self, keys: u64) -> Result<(), EngineError> {
         self.write_batch()?;
 
-        // An empty chain has no state.
+        // An empty chain of checkpoint files has no state.
         let chunks = self.metadata.chunks();
         if chunks == 0 {
             return Ok(());
@@ -160,7 +167,7 @@ impl BulkLoad {
     }
 }
 
-/// Counts the keys, and checks each one's record.
+/// Counts the live keys, and verifies the checksum of each key's record.
 fn count_records(tables: &Tables) -> Result<u64, EngineError> {
     let mut count = 0;
     let mut last: Option<UserKey> = None;

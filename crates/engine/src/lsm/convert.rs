@@ -1,17 +1,18 @@
-//! Converts the memory engine's checkpoints into a store. A crash at any step leaves one whole
-//! state (I16), and the history isn't touched.
+//! Converts the memory engine's checkpoints into a store of the disk engine. A crash at any step
+//! leaves one complete state (I16). The history isn't touched.
 //!
-//! | step | the state is in | release 0.1.3 |
+//! | step | the state is in | what release 0.1.3 does after a crash |
 //! |---|---|---|
-//! | 1. Check the room. | the checkpoints | opens them |
+//! | 1. Check the free space. | the checkpoints | opens them |
 //! | 2. Write a store into `converting`, and sync it. | the checkpoints | opens them |
-//! | 3. Open that store anew, and read all of it. | the checkpoints | opens them |
+//! | 3. Reopen that store, and verify all of it. | the checkpoints | opens them |
 //! | 4. Write `owner`. | the checkpoints | opens them |
 //! | 5. Rename `converting` to `store-<number>`. | the store | refuses, and changes nothing |
-//! | 6. Load the store, and remove the checkpoints. | the store | opens it, once all are gone |
+//! | 6. Load the store, and remove the checkpoints. | the store | opens it, once all checkpoints are removed |
 //!
-//! A checkpoint has no range tombstones, and a [`SnapshotSplitter`] passes its contents on. So
-//! steps 1 to 5 never build the state, and can run beside a learner that has it in memory (I14).
+//! A checkpoint has no range tombstones, so a [`SnapshotSplitter`] can stream its contents into the
+//! store. Steps 1 to 5 therefore never build the state in memory, and can run next to a learner
+//! that already holds it there (I14).
 
 use std::io;
 use std::ops::ControlFlow;
@@ -45,7 +46,8 @@ const PROGRESS_BYTES: u64 = 128 << 20;
 #[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
-    /// The disk is too small, or has filled up meanwhile. The memory engine can go on.
+    /// The disk has too little free space, or filled up during the conversion. The memory engine
+    /// can still be used.
     #[error(
         "no space to convert the checkpoints for the disk engine, which takes about {} MiB, while {} MiB are free: they are unchanged; free \
          space in the data directory, or start with --engine memory",
@@ -76,7 +78,8 @@ enum Failure {
     Store(#[from] EngineError),
 }
 
-/// The cause of a failure of the new store, without the advice for a store that has the state.
+/// The underlying cause of an error in the new store. This strips the error's advice, which is
+/// meant for a store that holds the learner's state.
 fn cause_of(error: EngineError) -> io::Error {
     match error {
         EngineError::Tree(lsm_tree::Error::Io(source)) | EngineError::Io { source, .. } => source,
@@ -89,7 +92,8 @@ fn cause_of(error: EngineError) -> io::Error {
     }
 }
 
-/// Converts the checkpoints, unless there is a store already. Opening it does the last step.
+/// Converts the checkpoints, unless there is a store already. The checkpoints are removed later,
+/// when the store is opened (step 6).
 #[doc(hidden)]
 pub fn prepare_store(
     mut locked: Directory,
@@ -103,7 +107,8 @@ pub fn prepare_store(
     Ok(())
 }
 
-/// Steps 1 to 5, for the store with this `number`. Returns `None` if no checkpoint has a state.
+/// Runs steps 1 to 5, creating the store with this `number`. Returns `None` if no checkpoint has a
+/// state.
 pub(super) fn convert(
     locked: &mut Directory,
     learner: LearnerId,
@@ -112,7 +117,8 @@ pub(super) fn convert(
     options: Options,
 ) -> Result<Option<OwnerFile>, ConversionError> {
     discard_conversion(locked.path());
-    // Mostly there is no unfinished checkpoint. One that stays only wastes space.
+    // Usually there is no unfinished checkpoint to remove. If the removal fails, the file only
+    // wastes space.
     let _ = locked.remove(checkpoint_files::TEMPORARY_NAME);
 
     let room = room(locked.path(), 0).map_err(unread)?;
@@ -131,7 +137,7 @@ pub(super) fn convert(
         Err(Failure::Store(error)) => cause_of(error),
     };
     if is_full(&cause) {
-        // A quota or another writer has taken what seemed to be free.
+        // The free space looked sufficient, so a disk quota applies or another writer has used it.
         return Err(ConversionError::NoRoom(Room { free_bytes: 0, ..room }));
     }
     let text = format!(
@@ -150,7 +156,7 @@ fn build_and_switch(
     let folder = locked.path().join(CONVERSION_DIR);
     let Built { report, format } = build(locked, Some(learner), &folder, limits, options)?;
 
-    // Step 6 must not remove a corrupt file (I12).
+    // Quarantine corrupt checkpoints, so that step 6 doesn't remove them (I12).
     for QuarantinedFile { name, why, .. } in &report.flaws {
         let renamed = format!("{QUARANTINE_PREFIX}{name}");
         locked.rename(name, &renamed).map_err(CheckpointError::io(format!("set {name} aside")))?;
@@ -171,13 +177,14 @@ fn build_and_switch(
     Ok(Some(owner))
 }
 
-/// Step 6, once the store of `owner` has opened at the slot `applied`.
+/// Runs step 6, after the store that `owner` names has been opened at the slot `applied`.
 pub(super) fn remove_checkpoints(
     locked: &mut Directory,
     owner: Option<OwnerFile>,
     applied: Slot,
 ) -> Result<(), ClassifiedError> {
-    // Somebody may have copied two directories into one.
+    // Keep checkpoints that are newer than the store, or from another cluster. An operator may have
+    // copied two directories into one.
     if let Some(newest) = checkpoint_files::survey(locked.path()).map_err(unread)?.newest
         && (newest.applied > applied || owner.is_some_and(|owner| owner.cluster != newest.cluster))
     {
@@ -191,7 +198,7 @@ pub(super) fn remove_checkpoints(
     let mut remove = || -> io::Result<()> {
         // The store's name must be durable first.
         locked.sync_directory()?;
-        // From the newest on, so that the rest is a whole state too.
+        // Remove the newest first, so that the remaining files always form a complete state.
         for number in checkpoint_numbers(&locked.names()?).into_iter().rev() {
             locked.remove(&checkpoint_name(number))?;
         }
@@ -207,8 +214,8 @@ fn unread(source: io::Error) -> ClassifiedError {
     CheckpointError::Unread { name: "the checkpoints".into(), source }.into()
 }
 
-/// Like [`checkpoint_files::read`], for a state that may not fit into memory: loads it into a new
-/// store in `folder`, which must be empty.
+/// Like [`checkpoint_files::read`], for a state that may not fit into memory. The state is loaded
+/// into a new store in `folder`, which must be empty.
 #[doc(hidden)]
 pub fn copy<D: Disk>(
     mut disk: D,
@@ -233,12 +240,12 @@ pub fn copy<D: Disk>(
 
 /// A verified store.
 struct Built {
-    /// It doesn't count the sessions.
+    /// The report's `sessions` field doesn't hold the real count.
     report: VerifyReport,
     format: StoreFormat,
 }
 
-/// Steps 2 and 3.
+/// Runs steps 2 and 3.
 fn build<D: Disk>(
     disk: &mut D,
     learner: Option<LearnerId>,
@@ -258,16 +265,16 @@ fn build<D: Disk>(
     Ok(Built { report, format })
 }
 
-/// Passes the contents of checkpoints on to a store.
+/// A load target that streams the contents of checkpoints into a store.
 struct IntoStore {
-    /// The store, or its first failure.
+    /// The store that is being loaded, or its first error.
     load: Result<BulkLoad, EngineError>,
-    /// Absent before the first start.
+    /// `None` until `start` is called.
     splitter: Option<SnapshotSplitter>,
     read_bytes: u64,
 }
 
-/// Runs `step`, unless an earlier one has failed.
+/// Runs `step` and stores its error, unless an earlier step has failed.
 fn run(
     result: &mut Result<BulkLoad, EngineError>,
     step: impl FnOnce(&mut BulkLoad) -> Result<(), EngineError>,

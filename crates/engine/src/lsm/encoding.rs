@@ -7,7 +7,7 @@
 //! | `0`, `1`, key | an entry of that index: created, modified, version, length of the value |
 //! | `1`, number | a metadata chunk: a chunk of the snapshot without its keys |
 //! | `2`, key | a record: checksum, created, modified, version, value |
-//! | `3`, numbers | the record of a [key that is too long](super::long_keys) for that |
+//! | `3`, numbers | the record of a [key that is too long](super::long_keys) for the previous row |
 
 use bytes::{Buf, BufMut};
 use synod_protocol::Revision;
@@ -19,16 +19,17 @@ use super::error::EngineError;
 
 /// The tree's key for the checkpoint header.
 pub(super) const HEADER_KEY: [u8; 1] = [0];
-/// What precedes the key of a record.
+/// The prefix of the tree's keys for records.
 pub(super) const RECORDS: &[u8] = &[2];
-/// Bytes of the longest key that is stored as it is: the tree's limit, less our first byte.
+/// The length of the longest user key that is stored directly. It is the key limit of `lsm-tree`,
+/// minus the prefix byte.
 pub(super) const MAX_KEY_BYTES: u64 = 65_534;
 
 const FORMAT_VERSION: u64 = 1;
 /// Bytes before the value in an encoded record.
 const HEADER_BYTES: usize = 32;
 
-/// A key with its new value, or without one if it was deleted.
+/// A key with its new value, or with `None` if the key was deleted.
 pub(super) type Write = (Vec<u8>, Option<Vec<u8>>);
 
 /// The tree's key for a metadata chunk.
@@ -37,7 +38,8 @@ pub(super) fn metadata_key(number: u32) -> [u8; 5] {
     [1, a, b, c, d]
 }
 
-/// Whether a key of the tree contains a user's key, as those of records and of the index do.
+/// Whether a key of the tree contains a user's key. This is true for records and for entries of the
+/// key index.
 pub(super) fn has_user_key(tree_key: &[u8]) -> bool {
     matches!(tree_key, [0, 1, ..] | [2, ..])
 }
@@ -50,7 +52,7 @@ pub(super) fn record_key(key: &[u8]) -> Vec<u8> {
 /// The header of the checkpoint that the tree holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CheckpointHeader {
-    /// How many keys there are.
+    /// The number of user keys.
     pub(super) keys: u64,
     /// The number of metadata chunks.
     pub(super) chunks: u32,
@@ -100,7 +102,8 @@ pub(super) fn borrow<'a>(key: &[u8], bytes: &'a [u8]) -> Result<RecordRef<'a>, E
     read(key, bytes).ok_or_else(|| EngineError::Damaged("the checksum of a record differs".into()))
 }
 
-/// The part of an entry of the tree that a user has put. It isn't verified.
+/// The user's value within an entry of the tree, without verifying the checksum. It is empty if the
+/// entry isn't a record.
 pub(super) fn user_value<'a>(tree_key: &[u8], bytes: &'a [u8]) -> &'a [u8] {
     if tree_key < RECORDS { &[] } else { bytes.get(HEADER_BYTES..).unwrap_or_default() }
 }

@@ -1,5 +1,5 @@
 //! Flushes the frozen overlay into the LSM tree. Each checkpoint is one atomic, synced batch of
-//! writes (I10).
+//! writes, so the tree always holds the complete state at one slot (I10).
 
 use std::ops::Bound;
 use std::path::Path;
@@ -19,7 +19,7 @@ use super::snapshot::DiskSnapshot;
 use super::tables::Tables;
 use super::tree::Tree;
 
-/// Fewer bytes of keys in a batch never change the size of blocks.
+/// A batch changes the block size only if its keys total at least this many bytes.
 const MIN_FITTED_KEY_BYTES: usize = 1 << 20;
 
 /// Makes the checkpoints of one storage durable.
@@ -53,7 +53,8 @@ impl Flusher {
         }
         self.marking_corruption(self.complete_index())?;
 
-        // The header and the seal sort before the metadata, so that is encoded twice.
+        // The header and the seal are computed from the metadata, but must be written before it.
+        // The metadata is therefore encoded twice, instead of being held in memory.
         let mut digest = Digest::default();
         metadata::encode(snapshot).for_each(|chunk| digest.add(&chunk));
         let header = CheckpointHeader { keys: snapshot.key_count(), chunks: digest.chunks() };
@@ -63,6 +64,7 @@ impl Flusher {
         let chunks = (0..)
             .zip(metadata::encode(snapshot))
             .map(|(number, chunk)| (encoding::metadata_key(number).into(), Some(chunk.into())));
+
         let tables = self.tree.tables();
         let header = (encoding::HEADER_KEY.into(), Some(header.bytes()));
         let seal = tables.is_indexed().then(|| (key_index::SEAL_KEY.into(), Some(digest.seal())));
@@ -75,8 +77,8 @@ impl Flusher {
         )
     }
 
-    /// Chooses block size and compression before a batch that is a large part of the tree. A new
-    /// store may lack the memory or the disk space to correct them afterwards.
+    /// Chooses the block size and compression before writing a batch that is large relative to the
+    /// tree. A new store may lack the memory or the disk space to correct these choices afterwards.
     fn fit_format(&self, overlay: &Overlay) {
         let tree = &self.tree;
         if overlay.bytes() < tree.bytes() / 8 {
@@ -98,12 +100,14 @@ impl Flusher {
         }
     }
 
-    /// Makes the key index from the records, unless it fits them. It can wait for free space.
+    /// Rebuilds the key index from the records, unless it is up to date. If the disk is full, the
+    /// rebuild is left to a later checkpoint.
     fn complete_index(&self) -> Result<(), EngineError> {
         let (tree, tables) = (&self.tree, self.tree.tables());
         if tables.is_indexed() || !tree.can_index() {
             return Ok(());
         }
+
         let entries = present(encoding::RECORDS, vec![KeyRange::all()], &tables, tree).map(|entry| {
             let key = &entry.key.user_key[encoding::RECORDS.len()..];
             let record = encoding::borrow(key, &entry.value).unwrap_or_else(|error| tree.fail_stop(error));
@@ -111,6 +115,7 @@ impl Flusher {
         });
         let outdated = present(key_index::PREFIX, vec![KeyRange::all()], &tables, tree)
             .map(|entry| entry.key.user_key.to_vec());
+
         let mut all = with_deletes(entries, outdated).peekable();
         match if all.peek().is_some() { tree.write(all) } else { Ok(()) } {
             Err(error) if error.is_no_space() => Ok(()),
@@ -124,8 +129,8 @@ impl Flusher {
         self.marking_corruption(self.tree.compact(0))
     }
 
-    /// Writes an overlay to the tree before the first checkpoint. Without their index, the tables
-    /// of sorted keys don't overlap, and need no merge.
+    /// Writes an overlay to the tree before the first checkpoint. The key index is omitted, so that
+    /// keys that arrive in order yield tables that don't overlap and need no merge.
     pub(super) fn spill(&self, overlay: &Overlay) -> Result<(), EngineError> {
         self.fit_format(overlay);
         self.tree.set_indexed(false);
@@ -141,8 +146,9 @@ impl Flusher {
     }
 }
 
-/// The overlay's writes to the records or the index, sorted by key. The tombstones for its cleared
-/// ranges are generated while they are written, so they take no memory.
+/// The overlay's writes, sorted by key, for either the records or the key index, depending on
+/// `prefix`. The tombstones for the overlay's cleared ranges are generated lazily, so they take no
+/// memory.
 fn writes(
     overlay: &Overlay,
     prefix: &'static [u8],
@@ -159,12 +165,14 @@ fn writes(
         };
         ([prefix, key].concat(), record.as_ref().map(RecordRef::of).map(encode))
     });
+
     let source = if tables.is_indexed() { key_index::PREFIX } else { encoding::RECORDS };
     let cleared = present(source, overlay.cleared().to_vec(), tables, tree);
     with_deletes(entries, cleared.map(move |entry| [prefix, &entry.key.user_key[source.len()..]].concat()))
 }
 
-/// These entries, and a tombstone for each `deleted` key that has none. All are in order.
+/// Merges `entries` with a tombstone for each `deleted` key that has no entry. Both inputs and the
+/// result are sorted.
 fn with_deletes(
     entries: impl Iterator<Item = Write>,
     deleted: impl Iterator<Item = Vec<u8>>,
@@ -178,7 +186,7 @@ fn with_deletes(
     })
 }
 
-/// The newest entry of each key that exists in these ranges under this prefix, in order.
+/// The newest entry of each live key in `ranges` under `prefix`, in key order.
 fn present(
     prefix: &'static [u8],
     mut ranges: Vec<KeyRange>,
@@ -191,7 +199,8 @@ fn present(
         let found = entries.map(move |entry| entry.unwrap_or_else(|error| tree.fail_stop(error)));
         found.take_while(move |entry| keys.contains(&entry.key.user_key[prefix.len()..]))
     });
-    // Ranges may overlap, and only the first entry of a key counts.
+
+    // Skip repeated keys. Ranges may overlap, and the first entry of a key is the newest.
     let mut last = Vec::new();
     within.filter_map(move |entry| {
         last = (entry.key.user_key[..] > last[..]).then(|| entry.key.user_key.to_vec())?;

@@ -1,12 +1,13 @@
-//! Remembers gaps: ranges that contain only tombstones, which stay until a merge reaches the last
-//! level. One scan steps over them, and later scans seek past them.
+//! Lets scans skip *gaps*, which are key ranges that contain only tombstones. Tombstones remain
+//! until a merge reaches the last level. The first scan steps through them and records the gap, and
+//! later scans seek past it.
 //!
-//! Gaps describe keys and not tables, so they outlast checkpoints and merges. After a restart, the
-//! first scan finds them again.
+//! Gaps describe keys and not tables, so they stay valid across checkpoints and merges. They are
+//! kept only in memory, so the first scan after a restart finds them again.
 //!
-//! A scan reads a snapshot, so keys may have been put into a gap before the scan reports it. Those
-//! keys are all in the live overlay, because the storage only takes reports from snapshots that
-//! were taken since that overlay began.
+//! A scan reads a snapshot, so keys may have been put into a gap before the scan reports it. The
+//! storage accepts reports only from snapshots that were taken during the life of the live overlay.
+//! All such keys are therefore in that overlay, and are cut out of the gap.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -18,16 +19,18 @@ use synod_store::EmptyRanges;
 use super::overlay::Overlay;
 use crate::integrity::lock;
 
-/// One of this many deleted keys is probed for a gap.
+/// One in this many deleted keys is probed, which means that a short scan looks for a gap at that
+/// key.
 const DELETES_PER_PROBE: u64 = 256;
-/// This many probes wait, so that a key's neighbors are deleted too when its turn comes.
+/// Each probe is delayed until this many later probes are queued, so that the key's neighbors have
+/// been deleted too when the probe runs.
 const WAITING_PROBES: usize = 8;
 
 /// The gaps of a storage.
 #[derive(Default)]
 pub(super) struct Gaps {
     known: EmptyRanges,
-    /// What scans have found, before it is compared with the live overlay.
+    /// Gaps that scans have reported, and that haven't been checked against the live overlay yet.
     reported: Arc<Mutex<EmptyRanges>>,
     deletes: u64,
     probes: VecDeque<Vec<u8>>,
@@ -49,8 +52,9 @@ impl Gaps {
         self.known.fill(key);
     }
 
-    /// Sometimes returns a key from which the caller should scan a little. Then even the first list
-    /// is fast after many adjacent keys were deleted one by one.
+    /// Records a delete, and sometimes returns a key from which the caller should run a short scan.
+    /// That scan finds gaps early, so that even the first list is fast after many adjacent keys
+    /// were deleted one by one.
     pub(super) fn on_delete(&mut self, key: &[u8]) -> Option<Vec<u8>> {
         self.deletes += 1;
         if self.deletes.is_multiple_of(DELETES_PER_PROBE) {
@@ -76,7 +80,8 @@ impl Gaps {
             let before = self.known.clone();
             self.known.add(gap.borrowed());
 
-            // A gap usually extends a known one, whose tombstones must not be read again.
+            // Cut out the keys that were put since the scan's snapshot. The gap usually extends a
+            // known gap, so skip the tombstones in known gaps instead of reading them again.
             let mut entries = live.from(Bound::Included(&gap.first));
             while let Some((key, record)) = entries.next().filter(|(key, _)| gap.contains(key)) {
                 if record.is_some() {

@@ -1,33 +1,35 @@
-//! What the engine uses of `lsm-tree` beyond its documented API. Any release may change these, so
-//! `Cargo.toml` admits none above the reviewed one. To admit another, compare each row with
-//! its source, and run this crate's tests.
+//! The parts of `lsm-tree` that the engine uses beyond its documented API. Any release of that
+//! crate may change them, so `Cargo.toml` allows no version above the last reviewed one. To allow a
+//! newer version, compare each row below with its source, and run this crate's tests.
 //!
 //! | hidden item | why |
 //! |---|---|
 //! | `current_version`, with its levels and runs | Readers pin a version, and the policy needs its shape. |
 //! | `Table`, with `get`, `range`, `metadata`, `path`, `checksum`, `tombstone_count`, its sequence numbers; `InternalValue`, `KeyRange`, the filter's hash | [Reads](super::tables) take no lock, and see tombstones. |
 //! | `Table::is_deleted` | Large files are removed on another thread. |
-//! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | Nothing else tells which key lies at an offset, or a table's size before compression. |
+//! | `Table::regions`, `Block`, `IndexBlock`, `DataBlock`, `ParsedItem` | No other API gives the key at a file offset, or a table's size before compression. |
 //! | `Table::cache`, `FilterBlock`, `Header`, the format of data blocks | A small record is read [without the rest of its block](super::block_prefix). |
 //! | `next_table_id` | A new table is synced in parts, and removed if the disk is full. |
-//! | `get_version_history_lock`, `maintenance` | Older versions would keep merged tables. |
-//! | `PullDown` | It merges level 0 within itself. No other crate can write a strategy. |
+//! | `get_version_history_lock`, `maintenance` | Old versions must be released, or they would keep merged tables on disk. |
+//! | `PullDown` | It merges level 0 within itself. Other crates can't implement a compaction strategy. |
 //! | `Tree.0`, its `config` | Compression and block size change while snapshots keep the tree open. |
 //! | the format of `current`, manifests and trailers | The tree doesn't [compare their checksums](super::manifest). |
 //!
-//! The engine also relies on two habits: a merge holds no lock in its [filter](super::merge_hook)
-//! that an ingestion needs, and its result becomes the newest run of its level.
+//! The engine also relies on two undocumented behaviors. While a merge calls its
+//! [filter](super::merge_hook), it holds no lock that an ingestion needs. And a merge's output
+//! becomes the newest run of its level.
 //!
-//! All of this holds from 3.1.0 on, which a user's lock file may name. These things differ there:
+//! All of this holds from version 3.1.0 on, which a user's lock file may select. Older versions
+//! differ as follows:
 //!
 //! | before | difference | what the engine does |
 //! |---|---|---|
 //! | 3.1.1 | An ingested table's highest sequence number is zero. | It uses [`highest_seqno`]. |
-//! | 3.1.3 | So is the number that its `get` returns. | It doesn't read that. |
-//! | 3.1.8 | A failed write's manifest makes the next write fail. | It removes that file. |
-//! | 3.1.8 | A manifest isn't synced. | It syncs it before a write counts. If the power fails just before, the checksum shows the damage, and the state comes from a peer. |
-//! | 3.1.9 | A table of level 0 may lie behind an older one. | It uses [`runs_by_age`]. |
-//! | 3.1.10 | `clear` races with merges. | Its write lock keeps them apart. |
+//! | 3.1.3 | The sequence number that an ingested table's `get` returns is zero. | It doesn't use that number. |
+//! | 3.1.8 | The manifest left by a failed write makes the next write fail. | It removes that file. |
+//! | 3.1.8 | A manifest isn't synced. | It syncs the manifest before it reports a write as durable. If the power fails just before that, the checksum reveals the corruption, and the state is fetched from a peer. |
+//! | 3.1.9 | A level-0 table may be ordered after an older one. | It uses [`runs_by_age`]. |
+//! | 3.1.10 | `clear` races with merges. | Its write lock serializes them. |
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -42,12 +44,12 @@ use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock, KeyedBlockHandl
 use lsm_tree::{AnyTree, CompressionType, Config, SeqNo};
 pub(super) use lsm_tree::{InternalValue, KeyRange, Table};
 
-/// Has the data blocks of all further tables compressed.
+/// Enables compression for the data blocks of all future tables.
 pub(super) fn compress_new_tables(tree: &mut AnyTree) {
     config_mut(tree).data_block_compression_policy = CompressionPolicy::all(CompressionType::Lz4);
 }
 
-/// Sets the size of the data blocks of all further tables.
+/// Sets the size of the data blocks of all future tables.
 pub(super) fn set_block_bytes(tree: &mut AnyTree, bytes: usize) {
     config_mut(tree).data_block_size_policy = BlockSizePolicy::all(bytes as u32);
 }
@@ -63,7 +65,8 @@ pub(super) fn highest_seqno(table: &Table) -> SeqNo {
     table.get_highest_seqno().max(table.global_seqno())
 }
 
-/// Arranges the tables of level 0 in runs, each behind all newer tables that it overlaps.
+/// Groups the tables of level 0 into runs, newest first. Each table is in a later run than all
+/// newer tables that it overlaps.
 pub(super) fn runs_by_age<'a>(tables: impl Iterator<Item = &'a Table>) -> Vec<Vec<Table>> {
     let mut tables = Vec::from_iter(tables);
     tables.sort_by_key(|table| Reverse(highest_seqno(table)));
@@ -87,7 +90,7 @@ pub(super) fn is_compressed(table: &Table) -> bool {
     table.metadata.data_block_compression != CompressionType::None
 }
 
-/// The bytes of a table's data blocks in memory. `None` if its file can't be read.
+/// The size of a table's data before compression. `None` if its file can't be read.
 pub(super) fn uncompressed_bytes(table: &Table) -> Option<u64> {
     if !is_compressed(table) {
         return Some(table.metadata.file_size);
@@ -107,20 +110,22 @@ pub(super) struct StoredBlock<'a> {
 }
 
 impl StoredBlock<'_> {
-    /// Where it lies in its table's file.
+    /// The block's byte range in its table's file.
     pub(super) fn offsets(&self) -> Range<u64> {
         let start = self.handle.offset().0;
         start..start + u64::from(self.handle.size())
     }
 
-    /// Reads it, past the cache. A scan of its keys would also read both its neighbors.
+    /// Reads the block's records, bypassing the cache. A range scan of these keys would also read
+    /// both neighboring blocks.
     pub(super) fn records(&self) -> lsm_tree::Result<Vec<InternalValue>> {
         let block = DataBlock::new(Block::from_file(self.file, self.handle, self.compression)?);
         Ok(block.iter().map(|record| record.materialize(block.as_slice())).collect())
     }
 }
 
-/// Shows each data block in order. It reads only the table's index, past the cache.
+/// Calls `see` for each data block, in order. This reads only the table's index, and bypasses the
+/// cache.
 pub(super) fn for_each_block(
     table: &Table,
     mut see: impl FnMut(StoredBlock<'_>) -> lsm_tree::Result<()>,

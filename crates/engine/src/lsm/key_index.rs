@@ -1,9 +1,11 @@
-//! The key index: each key once more, with its revisions and the length of its value. Counts and
-//! lists of keys read only this, so they cost by the keys.
+//! The key index: a second entry for each key, with its revisions and the length of its value, but
+//! without the value. Counts and keys-only lists read only this index, so their cost doesn't depend
+//! on the size of the values.
 //!
-//! It is derived from the records, and lies where releases before 0.1.3 never look. So they can use
-//! a store that has it, but leave it outdated. Its *seal* names the checkpoint that it fits.
-//! Without the right seal, scans read the records, and the next checkpoint makes the index anew.
+//! The index is derived from the records, and is stored under a prefix that releases before 0.1.3
+//! never read. Those releases can use a store that has an index, but they don't update the index.
+//! Its *seal* is a hash that identifies the checkpoint for which the index is valid. If the seal
+//! doesn't match, scans read the records, and the next checkpoint rebuilds the index.
 
 use bytes::{Buf, BufMut};
 use synod_protocol::Revision;
@@ -15,9 +17,10 @@ use super::error::EngineError;
 
 /// The tree's key for the seal.
 pub(super) const SEAL_KEY: [u8; 2] = [0, 0];
-/// What precedes a key in the index.
+/// The prefix of the tree's keys for index entries.
 pub(super) const PREFIX: &[u8] = &[0, 1];
-/// A cluster that allows longer keys has no index.
+/// The length of the longest key that fits the index. A cluster that allows longer keys has no
+/// index.
 pub(super) const MAX_KEY_BYTES: u64 = encoding::MAX_KEY_BYTES - 1;
 const ENTRY_BYTES: usize = 28;
 
@@ -30,7 +33,8 @@ pub(super) fn encode(RecordRef { stamp, value }: RecordRef<'_>) -> Vec<u8> {
     bytes
 }
 
-/// The record of an entry. Its value is taken from `zeros`, which grow as needed.
+/// Decodes an index entry into a record whose value is a placeholder of the right length. That
+/// value borrows from `zeros`, which grows as needed.
 pub(super) fn decode<'a>(mut bytes: &[u8], zeros: &'a mut Vec<u8>) -> Result<RecordRef<'a>, EngineError> {
     if bytes.len() != ENTRY_BYTES {
         return Err(EngineError::Damaged("an entry of the key index is damaged".into()));

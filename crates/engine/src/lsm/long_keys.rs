@@ -1,9 +1,10 @@
-//! Keys that are up to two bytes longer than the tree takes, stored as in a trie of two levels.
+//! Stores keys that exceed the key limit of `lsm-tree` by up to two bytes, using a two-level trie.
 //!
-//! The first [`STEM_BYTES`] of such a key are its *stem*. The tree's entry for a stem is a
-//! *bucket*, which lists the rest of each key with the address of its record. So keys stay in
-//! order, and no entry holds more than one value. Only a cluster whose limit allows such keys has
-//! buckets, and releases before 0.1.4 refuse its store.
+//! The first [`STEM_BYTES`] of such a key are its *stem*, and the rest is its *tail*. The tree's
+//! entry for a stem is a *bucket*, which lists each tail with an *address*. The address is a
+//! separate key of the tree, under which the record is stored. This keeps the keys in order, and no
+//! entry holds more than one value. Only a cluster whose limit allows such keys has buckets, and
+//! releases before 0.1.4 refuse its store.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,20 +16,21 @@ use super::encoding::{self, Write};
 use super::error::EngineError;
 use super::internals::InternalValue;
 
-/// The length of the tree's longest key.
+/// The length of the longest key that `lsm-tree` supports.
 pub(super) const STEM_BYTES: usize = u16::MAX as usize;
 const MAX_TAIL_BYTES: usize = 2;
-/// Bytes of a user's longest key.
+/// The length of the longest user key that the engine supports.
 pub(super) const MAX_KEY_BYTES: u64 = encoding::MAX_KEY_BYTES + MAX_TAIL_BYTES as u64;
 
-/// What precedes an address. It sorts after all other keys of the tree.
+/// The prefix of all addresses. It sorts after all other keys of the tree.
 const PREFIX: &[u8] = &[3];
 /// An address is the prefix, the number of a batch, and a number within that batch.
 const ADDRESS_BYTES: usize = 1 + 8 + 8;
-/// A bucket has for each key: its address, the length of its tail, and the padded tail.
+/// The size of one key's entry in a bucket: its address, the length of its tail, and the padded
+/// tail.
 const MEMBER_BYTES: usize = ADDRESS_BYTES + 1 + MAX_TAIL_BYTES;
 
-/// The address for each tail.
+/// Maps each tail to the address of its record.
 type Bucket = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn decode(bytes: &[u8]) -> Bucket {
@@ -51,7 +53,7 @@ fn encode(bucket: &Bucket) -> Vec<u8> {
     bytes
 }
 
-/// The record at an address that a bucket lists.
+/// Unwraps the record that was read from an address in a bucket. A missing record means corruption.
 pub(super) fn listed(found: Option<UserValue>) -> lsm_tree::Result<UserValue> {
     found.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a long key has no record").into())
 }
@@ -61,19 +63,22 @@ pub(super) fn address_in(bucket: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     decode(bucket).remove(&key[STEM_BYTES..])
 }
 
-/// The records of one batch's long keys, which are written at its end.
+/// The records of one batch's long keys. They are written at the end of the batch, because their
+/// addresses sort last.
 pub(super) struct LongRecords {
     batch: u64,
     by_address: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
 impl LongRecords {
-    /// No earlier batch of the tree may have had this number.
+    /// `batch` must differ from the number of every earlier batch of the tree, so that addresses
+    /// are unique.
     pub(super) fn of_batch(batch: u64) -> LongRecords {
         LongRecords { batch, by_address: BTreeMap::new() }
     }
 
-    /// Takes the writes to the keys of one stem. Returns its new bucket, unless that is empty.
+    /// Applies the writes to the keys of one stem. Returns the stem's new bucket, or `None` if the
+    /// bucket is empty.
     pub(super) fn update(
         &mut self,
         bucket: Option<&[u8]>,
@@ -101,12 +106,12 @@ impl LongRecords {
     }
 }
 
-/// Replaces the buckets in a scan of the tree by their keys.
+/// Expands the buckets in a scan of the tree into their keys and records.
 pub(super) struct Unpacker {
     first: Bound<UserKey>,
-    /// The newest entry of the last stem.
+    /// The newest entry of the stem that was scanned last.
     stem: Option<InternalValue>,
-    /// Those of its keys that the scan hasn't reached.
+    /// The keys of that stem that haven't been returned yet.
     rest: Bucket,
 }
 
@@ -115,7 +120,8 @@ impl Unpacker {
         Unpacker { first, stem: None, rest: Bucket::new() }
     }
 
-    /// Where the scan of the tree must begin.
+    /// The bound at which the underlying scan must begin, so that it includes the bucket of the
+    /// first key.
     pub(super) fn start(&self) -> Bound<UserKey> {
         match &self.first {
             Bound::Included(key) | Bound::Excluded(key) if key.len() >= STEM_BYTES => {
@@ -129,7 +135,7 @@ impl Unpacker {
         (self.first.clone(), Bound::<UserKey>::Unbounded).contains::<UserKey>(key)
     }
 
-    /// The next entry. `read` returns the record at an address.
+    /// Returns the next entry. `read` returns the record at an address.
     pub(super) fn advance(
         &mut self,
         scan: &mut impl Iterator<Item = Result<InternalValue, EngineError>>,
@@ -160,7 +166,7 @@ impl Unpacker {
             if !entry.key.is_tombstone() {
                 self.rest = decode(&entry.value);
             } else if self.is_wanted(&entry.key.user_key) {
-                // As with other tombstones, this bounds the time of a step.
+                // Yield the tombstone, as for ordinary keys, so that each step takes bounded time.
                 return Ok(Some(entry));
             }
         }

@@ -1,5 +1,6 @@
-//! Calls a function for each record that the tree merges. The tree has only its filters for that,
-//! and holds no lock in them that a batch needs.
+//! Calls a function for each record that a merge processes. The hook is a compaction filter that
+//! keeps every record, because `lsm-tree` offers no other callback. While a filter runs, `lsm-tree`
+//! holds no lock that a batch needs, so the hook can pause the merge for a batch.
 
 use std::io;
 use std::panic::RefUnwindSafe;
@@ -8,13 +9,13 @@ use std::sync::{Arc, OnceLock};
 use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 
-/// It gets the record's bytes. An error ends the merge.
+/// The callback, which receives the record's size in bytes. An error aborts the merge.
 type OnRecord = Box<dyn Fn(u64) -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone, Default)]
 pub(super) struct MergeHook(Arc<OnceLock<OnRecord>>);
 
-/// A panic ends the process.
+/// A panic ends the process, so the hook is never used after unwinding.
 impl RefUnwindSafe for MergeHook {}
 
 impl MergeHook {

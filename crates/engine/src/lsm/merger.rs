@@ -1,5 +1,5 @@
-//! Runs a store's merges: on another thread, so that checkpoints can [pass](super::write_lock), or
-//! on the caller's.
+//! Schedules a store's merges in rounds. A round runs either on a background thread, where
+//! checkpoints can [interrupt it](super::write_lock), or on the caller's thread.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -9,24 +9,26 @@ use super::error::EngineError;
 use super::policy::Occasion;
 use super::tree::Tree;
 
-/// How long [`Merger::advance`] blocks, and so how long a checkpoint waits for it.
+/// The longest time for which [`Merger::advance`] waits for a background round. A checkpoint that
+/// becomes due is delayed by at most this time.
 const STEP: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub(super) struct Merger {
     has_thread: bool,
     running: Option<Running>,
-    /// Whether there is news since the running round began.
+    /// Whether a checkpoint or a request has arrived since the running round began, so that another
+    /// round is needed.
     is_outdated: bool,
-    /// A review that hasn't begun.
+    /// A review that was requested, and hasn't begun.
     review: Option<Occasion>,
-    /// Those who wait for a defragmentation that hasn't begun.
+    /// The reply channels of the defragmentation requests that haven't begun.
     waiting: Vec<Sender<bool>>,
 }
 
 struct Running {
     tree: Tree,
-    /// The mutex only keeps the owner `Sync`.
+    /// The mutex exists only to make the containing type `Sync`.
     result: Mutex<Receiver<Result<bool, EngineError>>>,
 }
 
@@ -50,7 +52,7 @@ impl Round {
 
         let had_room = tree.defragment().inspect_err(mark);
         for reply in waiting {
-            // The caller may have left.
+            // The requester may have stopped waiting.
             let _ = reply.send(matches!(had_room, Ok(true)));
         }
         had_room
@@ -62,8 +64,8 @@ impl Merger {
         self.has_thread = true;
     }
 
-    /// Begins a round, or waits a moment for the running one. Returns true if there may be more
-    /// to do.
+    /// Begins a round, or waits briefly for the running round. Returns true if there may be more to
+    /// do.
     pub(super) fn advance(&mut self, tree: &Tree, free_bytes: u64) -> Result<bool, EngineError> {
         if self.running.is_some() { self.wait_a_step() } else { self.begin(tree, free_bytes) }
     }
@@ -93,7 +95,8 @@ impl Merger {
         };
         self.is_outdated = false;
 
-        // Without a thread, nothing passes a merge: so it is neither put off nor paced.
+        // A merge on the caller's thread blocks checkpoints, so it must be short. `free_bytes: 0`
+        // keeps merges from being postponed, and pauses are disabled below.
         let round = Round { tree: tree.clone(), occasion, free_bytes: 0, waiting };
         if self.has_thread {
             tree.allow_pauses(occasion != Occasion::Defragment);
@@ -108,6 +111,7 @@ impl Merger {
                 return Ok(true);
             }
         }
+
         tree.allow_pauses(false);
         round.run()
     }
@@ -152,7 +156,7 @@ impl Merger {
 
 impl Drop for Merger {
     fn drop(&mut self) {
-        // The next start meets a lasting failure again.
+        // The error can be ignored. If it is permanent, the next start encounters it again.
         let _ = self.finish();
     }
 }

@@ -1,5 +1,6 @@
-//! The metadata of a checkpoint: its state without the keys, in the chunks of a snapshot. Leases
-//! and sessions may fill most of the memory, so only one chunk is held at a time (I14).
+//! Encodes and reads the metadata of a checkpoint, which is its state without the keys, in the
+//! chunk format of a snapshot. Leases and sessions may fill most of the memory, so only one chunk
+//! is held at a time (I14).
 
 use bytes::Bytes;
 use synod_protocol::metamorphic::Cap;
@@ -30,7 +31,8 @@ impl Digest {
         self.chunks
     }
 
-    /// Identifies the checkpoint, since the chunks have its slot and its state hash.
+    /// The seal for the key index. It identifies the checkpoint, because the chunks contain the
+    /// checkpoint's slot and state hash.
     pub(super) fn seal(&self) -> Vec<u8> {
         self.hash.digest128().to_le_bytes().into()
     }

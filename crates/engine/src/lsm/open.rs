@@ -1,4 +1,4 @@
-//! Opens a store on disk: the state of its last checkpoint.
+//! Opens a store of the disk engine, and loads the state of its last checkpoint.
 
 use std::path::Path;
 
@@ -25,9 +25,11 @@ pub fn open(
     if limits.key_bytes > max {
         return Err(EngineError::KeysTooLong { key_bytes: limits.key_bytes, most: max });
     }
+
     let tree = Tree::open(folder, options, limits.key_bytes)?;
     let usual_key_bytes = tree.tables().usual_key_bytes();
     tree.fit_blocks(usual_key_bytes);
+
     let Some(header) = tree.get(&encoding::HEADER_KEY)? else {
         // Keys without a checkpoint belong to a state that was never finished.
         tree.clear()?;

@@ -1,5 +1,6 @@
-//! The file `owner`, which names the learner and its current store. It is replaced atomically
-//! (I16).
+//! The file `owner` in a learner's data directory, which names the learner, its cluster and its
+//! current store. The file is replaced atomically, so a switch to another store can be interrupted
+//! safely (I16).
 
 use std::fs;
 use std::io::{self, IoSlice};
@@ -12,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::data_dir::{self, Format, OWNER, STORE_PREFIX, create_empty};
 
-/// The format of a store. `owner` begins with it, so that older releases refuse the directory.
+/// The format of a store. The text of `owner` begins with the format, so that older releases refuse
+/// the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StoreFormat {
     First,
@@ -23,7 +25,7 @@ pub(super) enum StoreFormat {
 }
 
 impl StoreFormat {
-    /// The format for a state that records this version.
+    /// The format for a state that records this cluster version.
     pub(super) fn of(version: Option<ClusterVersion>) -> StoreFormat {
         match version {
             None => StoreFormat::First,
@@ -53,7 +55,7 @@ pub struct OwnerFile {
 }
 
 impl OwnerFile {
-    /// The folder of the store with the state.
+    /// The path of the current store within the data `directory`.
     pub fn store_dir(&self, directory: &Path) -> PathBuf {
         store_path(directory, self.number)
     }
@@ -88,14 +90,17 @@ pub(super) fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error
     }
 }
 
-/// Reads `owner`, if it exists. That of a conversion counts only once its store is in place.
+/// Reads `owner`, if it exists. An `owner` that a conversion has written is ignored until the
+/// conversion's store is in place.
 pub fn find_owner(directory: &Path) -> Result<Option<OwnerFile>, ClassifiedError> {
-    // Without an owner all stores are removed, so its absence must be certain. Only a directory
-    // listing proves it: opening a file also fails with "not found" while its volume is unmounted.
+    // If there is no `owner`, all stores are removed, so its absence must be certain. Only a
+    // directory listing proves that. Opening the file would also fail with "not found" while its
+    // volume is unmounted.
     let names = data_dir::names(directory).map_err(failed("list", directory))?;
     if names.iter().all(|name| name != OWNER) || Format::of(&names) == Some(Format::Checkpoints) {
         return Ok(None);
     }
+
     let path = directory.join(OWNER);
     let bytes = fs::read(&path).map_err(failed("read", &path))?;
     OwnerFile::read(&String::from_utf8_lossy(&bytes)).map(Some).ok_or_else(|| {

@@ -1,27 +1,31 @@
-//! Decides which tables are merged next. It does no I/O.
+//! The compaction policy, which decides which tables are merged next. It does no I/O.
 //!
-//! The tree is leveled, as in LevelDB. But each checkpoint's table overlaps the whole level below,
-//! so small ones are first merged among themselves. They go down once those merges have cost as
-//! much as going down would: the break-even rule of ski rental (Karlin et al., 1988).
+//! The tree is leveled, as in LevelDB. However, each checkpoint's table overlaps the whole level
+//! below, so merging a small table into that level is expensive. Small tables are therefore first
+//! merged within level 0. They are merged into the next level once the merges within level 0 have
+//! cost as much as that would. This is the break-even rule for the ski rental problem (Karlin et
+//! al., 1988): rent until the rent paid equals the purchase price.
 //!
-//! Leveled merges reach dead records only under further writes. So the whole tree is rewritten once
-//! enough of it is waste, as in RocksDB's universal compaction.
+//! Leveled merges reclaim dead (overwritten or deleted) records only as long as writes continue.
+//! The whole tree is therefore rewritten once enough of it is waste, as in RocksDB's universal
+//! compaction.
 
-/// Level 0 is left alone with fewer tables.
+/// Level 0 isn't merged while it has fewer tables than this.
 pub(super) const MIN_L0_TABLES: usize = 4;
-/// It is merged with this many, since each scan reads them all.
+/// Level 0 is always merged when it has this many tables, because each scan reads them all.
 const MAX_L0_TABLES: usize = 16;
-/// Compression begins once it saves this many bytes, and an eighth of the live data.
+/// Compression is enabled once it would save at least this many bytes, and at least an eighth of
+/// the live data.
 const MIN_COMPRESSIBLE_BYTES: u64 = 64 << 10;
 
-/// Why the policy is asked.
+/// The event that triggers a round of merges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Occasion {
-    /// A batch was written, and more may follow at once.
+    /// A batch was written, and more may follow immediately.
     Batch,
-    /// Some seconds have passed, in which batches have added this many bytes.
+    /// A periodic review. `added_bytes` is the size of the batches since the previous review.
     Review { added_bytes: u64 },
-    /// An operator asks for the space.
+    /// An operator has requested a defragmentation.
     Defragment,
 }
 
@@ -32,26 +36,28 @@ pub(super) struct Levels {
     pub(super) table_bytes: u64,
     pub(super) l0_tables: usize,
     pub(super) l0_bytes: u64,
-    /// Level 0 before compression. The time that its merge takes depends on this.
+    /// The size of level 0 before compression, which determines how long its merge takes.
     pub(super) l0_uncompressed_bytes: u64,
-    /// Level 0 without the oldest of several runs, which earlier merges may have made.
+    /// The size of level 0 without its oldest run, which may be the output of earlier merges. A
+    /// sole run is included.
     pub(super) fresh_bytes: u64,
-    /// The next level that has tables.
+    /// The size of the first level below level 0 that has tables.
     pub(super) next_bytes: u64,
-    /// All levels below level 0.
+    /// The total size of all levels below level 0.
     pub(super) below_bytes: u64,
-    /// The free space that may be used to merge less often.
+    /// The free disk space that may be used to postpone merges.
     pub(super) spare_bytes: u64,
-    /// Whether a block of each run is too much for the memory (I14).
+    /// Whether a scan, which holds one block of each run, would exceed the memory limit (I14).
     pub(super) are_scans_too_large: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Merge {
-    /// Level 0 becomes one run. No batch can pass this merge.
+    /// Merges level 0 into a single run. Batches can't interrupt this merge.
     WithinL0,
-    /// A step of leveled compaction, if one is due. Level 0 goes down if it has `width` tables. The
-    /// next level holds as many full ones, and each further level ten times more.
+    /// One step of leveled compaction, if one is due. Level 0 is merged into the next level if it
+    /// has `width` tables. That level holds `width` full tables, and each further level ten times
+    /// more.
     Leveled { width: usize },
 }
 
@@ -62,7 +68,10 @@ impl Levels {
             return Merge::Leveled { width: width.max(self.l0_tables + 1) };
         }
 
-        // Level 0 has grown in steps of the fresh bytes, and each step has rewritten it.
+        // The rent is the total cost of the merges within level 0 so far. Level 0 has grown in
+        // steps of `fresh_bytes`, and each step has rewritten all of it. For example, growing to 4
+        // MB in steps of 1 MB has cost 1 + 2 + 3 + 4 = 10 MB. The price is the cost of merging into
+        // the next level.
         let steps = self.l0_bytes / self.fresh_bytes.max(1);
         let rent_bytes = self.l0_bytes.saturating_mul(steps + 1) / 2;
         let price_bytes = self.next_bytes.min(MIN_L0_TABLES as u64 * self.table_bytes);
@@ -86,12 +95,14 @@ impl Levels {
         self.fresh_bytes >= self.table_bytes / 2
     }
 
-    /// Level 0 stays within twice the rest of the tree, and a small part of the free space.
+    /// The size limit of level 0: twice the rest of the tree, and at most an eighth of the free
+    /// space.
     fn max_l0_bytes(&self) -> u64 {
         (2 * self.below_bytes).min(self.spare_bytes / 8)
     }
 
-    /// The levels are wider while heavy writes last, so that they are rewritten less often.
+    /// The number of level-0 tables that triggers a leveled merge, which also scales the lower
+    /// levels. It is larger during heavy writes, so that the levels are rewritten less often.
     fn width(&self, occasion: Occasion) -> usize {
         let is_quiet =
             matches!(occasion, Occasion::Review { added_bytes } if added_bytes < self.table_bytes / 32);
@@ -104,17 +115,17 @@ impl Levels {
     }
 }
 
-/// What a rewrite of the whole tree would gain.
+/// The estimates that determine what a rewrite of the whole tree would gain.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Space {
     /// The size of a full table.
     pub(super) table_bytes: u64,
     pub(super) total_bytes: u64,
-    /// Records that were overwritten or deleted.
+    /// The size of the records that were overwritten or deleted.
     pub(super) dead_bytes: u64,
-    /// What tombstones are charged for their space, and for slowing scans down.
+    /// The waste attributed to tombstones, both for their space and for slowing down scans.
     pub(super) tombstone_bytes: u64,
-    /// What compression would save, if it may be used.
+    /// The bytes that compression would save. Zero if compression isn't allowed.
     pub(super) compressible_bytes: u64,
 }
 
@@ -133,9 +144,11 @@ impl Space {
             garbage_bytes + if self.is_worth_compressing() { self.compressible_bytes } else { 0 };
         let trifle_bytes = self.table_bytes / 256;
         match occasion {
-            // Runbooks ask once for each member, and only the first call should cost anything.
+            // Runbooks request a defragmentation once for each member, and only the first request
+            // should cause a rewrite.
             Occasion::Defragment => waste_bytes > self.total_bytes / 32,
-            // It writes three bytes for each that it frees.
+            // Few writes are arriving. At this threshold, a rewrite writes three bytes for each
+            // byte that it frees.
             Occasion::Review { added_bytes } if added_bytes <= (self.total_bytes / 32).max(trifle_bytes) => {
                 waste_bytes > (self.total_bytes / 4).max(trifle_bytes)
             }
@@ -146,12 +159,14 @@ impl Space {
         }
     }
 
-    /// The most that a rewrite writes: the live data, its indexes, and an error of the estimate.
+    /// An upper bound on the bytes that a rewrite writes: the live data, its indexes, and a margin
+    /// for the error of the estimate.
     pub(super) fn copy_bytes(&self) -> u64 {
         self.live_bytes() + self.live_bytes() / 4 + self.total_bytes / 64
     }
 
-    /// The free space for that, and for the checkpoints and votes that are written meanwhile.
+    /// The free space that a rewrite needs for its output, and for the checkpoints and votes that
+    /// are written in the meantime.
     pub(super) fn needed_bytes(&self) -> u64 {
         self.copy_bytes() + self.live_bytes().min(2 * self.table_bytes)
     }

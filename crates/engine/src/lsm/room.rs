@@ -1,5 +1,5 @@
-//! The disk space that a [conversion](super::convert) needs. It is checked beforehand, since an
-//! acceptor may share the disk.
+//! Estimates the free disk space that a [conversion](super::convert) to the disk engine needs. The
+//! space is checked in advance, because filling the disk would harm an acceptor that shares it.
 
 use std::path::Path;
 use std::{fs, io};
@@ -8,20 +8,20 @@ use super::manifest::TABLES;
 use crate::checkpoint_files::survey;
 use crate::data_dir::CONVERSION_DIR;
 
-/// How much more a record takes in a table than in a checkpoint, in bytes.
+/// The additional bytes that a record takes in a table, compared with a checkpoint.
 const BYTES_PER_KEY: u64 = 8;
-/// Headers and indexes of blocks add at most this part.
+/// The headers and indexes of blocks add at most the size of the records divided by this.
 const OVERHEAD_DIVISOR: u64 = 6;
 /// Bytes for directories, manifests and `owner`.
 const FIXED_BYTES: u64 = 256 << 10;
 
-/// Disk space for a conversion.
+/// The disk space that a conversion needs, and the free space that it has.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// What it needs beside the checkpoints.
+    /// The bytes that the conversion needs in addition to the existing checkpoints.
     pub needed_bytes: u64,
-    /// What it may take.
+    /// The bytes that are available to the conversion.
     pub free_bytes: u64,
 }
 
@@ -32,21 +32,23 @@ impl Room {
     }
 }
 
-/// The room to write another checkpoint of `unsaved_bytes` into `directory`, and then to convert
-/// all. It reads only the files' headers, and the learner may be running.
+/// Estimates the disk space for writing another checkpoint of `unsaved_bytes` into `directory`, and
+/// then converting all checkpoints. This reads only the files' headers, so the learner may be
+/// running.
 #[doc(hidden)]
 pub fn room(directory: &Path, unsaved_bytes: u64) -> io::Result<Room> {
     let chain = survey(directory)?;
     let record_bytes = chain.bytes + unsaved_bytes + chain.keys * BYTES_PER_KEY;
     let needed_bytes = unsaved_bytes + record_bytes + record_bytes / OVERHEAD_DIVISOR + FIXED_BYTES;
 
-    // A conversion first removes the tables of an unfinished one.
+    // The tables of an unfinished conversion count as free, because the next conversion removes
+    // them first.
     let unfinished = fs::read_dir(directory.join(CONVERSION_DIR).join(TABLES)).into_iter().flatten();
     let unfinished_bytes: u64 = unfinished.filter_map(|table| Some(table.ok()?.metadata().ok()?.len())).sum();
     Ok(Room { needed_bytes, free_bytes: free_bytes(directory).saturating_add(unfinished_bytes) })
 }
 
-/// The free space at `path`. Without a limit if the file system reports no size.
+/// The free space at `path`, or `u64::MAX` if the file system reports no size.
 pub(super) fn free_bytes(path: &Path) -> u64 {
     let stats = rustix::fs::statvfs(path).ok().filter(|stats| stats.f_blocks > 0);
     stats.map_or(u64::MAX, |stats| stats.f_bavail.saturating_mul(stats.f_frsize))

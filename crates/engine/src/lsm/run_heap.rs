@@ -1,7 +1,8 @@
-//! Reads the runs of a tree as one, forwards only.
+//! A k-way merge that reads the sorted runs of a tree as one sequence, forwards only.
 //!
-//! Most keys of a scan come from one large run, beside many small ones. So a run stays on top of
-//! the heap while it has the next key, which takes two comparisons however many runs there are.
+//! Most keys of a scan come from one large run, and the other runs are small. A run therefore stays
+//! at the top of the heap as long as it has the next key. That costs two comparisons per key,
+//! regardless of the number of runs.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -11,15 +12,17 @@ use lsm_tree::Result;
 
 use super::internals::InternalValue;
 
-/// Yields all entries in order, and those of one key newest first. It is of no use after an error.
+/// Yields all entries in key order, and the entries of each key newest first. The iterator must not
+/// be used after an error.
 pub(super) struct RunHeap<I> {
     runs: Vec<I>,
-    /// How many runs have been asked for their first entry.
+    /// The number of runs whose first entry has been read.
     begun: usize,
     heads: BinaryHeap<Head>,
 }
 
-/// The next entry of a run. The earliest is the greatest.
+/// The next entry of a run. The entry to yield first compares as the greatest, because `BinaryHeap`
+/// is a max-heap.
 struct Head {
     entry: InternalValue,
     run: usize,

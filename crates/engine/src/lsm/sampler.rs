@@ -1,8 +1,11 @@
-//! Estimates how much of a tree is dead, and what compression would save, from a stratified sample
-//! of its bytes. Nothing is counted on the path of a write, and a restart forgets nothing.
+//! Estimates how much of a tree is dead (overwritten or deleted), and how much compression would
+//! save. The estimate comes from a stratified sample of the tables' bytes, so the write path needs
+//! no counters, and a restart loses no information.
 //!
-//! A sampled byte stands for the record that holds it, so records are drawn in proportion to their
-//! size. A fixed place in each block would keep step with deletes of every other key.
+//! Each table is divided into strata of equal size, and one pseudorandom byte is drawn from each.
+//! That byte selects the record that contains it, so records are sampled in proportion to their
+//! size. Sampling a fixed position in each block would be biased, for example if every other key
+//! was deleted.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,43 +18,44 @@ use super::internals::{self, InternalValue, Table};
 use super::overlay::Overlay;
 use super::tables::Tables;
 
-/// Between half this many bytes and all of them are drawn, so the standard error is about 3 %.
+/// The number of bytes drawn is between half of this and this, so the standard error is about 3 %.
 const MAX_SAMPLES: usize = 400;
-/// Long keys get fewer samples, which take at most this much memory (I14).
+/// The limit on the memory for sampled keys (I14). A tree with long keys gets fewer samples.
 const MAX_KEYS_BYTES: usize = 2 << 20;
-/// Compression is tried on this many bytes of each sample: a usual block.
+/// Compression is tried on this many bytes for each sample, which is the usual size of a block.
 const TRIAL_BYTES: usize = 4 << 10;
-/// The number of such trials for a batch that is still in memory.
+/// The number of compression trials for a batch that is still in memory.
 const BATCH_TRIALS: u64 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Estimate {
-    /// Bytes of records that were overwritten or deleted.
+    /// The size of the records that were overwritten or deleted.
     pub(super) dead_bytes: u64,
-    /// Bytes that compression would save of the others.
+    /// The bytes that compression would save in the live records.
     pub(super) compressible_bytes: u64,
 }
 
 struct Sample {
     key: UserKey,
-    /// The bytes that it stands for.
+    /// The sample's weight: the number of bytes that it represents.
     bytes: u64,
-    /// A record that is dead stays so, and isn't looked up again.
+    /// A dead record stays dead, so it isn't looked up again.
     is_dead: bool,
     compressible_bytes: Option<u64>,
 }
 
 #[derive(Default)]
 pub(super) struct Sampler {
-    /// One byte is drawn from each this many.
+    /// The size of a stratum, from which one byte is drawn.
     stratum_bytes: u64,
     by_table: BTreeMap<u64, Vec<Sample>>,
-    /// The manifest in which the samples were last looked up.
+    /// The number of the manifest against which the samples were last checked.
     manifest: Option<u64>,
 }
 
 impl Sampler {
-    /// Samples new tables, and looks for newer records. It tries compression only if allowed.
+    /// Draws samples from new tables, and checks which samples have been superseded by newer
+    /// records. Compression is tried only if `may_compress` is set.
     pub(super) fn estimate(&mut self, tables: &Tables, may_compress: bool) -> lsm_tree::Result<Estimate> {
         let count = (MAX_KEYS_BYTES / tables.usual_key_bytes().max(1)).min(MAX_SAMPLES);
         let stratum_bytes = (tables.bytes() / count as u64).next_power_of_two();
@@ -83,10 +87,10 @@ impl Sampler {
     }
 }
 
-/// A large record may be drawn hundreds of times. It becomes one sample of that weight, because
-/// each sample costs reads of its whole block.
+/// Draws the samples of one table. A large record may be drawn hundreds of times. It then becomes a
+/// single sample with the combined weight, because each sample costs reads of its whole block.
 fn draw(table: &Table, stratum_bytes: u64) -> lsm_tree::Result<Vec<Sample>> {
-    // Even distances might keep step with a pattern in the keys.
+    // Evenly spaced offsets could coincide with a pattern in the keys.
     let offset_in = |stratum: u64| {
         stratum * stratum_bytes + xxh3_64_with_seed(&stratum.to_le_bytes(), table.id()) % stratum_bytes
     };
@@ -107,7 +111,7 @@ fn draw(table: &Table, stratum_bytes: u64) -> lsm_tree::Result<Vec<Sample>> {
             let Some(key) = key_at(&records, offset.saturating_sub(start), end - start) else { continue };
             match samples.last_mut() {
                 Some(last) if last.key[..] == *key => last.bytes += stratum_bytes,
-                // The key is copied, or it would keep its block in memory.
+                // Copy the key, because a shared slice would keep its whole block in memory.
                 _ => samples.push(Sample {
                     key: key.into(),
                     bytes: stratum_bytes,
@@ -136,8 +140,8 @@ fn key_at(records: &[InternalValue], offset: u64, block_bytes: u64) -> Option<&[
     None
 }
 
-/// How many of a sample's bytes compression would save. Only the users' values count: revisions
-/// always shrink a little, which isn't worth slower reads.
+/// Estimates how many of a sample's bytes compression would save. Only users' values are
+/// considered. The revisions in records always compress a little, which isn't worth slower reads.
 fn try_compression(table: &Table, sample: &Sample) -> lsm_tree::Result<u64> {
     let mut values = Vec::new();
     let mut tried_bytes = 0;
@@ -154,7 +158,8 @@ fn try_compression(table: &Table, sample: &Sample) -> lsm_tree::Result<u64> {
     Ok(sample.bytes * saved_bytes(&values) / tried_bytes.max(1) as u64)
 }
 
-/// The same for a batch that is still in memory. Each trial stands for the values up to the next.
+/// Estimates how many bytes compression would save in a batch that is still in memory. Each trial
+/// represents the values up to the next trial.
 pub(super) fn compressible_bytes(overlay: &Overlay) -> u64 {
     let stratum_bytes = (overlay.bytes() / BATCH_TRIALS).max(TRIAL_BYTES as u64);
     let mut trial = Vec::new();

@@ -1,8 +1,10 @@
-//! A cache of how many keys some spans of the key space have. A count adds up the spans within its
-//! range, and scans only what lies between them and at its two ends.
+//! Speeds up range counts by caching the number of keys in *spans*, which are disjoint key ranges.
+//! A count adds up the spans within its range, and scans only the keys between the spans and at the
+//! two ends of the range.
 //!
-//! Counts make the spans as they scan, and each write that creates or deletes a key keeps them
-//! exact. They describe keys and not tables, so they outlast checkpoints and merges.
+//! A count creates spans as it scans. Each write that creates or deletes a key updates the span
+//! that contains the key. Spans describe keys and not tables, so they stay valid across checkpoints
+//! and merges.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,23 +14,24 @@ use imbl::OrdMap;
 use synod_protocol::message::KeyRange;
 use synod_store::Snapshot;
 
-/// A smaller store is scanned about as quickly.
+/// A store with fewer keys doesn't use the cache, because a scan is about as fast.
 const MIN_STORE_KEYS: u64 = 1_024;
 /// A new span has this many keys, or more if the store would otherwise have over [`USUAL_SPANS`].
 const MIN_SPAN_KEYS: u64 = 64;
 const USUAL_SPANS: u64 = 8_192;
-/// A span that has grown by this factor is dropped, so that the next count divides it.
+/// A span that has grown by this factor is dropped, so that the next count splits its range again.
 const MAX_GROWTH: u64 = 4;
-/// At this size, the cache begins anew (I14).
+/// The cache is cleared when it exceeds this size, which bounds its memory (I14).
 const MAX_BYTES: usize = 4 << 20;
-/// The memory of a span beside its bounds.
+/// The memory that a span takes in addition to its bounds.
 const SPAN_BYTES: usize = 160;
-/// The cost of passing one key or span, and of beginning a scan, expressed as bytes read.
+/// The cost of stepping over one key or span, expressed as bytes read.
 const STEP_BYTES: u64 = 128;
+/// The cost of beginning a scan, expressed as bytes read.
 const SEEK_BYTES: u64 = 16 << 10;
 
-/// Clones share one cache until one of them changes its keys. So what a count finds in a snapshot
-/// also serves the storage, as long as it is true there.
+/// The cache of spans. Clones share one cache until one of them creates or deletes a key (copy on
+/// write). Until then, the spans that a count finds in a snapshot also benefit the storage.
 #[derive(Clone, Default)]
 pub(super) struct SpanCounts(Arc<Shared>);
 
@@ -37,7 +40,7 @@ struct Shared(Mutex<Spans>);
 
 #[derive(Clone, Default)]
 struct Spans {
-    /// By their first keys. They don't overlap.
+    /// The spans, by their first keys. They don't overlap.
     all: OrdMap<Bytes, Span>,
     bytes: usize,
 }
@@ -61,7 +64,8 @@ impl Clone for Shared {
 }
 
 impl SpanCounts {
-    /// `key` was created (1) or deleted (-1), in a store of about `len` keys.
+    /// Records that `key` was created (`change` is 1) or deleted (-1), in a store of about `len`
+    /// keys.
     pub(super) fn adjust(&mut self, key: &[u8], change: i64, len: u64) {
         let mut spans = Arc::make_mut(&mut self.0).lock();
         let Some(mut span) = spans.containing(key).cloned() else { return };
@@ -106,7 +110,8 @@ impl SpanCounts {
                 bytes += SEEK_BYTES + scanned * STEP_BYTES;
                 next = found.last().and_then(|span| span.keys.end.clone());
 
-                // Counts of a few keys would crumble the cache.
+                // Counts of only a few keys aren't cached, because they would fragment the cache
+                // into tiny spans.
                 if known.is_none() && count >= MIN_SPAN_KEYS {
                     found.into_iter().for_each(|span| spans.add(span));
                 }
@@ -125,8 +130,8 @@ fn span_keys(len: u64) -> u64 {
     (len / USUAL_SPANS).max(MIN_SPAN_KEYS)
 }
 
-/// Divides `keys` into spans, at least one, until about `max_bytes` are read. Their bounds are
-/// copies, which keep no message alive.
+/// Scans `keys` and divides them into at least one span, stopping after about `max_bytes`. The
+/// spans' bounds are copied, so that they don't keep the buffer of a request alive.
 fn scan(snapshot: &impl Snapshot, keys: &KeyRange, max_bytes: u64) -> Vec<Span> {
     let full = span_keys(snapshot.len());
     let mut spans = Vec::new();
@@ -156,7 +161,7 @@ impl Spans {
         self.all.get_prev(key).map(|(_, span)| span).filter(|span| span.keys.contains(key))
     }
 
-    /// Where the next span begins, after a key that lies in none.
+    /// The first key of the next span after `key`, which must not be in a span.
     fn first_after(&self, key: &[u8]) -> Option<&Bytes> {
         self.all.get_next(key).map(|(first, _)| first)
     }

@@ -26,14 +26,14 @@ use super::tree::Tree;
 
 /// The maximum number of keys in one prefetch.
 const MAX_PREFETCH_KEYS: Cap<usize> = Cap::size(256, 1..=4);
-/// Fewer gets would be read one after the other anyway.
+/// Fewer gets aren't prefetched, because they would be read sequentially anyway.
 const MIN_PREFETCH_KEYS: usize = 5;
 /// Prefetched values above this many bytes are not kept; they are read again, from the block cache.
 const MAX_PREFETCH_VALUE_BYTES: Cap<usize> = Cap::size(32 << 10, 1..=40);
 /// A probe for a [gap](super::gaps) reads at most this many bytes.
 const PROBE_BYTES: u64 = 512 << 10;
 
-/// What the tree has for some keys.
+/// Records that were read ahead from the tree. `None` means that the key doesn't exist.
 type Prefetched = HashMap<Vec<u8>, Option<Record>>;
 
 /// Keys on disk, with an overlay in memory for the writes since the last checkpoint.
@@ -41,7 +41,8 @@ pub struct DiskStorage {
     tree: Tree,
     /// Writes since the last checkpoint began.
     live: Overlay,
-    /// Writes that the checkpoint under way stores in the tree. `None` once it is durable.
+    /// The writes that the checkpoint in progress is storing in the tree. `None` once that
+    /// checkpoint is durable.
     frozen: Option<Overlay>,
     /// Records that the next slots will need. Cleared whenever an overlay is dropped.
     prefetched: RefCell<Prefetched>,
@@ -54,7 +55,7 @@ pub struct DiskStorage {
     /// Whether the tree has a checkpoint. Before the first one, writes may go to the tree at any
     /// time.
     has_checkpoint: bool,
-    /// Before the first checkpoint: bytes of overlay at which writes go to the tree.
+    /// The overlay size at which writes are spilled to the tree before the first checkpoint.
     spill_bytes: u64,
     /// The current spill threshold in bytes: `spill_bytes`, but raised while the disk is full.
     spill_at_bytes: u64,
@@ -87,7 +88,7 @@ impl DiskStorage {
         Flusher::new(self.tree.clone())
     }
 
-    /// About how many bytes in memory wait for a checkpoint.
+    /// The approximate size of the writes in memory that wait for a checkpoint.
     pub fn overlay_bytes(&self) -> u64 {
         self.live.bytes() + self.frozen.as_ref().map_or(0, Overlay::bytes)
     }
@@ -96,7 +97,7 @@ impl DiskStorage {
         self.live.get(key).or_else(|| self.frozen.as_ref()?.get(key))
     }
 
-    /// The keys that no overlay has, up to the limit of one prefetch.
+    /// The keys that are in neither overlay, up to the limit of one prefetch.
     fn on_disk<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
         keys.filter(|key| self.in_overlay(key).is_none()).take(MAX_PREFETCH_KEYS.get()).collect()
     }
@@ -105,7 +106,8 @@ impl DiskStorage {
     fn prefetch(&self, mut keys: Vec<&[u8]>) -> Prefetched {
         keys.dedup();
         let tables = self.tree.tables();
-        // A failed read is done again when its record is needed, and is dealt with then.
+        // Errors are ignored here. The read is repeated when its record is needed, and any error is
+        // handled then.
         let found = read_parallel(&keys, |key| match tables.get(&encoding::record_key(key)).ok()? {
             Some(bytes) if bytes.len() > MAX_PREFETCH_VALUE_BYTES.get() => None,
             found => found.map(|bytes| encoding::decode(key, &bytes)).transpose().ok(),
@@ -113,12 +115,14 @@ impl DiskStorage {
         keys.iter().zip(found).filter_map(|(key, found)| Some((key.to_vec(), found?))).collect()
     }
 
-    /// What memory knows of a key.
+    /// Looks up a key in the overlays and the prefetched records. The outer `None` means that the
+    /// tree must be read, and the inner `None` that the key doesn't exist.
     fn known<'a>(&'a self, key: &[u8], prefetched: &'a Prefetched) -> Option<Option<&'a Record>> {
         self.in_overlay(key).or_else(|| prefetched.get(key).map(Option::as_ref))
     }
 
-    /// Shows the tree's record of a key where it lies in its block, without a copy.
+    /// Reads a key's record from the tree, and passes it to `see` without copying it out of its
+    /// block.
     fn read<T>(&self, key: &[u8], see: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
         let stored = retry_read(|| Ok(self.tree.tables().get(&encoding::record_key(key))?));
         let stored = stored.unwrap_or_else(|error| self.tree.fail_stop(error));
@@ -133,8 +137,9 @@ impl DiskStorage {
         }
     }
 
-    /// Before the first checkpoint: writes the overlay to the tree. If the disk is full, the
-    /// overlay stays in memory, and is tried again when it has twice the size.
+    /// Writes the overlay to the tree, which is allowed only before the first checkpoint. If the
+    /// disk is full, the overlay stays in memory, and the spill is retried when the overlay has
+    /// doubled in size.
     fn spill(&mut self) {
         self.prefetched.take();
         self.gaps.get_mut().on_overlay_end(&self.live);
@@ -184,7 +189,7 @@ impl Storage for DiskStorage {
 
     fn expect<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         let keys = self.on_disk(keys);
-        // They may have been read with those of earlier slots.
+        // The keys may already have been prefetched for earlier slots.
         if !keys.iter().all(|key| self.prefetched.borrow().contains_key(*key)) {
             self.prefetched.replace(self.prefetch(keys));
         }
@@ -266,8 +271,9 @@ impl Storage for DiskStorage {
     }
 
     fn on_cluster_version(&mut self, version: ClusterVersion) {
-        // No release reads a store until `owner` names it, with the format of its first checkpoint.
-        // Once that has begun, the checkpoint writer decides.
+        // A new store may be compressed immediately, because no release reads it until `owner`
+        // names it, with the format of its first checkpoint. Once that checkpoint has begun, the
+        // checkpoint writer decides.
         let is_new = !self.has_checkpoint && self.frozen.is_none();
         if is_new && StoreFormat::of(Some(version)) == StoreFormat::Compressed {
             self.tree.allow_compression();
@@ -275,7 +281,8 @@ impl Storage for DiskStorage {
     }
 
     fn on_bulk_load(&mut self) {
-        // The source may be compressed, whatever the first keys look like, and fill a similar disk.
+        // The source may be compressed and fill a disk of similar size, so compress regardless of
+        // how well the first keys do.
         self.tree.request_compression();
     }
 
@@ -289,7 +296,8 @@ impl Storage for DiskStorage {
         self.deleted_bytes = 0;
         self.gaps.get_mut().on_overlay_end(&self.live);
         let live = std::mem::take(&mut self.live);
-        // If the last checkpoint found no space, its writes are still here. This one writes both.
+        // If the last checkpoint failed for lack of space, its writes are still frozen. This
+        // checkpoint includes them.
         self.frozen.get_or_insert_default().absorb(live);
     }
 

@@ -1,12 +1,12 @@
 //! The data directory of a learner with the disk engine. It holds one store for the state, and a
 //! second one during a snapshot transfer.
 //!
-//! Each store is a directory `store-<number>`; newer ones have higher numbers. The file `owner`
-//! names the learner and the current store. After the first checkpoint of a new store is synced,
-//! `owner` is replaced atomically, and older stores are removed (I16). At startup, all other stores
-//! are removed unread. If the current store is corrupt, it is quarantined, and the learner starts
-//! empty and fetches a snapshot from a peer. Checkpoints of the memory engine are
-//! [converted](super::convert).
+//! Each store is a directory `store-<number>`, and newer stores have higher numbers. The file
+//! `owner` names the learner and the current store. After the first checkpoint of a new store is
+//! synced, `owner` is replaced atomically, and older stores are removed, so a crash leaves one
+//! complete state (I16). At startup, all other stores are removed without being read. If the
+//! current store is corrupt, it is quarantined, and the learner starts empty and fetches a snapshot
+//! from a peer. Checkpoints of the memory engine are [converted](super::convert).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,20 +37,20 @@ use crate::integrity::Integrity;
 
 /// Writes checkpoints of the state into its store.
 pub struct LsmCheckpointWriter {
-    /// It ends before the directory is unlocked.
+    /// This field is first, so that its merge ends before `directory` is dropped and unlocked.
     merger: Merger,
     directory: Directory,
     learner: LearnerId,
     owner: Option<OwnerFile>,
     /// The store of the last checkpoint.
     written: Option<Flusher>,
-    /// The slot of a checkpoint that is written but not committed yet, and the `owner` that commits
-    /// it.
+    /// The slot of a checkpoint that is written but not committed yet, and the contents of `owner`
+    /// that will commit it.
     pending_owner: Option<(Slot, OwnerFile)>,
     integrity: StoreIntegrity,
 }
 
-/// The opened directory.
+/// The result of opening a learner's data directory with the disk engine.
 pub struct OpenedDataDir {
     /// The state of the last checkpoint, or the empty state.
     pub machine: StateMachine<DiskStorage>,
@@ -73,7 +73,8 @@ pub struct StoreFactory {
     number: u64,
 }
 
-/// Opens the state in the directory `locked`. If that is the memory engine's, converts it first.
+/// Opens the state in the directory `locked`. If the directory holds checkpoints of the memory
+/// engine, they are converted first.
 pub fn open_stores(
     locked: Directory,
     learner: LearnerId,
@@ -83,7 +84,8 @@ pub fn open_stores(
     Ok(open_or_convert(locked, learner, limits, options)?)
 }
 
-/// [`open_stores`], with an error that tells a lack of room for the conversion from others.
+/// Like [`open_stores`], but the error distinguishes a lack of free space for the conversion from
+/// other failures.
 #[doc(hidden)]
 pub fn open_or_convert(
     mut locked: Directory,
@@ -108,11 +110,13 @@ pub fn open_or_convert(
     let numbers = numbers(directory)?;
     let highest = numbers.iter().copied().chain(owner.map(|owner| owner.number)).max().unwrap_or(0);
     let mut folders = StoreFactory { directory: directory.clone(), limits, options, number: highest };
+
     let (mut found, mut set_aside) = (None, None);
     if let Some(OwnerFile { number, .. }) = owner {
         let folder = store_path(directory, number);
         let opened = match open_state(&folder, limits, options) {
-            // Try once more: real corruption persists, but a short read or a missing file may not.
+            // Retry once. Real corruption persists, but a short read or a missing file may be
+            // transient.
             Err(ClassifiedError { meaning: ErrorClass::Damaged, .. }) => open_state(&folder, limits, options),
             opened => opened,
         };
@@ -124,6 +128,7 @@ pub fn open_or_convert(
             Err(failure) => return Err(failure.into()),
         }
     }
+
     for other in numbers.into_iter().filter(|number| owner.is_none_or(|owner| owner.number != *number)) {
         remove_store(&store_path(directory, other));
     }
@@ -145,6 +150,7 @@ pub fn open_or_convert(
             ClassifiedError::new(meaning, format!("{}: {error}", directory.display()))
         })?,
     };
+
     let cluster = owner.map(|owner| owner.cluster);
     let written = (machine.applied() > Slot::ZERO).then(|| machine.storage().flusher());
     let integrity = StoreIntegrity::default();
@@ -185,14 +191,15 @@ fn open_state(
     Ok(machine)
 }
 
-/// Quarantines a corrupt store. Removes the one quarantined before, so that they don't fill the
-/// disk.
+/// Quarantines a corrupt store. Any store that was quarantined earlier is removed, so that such
+/// stores don't fill the disk.
 fn quarantine(directory: &Path, folder: &Path, exists: bool) -> Result<PathBuf, ClassifiedError> {
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
     let renamed = directory.join(format!("{QUARANTINE_PREFIX}{name}"));
     if !exists {
         return Ok(renamed);
     }
+
     for entry in fs::read_dir(directory).map_err(failed("list", directory))? {
         let path = entry.map_err(failed("list", directory))?.path();
         let is_quarantined =
@@ -201,11 +208,12 @@ fn quarantine(directory: &Path, folder: &Path, exists: bool) -> Result<PathBuf, 
             remove_store(&path);
         }
     }
+
     fs::rename(folder, &renamed).map_err(failed("rename", folder))?;
     Ok(renamed)
 }
 
-/// If the disk is full, the merge after the next checkpoint tries again.
+/// Ignores a merge's error if the disk is full. The merge after the next checkpoint tries again.
 fn unless_full(merged: Result<bool, EngineError>) -> Result<bool, String> {
     match merged {
         Err(error) if !error.is_no_space() => Err(error.to_string()),
@@ -214,7 +222,8 @@ fn unless_full(merged: Result<bool, EngineError>) -> Result<bool, String> {
 }
 
 impl LsmCheckpointWriter {
-    /// Lets [`CheckpointWriter::tidy`] return while its merge goes on.
+    /// Runs merges on a background thread, so that [`CheckpointWriter::tidy`] returns while its
+    /// merge continues.
     #[doc(hidden)]
     pub fn merge_in_background(&mut self) {
         self.merger.use_thread();
@@ -226,7 +235,8 @@ impl LsmCheckpointWriter {
         Box::new(self.integrity.clone())
     }
 
-    /// The tree writes by path, so its files would go to whichever directory is there now.
+    /// Fails if the data directory has been replaced. The tree writes by path, so its files would
+    /// otherwise end up in whichever directory is at that path.
     fn check_directory(&self) -> Result<(), String> {
         self.directory.check_not_replaced().map_err(|error| error.to_string())
     }
@@ -242,9 +252,12 @@ impl LsmCheckpointWriter {
         }
     }
 
-    /// Waits for a merge that a checkpoint of `tree` may not pass: its store is about to be
-    /// removed, or the disk might lack room to merge a backlog. A rewrite of the whole tree takes
-    /// too long for the latter, and rather ends if its room is taken.
+    /// Before a checkpoint of `tree`, waits for the running merge in two cases:
+    ///
+    /// - The merge is in an older store, which is about to be removed.
+    /// - Free space is so low that the disk might be unable to merge a backlog. This doesn't wait
+    ///   for a rewrite of the whole tree, which takes too long, and which aborts if its space runs
+    ///   out.
     fn make_way_for(&mut self, tree: &Tree) -> Result<(), String> {
         let Some(merged) = &self.written else { return Ok(()) };
         self.merger.on_checkpoint();
@@ -281,13 +294,13 @@ impl CheckpointWriter for LsmCheckpointWriter {
         let flusher = self.written.insert(Flusher::new(snapshot.keys().tree().clone()));
         let (result, number) = (flusher.write_checkpoint(&snapshot), store_number(flusher.folder()));
 
-        // The directory may have been replaced during the write. If such a checkpoint counted,
-        // acceptors would truncate a part of the log that the original directory lacks.
+        // The directory may have been replaced during the write. If such a checkpoint were reported
+        // as durable, acceptors would truncate a part of the log that the original directory lacks.
         self.check_directory()?;
         match result {
             Err(error) if error.is_no_space() => return Ok(CheckpointStep::Over(None)),
             Err(error) => {
-                // A merge may have failed first, and then has the cause.
+                // A merge may have failed first, in which case its error is the real cause.
                 let cause = unless_full(self.merger.finish()).err();
                 return Err(
                     cause.map_or_else(|| error.to_string(), |cause| format!("{error}. Its merge: {cause}"))
@@ -295,6 +308,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
             }
             Ok(()) => {}
         }
+
         let number = number.expect("a store is made in a folder with a number");
         let owner = OwnerFile {
             learner: self.learner,
@@ -302,6 +316,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
             number,
             format: StoreFormat::of(snapshot.cluster_version()),
         };
+
         if self.owner == Some(owner) && !self.integrity.is_owner_corrupt() {
             return Ok(CheckpointStep::Over(Some(snapshot.applied())));
         }
@@ -331,12 +346,14 @@ impl CheckpointWriter for LsmCheckpointWriter {
         let Some(store) = &self.written else { return Ok(false) };
         self.check_directory()?;
 
-        // A merge that reads a corrupt block stops the process, so it waits as long as it can.
+        // A merge that reads a corrupt block stops the process, so postpone merges as long as
+        // possible.
         if self.integrity.has_corrupt_table() && !store.tree().has_backlog() {
             return Ok(false);
         }
 
-        // `owner` must be durable first: an earlier release would take such a table for damage.
+        // Allow compression only once `owner` durably records that format. An earlier release would
+        // mistake a compressed table for corruption.
         let owner = self.owner.filter(|owner| Some(owner.number) == store_number(store.folder()));
         if owner.is_some_and(|owner| owner.format == StoreFormat::Compressed) {
             store.tree().allow_compression();
@@ -362,8 +379,8 @@ impl StoreFactory {
     }
 
     /// Creates an empty storage for a snapshot transfer. Returns `None` if the disk is full.
-    /// `state` is the learner's storage: if the last store created is another one, it is left over
-    /// from an earlier transfer, and is removed.
+    /// `state` is the learner's current storage. If the most recently created store is a different
+    /// one, it is left over from an earlier transfer, and is removed.
     pub fn create_empty(&mut self, state: &DiskStorage) -> Result<Option<DiskStorage>, String> {
         let last = store_path(&self.directory, self.number);
         if state.flusher().folder() != last {
@@ -372,7 +389,7 @@ impl StoreFactory {
         match self.create_store() {
             Ok(machine) => Ok(Some(machine.into_storage())),
             Err(error) if error.is_no_space() => {
-                // Remove the part that was made before the disk was full.
+                // Remove the files that were created before the disk filled up.
                 remove_store(&store_path(&self.directory, self.number));
                 Ok(None)
             }

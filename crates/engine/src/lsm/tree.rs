@@ -1,8 +1,10 @@
-//! The LSM tree on disk. It accepts only sorted batches of writes, and ingests each as new tables.
+//! The LSM tree on disk, as a wrapper around `lsm-tree` that writes batches and runs merges. It
+//! accepts only sorted batches of writes, and ingests each as new tables.
 //!
 //! A manifest lists all tables of the tree, and the file `current` names the manifest. New tables
-//! are synced before `current` names their manifest (S3). So after a crash at any point, the tree
-//! has all of a batch or none of it, and there is no journal to replay.
+//! are synced before `current` names their manifest, and a failed sync is never retried (S3). After
+//! a crash at any point, the tree therefore has all of a batch or none of it, and there is no
+//! journal to replay.
 
 use std::fs::File;
 use std::io;
@@ -38,56 +40,60 @@ use crate::integrity::lock;
 
 /// The maximum number of table files that are open at once.
 const MAX_OPEN_FILES: u64 = 400;
-/// A table is synced in parts of this size, like RocksDB's `bytes_per_sync`. Otherwise a vote on
-/// the same disk would wait for all of it.
+/// A table is synced in parts of this size, like RocksDB's `bytes_per_sync`. Otherwise an
+/// acceptor's vote on the same disk would wait for the whole table.
 const SYNC_BYTES: u64 = 2 << 20;
 /// The maximum number of compactions after one batch. Each may make another necessary, one level
 /// deeper.
 const MAX_COMPACTIONS: usize = 4;
 /// The maximum number of level-0 runs that wait for compaction. A manifest can list 255.
 const MAX_L0_RUNS: usize = 100;
-/// With up to this many level-0 runs, a batch passes a merge at once. For each further one, it
-/// first lets the merge write half a table.
+/// With up to this many level-0 runs, a batch interrupts a running merge immediately. For each
+/// further run, the merge may write another half table before the batch gets its turn.
 const FREE_L0_RUNS: usize = 16;
-/// With this many, it waits for the merge's end.
+/// With this many level-0 runs, a batch waits until the running merge ends.
 const STOP_L0_RUNS: usize = 40;
-/// A merge that isn't urgent pauses for this long at each sync, so it writes under 50 MB/s.
+/// A merge that isn't urgent pauses for this long at each sync, which limits it to about 50 MB/s.
 const PAUSE: Duration = Duration::from_millis(40);
-/// Beside its key, a tombstone counts as this many bytes of waste, since scans have to pass it.
+/// A tombstone counts as this many bytes of waste in addition to its key, because scans have to
+/// step over it.
 const TOMBSTONE_BYTES: u64 = 256;
-/// A rewrite that has filled the disk is left out this many times. There may be a quota.
+/// After a rewrite has filled the disk, rewrites are skipped for this many rounds. The reported
+/// free space may be misleading because of a disk quota.
 const REWRITE_BACKOFF: u32 = 100;
-/// The usual size of a block, and that of a partition of a table's index.
+/// The usual size of a data block, which is also the size of a partition of a table's index.
 const BLOCK_BYTES: usize = 4 << 10;
 const MAX_BLOCK_BYTES: usize = 1 << 20;
-/// The index has a key for each block, and memory has one for each partition. Blocks grow until
-/// that is at most one key of this many.
+/// A table's index has one key for each data block, and one key for each partition of that index is
+/// pinned in memory. Blocks are enlarged until at most one in this many keys is pinned.
 const KEYS_PER_PINNED_KEY: usize = 64;
 /// A scan may hold this many bytes of blocks, however small the overlay is.
 const MIN_SCAN_BYTES: u64 = 16 << 20;
 
-/// A tree, shared by its storage, its flusher and snapshots.
+/// A handle on a tree, which is shared by its storage, its flusher and snapshots.
 #[derive(Clone)]
 pub(super) struct Tree(Arc<Shared>);
 
 struct Shared {
     folder: PathBuf,
-    /// It is locked for writing only to change the format of new tables, under the `write_lock`.
+    /// The tree of `lsm-tree`. This lock is acquired for writing only to change the format of new
+    /// tables, and only while `write_lock` is held.
     tree: RwLock<AnyTree>,
-    /// What readers see.
+    /// The published tables, which readers use.
     tables: Mutex<Arc<Tables>>,
-    /// The number and checksum of the published manifest. The tree doesn't keep the checksum, so it
-    /// is read back from `current`. If that fails, scrubs skip both files until the next manifest.
+    /// The number and checksum of the published manifest. `lsm-tree` doesn't keep the checksum, so
+    /// it is read back from `current`. If that read fails, scrubs skip both files until the next
+    /// manifest.
     current: Mutex<Option<(u64, u128)>>,
-    /// The target size of a compacted table in bytes: about one batch, so that no compaction delays
-    /// many batches.
+    /// The target size of a compacted table in bytes. It is about the size of one batch, so that no
+    /// compaction delays many batches.
     table_bytes: u64,
     /// Locked while the tree is written or compacted.
     write_lock: WriteLock,
     /// The bytes of records that were written since the last sync.
     unsynced_bytes: AtomicU64,
     options: Options,
-    /// The cluster's limit for keys.
+    /// The cluster's limit on the length of keys.
     max_key_bytes: u64,
     /// The size of the blocks of new tables.
     block_bytes: AtomicUsize,
@@ -95,13 +101,14 @@ struct Shared {
     added_bytes: AtomicU64,
     /// Whether a merge has filled the disk since the last batch.
     has_filled_disk: AtomicBool,
-    /// Whether releases that can't read compressed tables are kept out.
+    /// Whether compression is allowed, because releases that can't read compressed tables can't
+    /// open this store.
     may_compress: AtomicBool,
-    /// Whether new tables are to be compressed, once they may be.
+    /// Whether new tables should be compressed as soon as `may_compress` is set.
     wants_compression: AtomicBool,
-    /// Whether the running merge could have been put off.
+    /// Whether the running merge could have been postponed.
     is_optional: AtomicBool,
-    /// Whether nobody waits for it.
+    /// Whether the running merge may pause, which is the case while nothing waits for it.
     may_pause: AtomicBool,
     #[cfg(test)]
     pauses: AtomicU64,
@@ -111,19 +118,19 @@ struct Shared {
 
 #[derive(Clone, Copy)]
 struct RunningRewrite {
-    /// Its tables have this id or higher ones.
+    /// The lowest id that the rewrite's new tables can have.
     first_table: u64,
     /// See [`Space::copy_bytes`].
     copy_bytes: u64,
 }
 
-/// What decides on rewrites of the whole tree.
+/// The state for deciding when to rewrite the whole tree.
 #[derive(Default)]
 struct Rewrites {
     sampler: Sampler,
     /// See [`REWRITE_BACKOFF`].
     skips: u32,
-    /// Whether the log says that the room is lacking.
+    /// Whether the lack of free space has already been logged.
     has_warned: bool,
 }
 
@@ -137,13 +144,15 @@ impl Tree {
         if let Ok(text) = std::fs::read_to_string(folder.join(CORRUPTION_MARKER)) {
             return Err(EngineError::Damaged(format!("this was found while it was in use: {}", text.trim())));
         }
+
         let manifest = manifest::read(folder)?;
         if let Some(manifest) = &manifest {
             manifest::check_tables(folder, manifest)?;
         }
+
         let (next, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-        // A daemon reserves a quarter of its file descriptors for itself, and may have several
-        // trees.
+        // A daemon reserves a quarter of its file descriptors for its own use, and may have several
+        // trees open. Each tree therefore gets a sixteenth.
         let files = (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).clamp(4, MAX_OPEN_FILES);
         let hook = MergeHook::default();
         let config = Config::new(folder, next.clone(), visible.clone())
@@ -158,6 +167,7 @@ impl Tree {
             .filter_block_partitioning_policy(PinningPolicy::all(true))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(files as usize))));
         let mut tree = foreign_files::with_hidden(folder, || config.open())?;
+
         for table in tree.current_version().iter_tables() {
             if table.path.file_name() != Some(table.id().to_string().as_ref()) {
                 return Err(EngineError::Damaged(format!(
@@ -166,19 +176,24 @@ impl Tree {
                 )));
             }
         }
-        // Otherwise a merge might need many times the space of its tables.
+
+        // Keep compressing a tree that has compressed tables. Otherwise a merge's output could be
+        // many times larger than its input.
         if tree.current_version().iter_tables().any(internals::is_compressed) {
             internals::compress_new_tables(&mut tree);
         }
+
         // New writes need higher sequence numbers than all writes in the tree.
         let version = tree.current_version();
         next.set(version.iter_tables().map(internals::highest_seqno).max().map_or(1, |highest| highest + 1));
         visible.set(next.get());
-        // If the last process was killed, file names may not be durable yet. Sync them before
-        // anybody relies on them.
+
+        // If the previous process was killed, file names may not be durable yet. Sync them before
+        // anything relies on them.
         for path in [&manifest::path(folder, version.id()), &folder.join(manifest::TABLES), folder] {
             sync(path)?;
         }
+
         let tables = Mutex::new(Arc::new(Tables::of(&tree, None, false, max_key_bytes)));
         let table_bytes = (options.most_overlay_bytes / 4).clamp(16 << 10, 64 << 20);
         let folder = folder.to_path_buf();
@@ -205,6 +220,7 @@ impl Tree {
             rewrites: Mutex::default(),
             rewriting: Mutex::default(),
         });
+
         let merged = Arc::downgrade(&shared);
         hook.set(Box::new(move |bytes| {
             let tree = Tree(merged.upgrade().expect("a merge holds its tree"));
@@ -221,7 +237,8 @@ impl Tree {
         self.0.tree.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Leaves the disk and the processor to others, once for each sync of a merge that can wait.
+    /// Pauses a merge that isn't urgent once for each sync, to leave the disk and the CPU to other
+    /// work.
     fn pace(&self) {
         let Shared { unsynced_bytes, is_optional, may_pause, .. } = &*self.0;
         if unsynced_bytes.load(Relaxed) >= SYNC_BYTES && is_optional.load(Relaxed) && may_pause.load(Relaxed)
@@ -242,7 +259,8 @@ impl Tree {
         lock(&self.0.rewriting).is_some()
     }
 
-    /// Ends a rewrite whose room other writes have taken, before it fills the disk.
+    /// Aborts a rewrite before it fills the disk, if other writes have used up the free space that
+    /// it needs.
     fn check_room(&self) -> io::Result<()> {
         let Some(RunningRewrite { first_table, copy_bytes }) = *lock(&self.0.rewriting) else {
             return Ok(());
@@ -254,7 +272,8 @@ impl Tree {
         Ok(())
     }
 
-    /// The files of the tables from id `first` on that readers don't have. Some may not exist.
+    /// The paths of the tables with ids from `first` on that aren't published to readers. Some of
+    /// these files may not exist.
     fn unpublished(&self, first: u64) -> impl DoubleEndedIterator<Item = PathBuf> {
         let published = self.tables();
         let ids = (first..self.inner().next_table_id()).filter(move |id| !published.contains(*id));
@@ -265,17 +284,18 @@ impl Tree {
         self.0.may_pause.store(may_pause, Relaxed);
     }
 
-    /// Lets the tree compress its tables, as soon as that pays or is requested.
+    /// Allows compression. It begins when it is worthwhile or is requested.
     pub(super) fn allow_compression(&self) {
         self.0.may_compress.store(true, Relaxed);
     }
 
-    /// Has new tables compressed, as soon as that is allowed.
+    /// Requests compression for new tables. It begins when it is allowed.
     pub(super) fn request_compression(&self) {
         self.0.wants_compression.store(true, Relaxed);
     }
 
-    /// Gives new tables larger blocks, if keys of this length need them (I14).
+    /// Enlarges the blocks of new tables if keys of this length would otherwise pin too much of the
+    /// index in memory (I14).
     pub(super) fn fit_blocks(&self, key_bytes: usize) {
         let blocks_per_partition = (BLOCK_BYTES / key_bytes.max(1)).max(1);
         let block_bytes =
@@ -295,13 +315,16 @@ impl Tree {
         self.0.added_bytes.swap(0, Relaxed)
     }
 
-    /// Syncs the table that is being written from time to time: the newest that readers don't have.
+    /// Counts written bytes, and after every `SYNC_BYTES` syncs the table that is being written.
+    /// That is the newest unpublished table.
     fn on_written(&self, bytes: u64) -> io::Result<()> {
         if self.0.unsynced_bytes.fetch_add(bytes, Relaxed) < SYNC_BYTES {
             return Ok(());
         }
         self.0.unsynced_bytes.store(0, Relaxed);
-        // Durability needs only the sync at the table's end.
+
+        // Failing to open the file is harmless, because durability needs only the sync at the
+        // table's end.
         let file = self.unpublished(0).next_back().and_then(|table| File::open(table).ok());
         file.map_or(Ok(()), |file| file.sync_data())
     }
@@ -320,27 +343,28 @@ impl Tree {
         self.0.max_key_bytes <= key_index::MAX_KEY_BYTES
     }
 
-    /// Whether so many runs wait for a merge that further batches should too.
+    /// Whether so many runs are waiting for a merge that further batches should be slowed down.
     pub(super) fn has_backlog(&self) -> bool {
         self.inner().l0_run_count() >= FREE_L0_RUNS || self.are_scans_too_large()
     }
 
-    /// A scan or merge holds a block of each run, and a block is at least one value. Whether that
-    /// takes more memory than the overlay may (I14).
+    /// Whether a scan or merge would take more memory than the overlay may (I14). It holds one
+    /// block of each run, and a block is at least as large as one value.
     fn are_scans_too_large(&self) -> bool {
         self.tables().scan_bytes() > self.0.options.most_overlay_bytes.max(MIN_SCAN_BYTES)
     }
 
-    /// Removes the files of cleared and merged tables at once, so that no other thread does while
-    /// the tree is opened again. Nobody else may have the tree.
+    /// Removes the files of cleared and merged tables immediately, so that no background thread
+    /// removes them while the tree is being reopened. The caller must be the tree's only user.
     pub(super) fn remove_obsolete_tables(&self) {
         for table in self.unpublished(0) {
-            // Most are gone already, and the next start removes the rest.
+            // Most files have been removed already, and the next start removes any that remain.
             let _ = std::fs::remove_file(table);
         }
     }
 
-    /// Tells readers whether the key index fits the records, from this version of the tree on.
+    /// Publishes whether the key index matches the records, for this version of the tree and later
+    /// ones.
     pub(super) fn set_indexed(&self, is_indexed: bool) {
         let _write_lock = self.0.write_lock.for_batch(0);
         let tables = Tables::of(&self.inner(), Some(&self.tables()), is_indexed, self.0.max_key_bytes);
@@ -380,7 +404,8 @@ impl Tree {
             return Err(EngineError::Uncompacted { runs });
         }
 
-        // A merge that this batch passes holds the tree. Then the next round of merges does this.
+        // If this batch has interrupted a merge, that merge holds a read lock on the tree. The next
+        // round of merges applies the format in that case.
         if let Ok(mut tree) = self.0.tree.try_write() {
             self.apply_format(&mut tree);
         }
@@ -417,14 +442,14 @@ impl Tree {
         Ok(())
     }
 
-    /// [`Tree::compact_on`] after a batch.
+    /// Runs [`Tree::compact_on`] after a batch.
     pub(super) fn compact(&self, spare_bytes: u64) -> Result<bool, EngineError> {
         self.compact_on(Occasion::Batch, spare_bytes)
     }
 
-    /// Runs the merges that the [policy](super::policy) asks for. If the disk is full, the tree is
-    /// unchanged. Returns true if there may be more to do. It puts merges off as far as the disk's
-    /// `spare_bytes` allow.
+    /// Runs the merges that the [policy](super::policy) selects. Merges are postponed as far as
+    /// `spare_bytes` of free disk space allow. If the disk is full, the tree is unchanged. Returns
+    /// true if there may be more to do.
     pub(super) fn compact_on(&self, occasion: Occasion, spare_bytes: u64) -> Result<bool, EngineError> {
         // Dropping dead tables comes first, because it needs no free space.
         let has_dropped = self.drop_dead()?;
@@ -432,7 +457,8 @@ impl Tree {
             self.reclaim(occasion)?;
         }
 
-        // Each review would fill the disk again, which an acceptor may share.
+        // After a merge has filled the disk, wait for the next batch. Otherwise each review would
+        // fill the disk again, and an acceptor may share that disk.
         if occasion != Occasion::Batch && self.0.has_filled_disk.load(Relaxed) {
             return Ok(has_dropped);
         }
@@ -446,7 +472,8 @@ impl Tree {
         Ok(true)
     }
 
-    /// Frees all space that is worth it. Returns false if the disk lacks the room for that.
+    /// Reclaims all space that is worth reclaiming. Returns false if the disk has too little free
+    /// space for that.
     pub(super) fn defragment(&self) -> Result<bool, EngineError> {
         while self.drop_dead()? {}
         self.reclaim(Occasion::Defragment)
@@ -457,7 +484,8 @@ impl Tree {
         let write_lock = self.0.write_lock.exclusive();
         let before = self.tables().manifest();
 
-        // No older record is kept: snapshots have their own tables.
+        // With `SeqNo::MAX`, merges keep no old versions of a record. Snapshots don't need them,
+        // because they pin their own tables.
         match self.levels(spare_bytes).next_merge(occasion) {
             Merge::WithinL0 => {
                 self.0.is_optional.store(false, Relaxed);
@@ -498,7 +526,8 @@ impl Tree {
         }
     }
 
-    /// Rewrites the whole tree if enough of it is waste. Returns false if the disk lacks the room.
+    /// Rewrites the whole tree if enough of it is waste. Returns false if the disk has too little
+    /// free space.
     fn reclaim(&self, occasion: Occasion) -> Result<bool, EngineError> {
         let mut rewrites = lock(&self.0.rewrites);
         let space = self.space(&mut rewrites.sampler)?;
@@ -513,7 +542,8 @@ impl Tree {
             return Ok(true);
         }
 
-        // An acceptor may share the disk, so it isn't enough that a failed merge does no harm.
+        // Check the free space in advance. A merge that fills the disk doesn't harm the tree, but
+        // would harm an acceptor that shares the disk.
         let needed_bytes = space.needed_bytes();
         if rewrites.skips > 0 || room::free_bytes(self.folder()) < needed_bytes {
             if !rewrites.has_warned {
@@ -565,7 +595,7 @@ impl Tree {
         Ok(true)
     }
 
-    /// The tree at this moment.
+    /// The currently published tables.
     pub(super) fn tables(&self) -> Arc<Tables> {
         Arc::clone(&lock(&self.0.tables))
     }
@@ -575,7 +605,8 @@ impl Tree {
         *lock(&self.0.current)
     }
 
-    /// The number of the manifest that `current` names. It waits while that file is being replaced.
+    /// The number of the manifest that `current` names. This blocks while that file is being
+    /// replaced.
     pub(super) fn newest_manifest(&self) -> u64 {
         self.inner().current_version().id()
     }
@@ -586,7 +617,7 @@ impl Tree {
         let older = self.tables();
         let newer = Tables::of(&tree, Some(&older), older.is_indexed(), self.0.max_key_bytes);
         if newer.manifest() != older.manifest() {
-            // Not every release of the tree has done so: see `internals`.
+            // Some versions of `lsm-tree` don't sync the manifest. See `internals`.
             let synced = sync(&manifest::path(self.folder(), newer.manifest()));
             synced.map_err(|error| EngineError::Halfway(Box::new(error)))?;
             let current = manifest::read_current(self.folder()).ok().flatten();
@@ -596,8 +627,8 @@ impl Tree {
         Ok(tree.get_version_history_lock().maintenance(self.folder(), SeqNo::MAX)?)
     }
 
-    /// Runs `work`, which writes tables. If the disk is full, removes these tables, since they take
-    /// space that others may need.
+    /// Runs `work`, which writes tables, and publishes the result. If the disk is full, the new
+    /// tables are removed, because they take space that other writers may need.
     fn modify(&self, work: impl FnOnce(&AnyTree) -> lsm_tree::Result<()>) -> Result<(), EngineError> {
         self.0.write_lock.check().map_err(EngineError::io("write", self.folder()))?;
         self.modify_or_undo(work).inspect_err(|error| {
@@ -616,9 +647,12 @@ impl Tree {
         if !error.io_error().is_some_and(should_abandon_write) {
             return Err(error);
         }
-        // Batches may have passed, and readers have the last of them.
+
+        // Batches may have been published while `work` was paused, so get the latest manifest
+        // number.
         let number = self.tables().manifest();
-        // If `current` was replaced, these tables are the state already.
+        // If `current` has already been replaced, the new tables are part of the state, and the
+        // change can't be undone.
         if retry_read(|| manifest::read_current(folder))
             .ok()
             .flatten()
@@ -626,14 +660,15 @@ impl Tree {
         {
             return Err(EngineError::Halfway(Box::new(error)));
         }
+
         for file in self.unpublished(first).chain([manifest::path(folder, number + 1)]) {
             let _tried = std::fs::remove_file(file);
         }
         Err(error)
     }
 
-    /// Stops the process, since no later answer could be trusted (S3). If the store is corrupt,
-    /// first leaves a marker for the next start.
+    /// Stops the process, because no later reply could be trusted (S3). If the store is corrupt,
+    /// this first leaves a marker for the next start.
     pub(super) fn fail_stop(&self, error: impl Into<EngineError>) -> ! {
         let error = error.into();
         self.mark_if_corrupt(&error);
@@ -642,8 +677,8 @@ impl Tree {
         std::panic::panic_any(ClassifiedError::new(ErrorClass::Restart, text))
     }
 
-    /// If `error` proves corruption, leaves a marker for the next start. Otherwise every start
-    /// might notice the corruption late, and fail again.
+    /// If `error` proves corruption, leaves a marker file, so that the next start refuses the
+    /// store. Otherwise each start might run until it reads the corrupt block, and fail again.
     pub(super) fn mark_if_corrupt(&self, error: &EngineError) {
         if is_corruption(error) {
             let _tried = std::fs::write(self.0.folder.join(CORRUPTION_MARKER), format!("{error}\n"));
@@ -651,31 +686,32 @@ impl Tree {
     }
 }
 
-/// Whether wrong bytes were read. A missing file is no proof: it may return with its volume, so the
-/// next start looks for it.
+/// Whether `error` means that wrong bytes were read. A missing file doesn't prove corruption,
+/// because it may return with its volume. The next start looks for that file again.
 fn is_corruption(error: &EngineError) -> bool {
     error.is_damage() && !error.io_error().is_some_and(is_missing)
 }
 
-/// What [`verify`] found.
+/// The findings of [`verify`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerifyReport {
-    /// Files that are intact, with their bytes.
+    /// The intact files, with their sizes in bytes.
     pub files: Vec<(String, u64)>,
-    /// Corrupt files, each with the reason. Also corruption that was found while the store was in
-    /// use.
+    /// The corrupt files, each with the reason. This includes corruption that was found while the
+    /// store was in use.
     pub flaws: Vec<(String, String)>,
     /// Files that can't be read, each with the reason. They may be intact.
     pub unread: Vec<(String, String)>,
 }
 
 /// Reads every byte of the store in `folder` and checks it against the checksums. No process may
-/// have it open. Changes nothing.
+/// have the store open. This changes nothing.
 pub fn verify(folder: &Path) -> VerifyReport {
     let mut verified = VerifyReport::default();
     if let Ok(text) = std::fs::read_to_string(folder.join(CORRUPTION_MARKER)) {
         verified.flaws.push((CORRUPTION_MARKER.into(), text.trim().into()));
     }
+
     let Manifest { number, tables } = match manifest::read(folder) {
         Ok(Some(manifest)) => manifest,
         Ok(None) => {
@@ -688,6 +724,7 @@ pub fn verify(folder: &Path) -> VerifyReport {
             return verified;
         }
     };
+
     verified.files.push((format!("v{number}"), 0));
     for table in tables {
         let name = format!("{}/{}", manifest::TABLES, table.id);

@@ -1,8 +1,10 @@
-//! The lock under which the tree changes. A merge lends it to batches, so that no checkpoint waits
-//! for a whole merge. Only one of the two runs at a time, so each knows what a failure has left.
+//! The lock that serializes changes to the tree. A long merge can pause and lend the lock to a
+//! waiting batch, so that a checkpoint doesn't wait for the whole merge. The batch is then said to
+//! *pass* the merge. Only one of the two runs at a time, so after a failure each knows which files
+//! it has left behind.
 //!
-//! The longer the backlog, the more a merge writes before it lets the next batch pass, as with the
-//! gear scheduler of bLSM (Sears and Ramakrishnan, 2012). So writers slow down evenly.
+//! The longer the backlog of merges, the more a merge writes before it lets the next batch pass, as
+//! in the gear scheduler of bLSM (Sears and Ramakrishnan, 2012). This slows writers down gradually.
 
 use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -16,11 +18,12 @@ pub(super) struct WriteLock {
 #[derive(Default)]
 struct State {
     holder: Holder,
-    /// What the waiting batch leaves to the merge before it passes, in bytes.
+    /// Set while a batch is waiting: the number of bytes that the merge may write since the last
+    /// batch before it must pause.
     waiting: Option<u64>,
     /// The bytes that were merged since the last batch.
     merged_bytes: u64,
-    /// Whether a change has failed so that nothing may follow it (S3).
+    /// Whether a change has failed fatally, so that no further change is allowed (S3).
     has_failed: bool,
 }
 
@@ -28,20 +31,22 @@ struct State {
 enum Holder {
     #[default]
     Nobody,
-    /// Work that nothing may pass.
+    /// The lock is held by work that can't be interrupted.
     Exclusive,
+    /// The lock is held by a merge that batches may pass.
     Merge,
     /// A merge has paused for the waiting batch.
     Offered,
-    /// That batch is being written.
+    /// The batch is being written, and the merge is still paused.
     Lent,
 }
 
-/// Gives the lock back to its last holder.
+/// When dropped, restores the lock's previous holder, which is the second field.
 pub(super) struct Guard<'a>(&'a WriteLock, Holder);
 
 impl WriteLock {
-    /// Ignores poison: a panic can't leave the state half changed.
+    /// Waits until `is_ready` holds, and returns the locked state. Poisoning is ignored, because a
+    /// panic can't leave the state half changed.
     fn state_once(&self, is_ready: impl Fn(&mut State) -> bool) -> MutexGuard<'_, State> {
         let WriteLock { state, changed } = self;
         let state = state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -62,12 +67,14 @@ impl WriteLock {
         Guard(self, Holder::Nobody)
     }
 
-    /// Waits until no merge runs, or until merges have written `merge_bytes` since the last batch.
+    /// Acquires the lock for a batch. Waits until the lock is free, or until a merge that can be
+    /// interrupted has written `merge_bytes` since the last batch.
     pub(super) fn for_batch(&self, merge_bytes: u64) -> Guard<'_> {
         let mut state = self.state_once(|state| {
             state.waiting = Some(merge_bytes);
             matches!(state.holder, Holder::Nobody | Holder::Offered)
         });
+
         state.waiting = None;
         state.merged_bytes = 0;
         if state.holder == Holder::Offered {
@@ -87,19 +94,20 @@ impl WriteLock {
         self.state().has_failed = true;
     }
 
-    /// Fails once a change has failed for good.
+    /// Returns an error if an earlier change has failed fatally.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.state().has_failed { Err(io::Error::other("an earlier write has failed")) } else { Ok(()) }
     }
 
-    /// A merge is about to write a record. It first pauses for a batch that is due, and returns
-    /// whether one has passed.
+    /// Called before a merge writes a record of `bytes`. If a waiting batch is due, pauses until
+    /// that batch is written. Returns whether a batch has passed.
     pub(super) fn on_merged(&self, bytes: u64) -> io::Result<bool> {
         let mut state = self.state();
         state.merged_bytes += bytes;
         if state.holder != Holder::Merge || state.waiting.is_none_or(|due| state.merged_bytes < due) {
             return Ok(false);
         }
+
         drop(state);
         self.give_to(Holder::Offered);
         drop(self.state_once(|state| state.holder == Holder::Merge));
@@ -108,8 +116,9 @@ impl WriteLock {
 }
 
 impl Guard<'_> {
-    /// Lets batches pass the holder's further merges. Their results must go below level 0, where
-    /// they would count as newer than those batches.
+    /// Allows batches to pass the holder's merges from here on. Those merges must write their
+    /// output below level 0. In level 0, the output would count as newer than the batches that
+    /// passed.
     pub(super) fn let_batches_pass(&self) {
         self.0.give_to(Holder::Merge);
     }
