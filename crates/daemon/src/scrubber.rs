@@ -20,18 +20,19 @@ use tracing::{error, info, warn};
 pub use pass::find_corrupt_files;
 use pass::{Finding, Pass};
 
-/// The delay of the first scrub, which leaves the disk to a role that is catching up.
+/// The delay before the first scrub, which leaves the disk's bandwidth to a role that is catching
+/// up after its start.
 const FIRST_DELAY: Duration = Duration::from_secs(20);
 
-/// The results of a role's scrubs. They outlive a repair that reopens its storage.
+/// The results of a role's scrubs. They are kept when a repair reopens the role's storage.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScrubHistory(Arc<Mutex<Results>>);
 
 #[derive(Debug, Default)]
 struct Results {
-    /// Whether an operator waits for a scrub that hasn't ended.
+    /// Whether an operator is waiting for a scrub that hasn't ended.
     is_awaited: bool,
-    /// The corrupt files since the last completed scrub.
+    /// The corrupt files that have been found since the last completed scrub.
     corrupt: Vec<String>,
     last: Option<ScrubResult>,
     found_total: u64,
@@ -43,7 +44,7 @@ impl ScrubHistory {
     }
 }
 
-/// The scrubs of one role. Times are durations since its start.
+/// Schedules the scrubs of one role. Times are durations since the role started.
 #[derive(Debug)]
 pub(crate) struct Scrubber {
     directory: PathBuf,
@@ -66,9 +67,11 @@ impl Scrubber {
         Scrubber { directory, bytes_per_s, interval, due_at, pass: None, unchecked: Vec::new(), history }
     }
 
-    /// Asks for a scrub that reads every file from now on.
+    /// Requests a scrub that reads every file after this moment.
     pub(crate) fn request(&mut self) {
-        // Another operator's scrub ends first, or frequent requests would starve the last files.
+        // A scheduled scrub is cancelled and restarted. A scrub that an operator requested runs to
+        // its end first, because frequent requests would otherwise keep the last files from being
+        // read.
         let was_awaited = std::mem::replace(&mut self.history.lock().is_awaited, true);
         if !was_awaited {
             self.pass = None;
@@ -76,7 +79,8 @@ impl Scrubber {
         self.due_at = Duration::ZERO;
     }
 
-    /// Passes new findings to the storage, and begins a scrub that is due. Returns whether it did.
+    /// Passes new findings to the storage, and begins a scrub if one is due. Returns whether a
+    /// scrub has begun.
     pub(crate) fn poll<R: Role, D: Maintenance<R>>(
         &mut self,
         now: Duration,
@@ -126,7 +130,8 @@ impl Scrubber {
         let corrupt = results.corrupt.clone();
         info!(files, bytes, corrupt = corrupt.len(), "scrub completed");
 
-        // If another requested scrub follows at once, operators see only its result.
+        // If another requested scrub follows immediately, operators see only that scrub's result,
+        // so it inherits the corrupt files.
         results.is_awaited = self.due_at.is_zero();
         if !results.is_awaited {
             results.corrupt.clear();

@@ -1,18 +1,19 @@
-//! A learner's MVCC history on disk: a segmented log of pages with a sparse index.
+//! A learner's MVCC history on disk: a log of pages, each of which holds consecutive changes. The
+//! log is split into segment files, and has a sparse index.
 //!
 //! The learner hands pages over without disk I/O. [`HistoryFiles::write`] appends them and removes
-//! the oldest segments, and [`HistoryFiles::sync`] precedes each checkpoint (I22). After a restart
-//! the history ends where the checkpoint does; the learner appends the rest again while it replays
-//! the log.
+//! the oldest segments. [`HistoryFiles::sync`] precedes each checkpoint, so that a restarted
+//! learner has the changes that it had applied (I22). After a restart, the history ends where the
+//! checkpoint does, and the learner appends the rest again while it replays the log.
 //!
-//! The history retains a number of bytes, and optionally all younger changes that no client has
-//! compacted. It also retains what a list that is under way needs. Either way it takes at most an
-//! eighth of the disk, unless an archive needs more.
+//! The history retains a configured number of bytes, and optionally all recent changes that no
+//! client has compacted. It also retains the revisions that a list in progress needs. It takes at
+//! most an eighth of the disk, unless an archive needs more.
 //!
 //! No acknowledged write depends on these files, so no error here stops the learner. Pages stay in
-//! memory while they can't be written, and a slow writer slows the learner. A
-//! corrupt page is never served: the history then begins after its segment (D9). The caller
-//! provides threads and clocks.
+//! memory while they can't be written, and a slow writer slows the learner down. A corrupt page is
+//! never served. Its segment and all older ones are dropped, because missing revisions must be
+//! refused and never skipped (D9). The caller provides threads and clocks.
 
 mod backfill;
 mod backpressure;
@@ -51,12 +52,12 @@ use retention::Retention;
 
 /// The subdirectory of a learner's data directory that holds the segments.
 pub const HISTORY_DIR: &str = "past";
-/// A segment of a peer's pages, while it is written.
+/// The temporary name of a segment that is being backfilled with a peer's pages.
 const UNFINISHED_FILE: &str = "older.new";
 /// The writer is woken once this many bytes are pending.
 const WRITE_BYTES: u64 = 1 << 20;
-/// Bytes between two entries of the sparse index. From an entry on, a page is found by reading one
-/// page header after the other.
+/// The distance in bytes between two entries of the sparse index. A lookup starts at an entry, and
+/// reads page headers sequentially from there.
 const INDEX_INTERVAL_BYTES: Cap<u64> = Cap::size(512 << 10, 200..=5_000);
 /// The number of page headers that are cached. They take 2 MB, and describe 1 GB of history.
 const MAX_CACHED_HEADERS: Cap<usize> = Cap::size(16_000, 1..=30);
@@ -69,22 +70,24 @@ pub struct HistoryFiles<D> {
     min_age_s: u64,
     /// The limit on the bytes that wait for the writer.
     max_pending_bytes: u64,
-    /// Whether pages are packed. Releases that don't know cluster version 3 can't read them.
+    /// Whether new pages are packed (see `frame.rs`). Releases that don't support cluster version 3
+    /// can't read packed pages.
     is_packing: AtomicBool,
-    /// Makes the learner wait for the writer.
+    /// The function that sleeps while the learner waits for the writer.
     pause: fn(Duration),
     /// Signals that [`HistoryFiles::write`] has work.
     wake_writer: Box<dyn Fn() + Send + Sync>,
     /// This lock is never held during disk I/O.
     file_set: Mutex<FileSet>,
-    /// The number of the next segment, and the packer of the last. The lock also serializes
-    /// writers.
+    /// The number of the next segment, and the packer of the newest segment. The lock also
+    /// serializes writers.
     next: Mutex<(u64, Packer)>,
     headers: Mutex<HeaderCache>,
     index_files: IndexFiles,
 }
 
-/// Page headers, keyed by the sparse-index entry at which they begin. It is emptied when full.
+/// A cache of page headers, keyed by the sparse-index entry at which each sequence of headers
+/// begins. The cache is emptied when it is full.
 #[derive(Default)]
 struct HeaderCache {
     indexes: BTreeMap<PageAddress, PageIndex>,
@@ -100,20 +103,22 @@ type PageIndex = Vec<(u64, FrameHeader)>;
 struct FileSet {
     /// The segments, oldest first. Each is read only up to the position at which the next begins.
     files: VecDeque<Segment>,
-    /// Addresses of some of the pages that this incarnation has written, in order.
+    /// The addresses of some of the pages that were written since the history was opened, in order.
     sparse_index: VecDeque<(PageAddress, HistoryPosition)>,
     /// The pages that have not been written yet. They follow those in the segments.
     pending: VecDeque<Page>,
     pending_bytes: u64,
-    /// A peer's pages that have not been written yet, newest first. They precede the segments.
+    /// Backfilled pages from a peer that have not been written yet, newest first. They precede the
+    /// segments.
     older: Vec<Page>,
-    /// Whether pages were dropped or refused for lack of room, so that older ones are of no use.
+    /// Whether pages were dropped or refused for lack of space. Backfilling older pages is
+    /// pointless in that case.
     is_full: bool,
     /// The numbers of the segments whose files are still to be removed.
     dropped: Vec<u64>,
-    /// The segment that retention dropped last. The next segment overwrites its file, since new
-    /// pages in the kernel's page cache cost several times as much. So a file may end with stale
-    /// bytes.
+    /// The segment that retention dropped last. The next segment overwrites its file, because
+    /// allocating new pages in the kernel's page cache costs several times as much. A file may
+    /// therefore end with stale bytes.
     recycled: Option<Segment>,
     retention: Retention,
     /// The time up to which retention has dropped pages, and the time of the newest page, in
@@ -121,12 +126,13 @@ struct FileSet {
     times_us: (u64, u64),
     /// The revision of the latest compaction.
     compacted: Revision,
-    /// The oldest revision at which a list is under way.
+    /// The oldest revision at which a list is in progress.
     listed: Option<Revision>,
-    /// The last warning that the disk's size has cut the history short, in seconds since 1970.
+    /// When the last warning was logged that the disk is too small for the history, in seconds
+    /// since 1970.
     warned_s: Option<u64>,
     backpressure: Backpressure,
-    /// How often pages were dropped that were young, or that an archive lacked.
+    /// How many times pages were dropped although they were young or still needed.
     truncations: u64,
     /// Whether the last read has failed.
     is_failing: bool,
@@ -140,17 +146,19 @@ struct FileSet {
 struct Segment {
     number: u64,
     from: HistoryPosition,
-    /// Bytes in the file.
+    /// The size of the file.
     bytes: u64,
-    /// Bytes of its pages before packing. Those of the file, if an earlier incarnation wrote it.
+    /// The size of the segment's pages before packing. For a segment written before a restart, this
+    /// is the size of the file.
     page_bytes: u64,
-    /// Whether pages may be appended. False for a segment of an earlier incarnation.
+    /// Whether pages may be appended. False for a segment written before a restart.
     is_open: bool,
     synced_bytes: u64,
-    /// When the file was created, under whichever name, in seconds since 1970. 0 if an earlier
-    /// incarnation created it.
+    /// When the file was created, in seconds since 1970. A recycled file keeps its time. It is 0
+    /// for a file created before a restart.
     created_s: u64,
-    /// When its last page was written, in seconds since 1970. `u64::MAX` if that is unknown.
+    /// When the segment's last page was written, in seconds since 1970. `u64::MAX` if that is
+    /// unknown.
     written_s: u64,
 }
 
@@ -168,10 +176,14 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         for name in names.iter().filter(|name| *name == UNFINISHED_FILE || name.starts_with(INDEX_PREFIX)) {
             disk.remove(name)?;
         }
+
         let mut numbers: Vec<u64> =
             names.iter().filter_map(|name| name.strip_prefix("pages-")?.parse().ok()).collect();
         numbers.sort_unstable();
         let mut file_set = FileSet { retention: Retention::read(&mut disk)?, ..FileSet::default() };
+
+        // Go through the segments from newest to oldest. Find the page that ends exactly at the
+        // checkpoint and has its state hash, and keep that page's segment and the older ones.
         let (end, mut resume) = ((applied.next(), 0), None);
         for &number in numbers.iter().rev() {
             let file = disk.open(&segment_name(number))?;
@@ -184,15 +196,18 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 resume = Some(head.bookmark).filter(|it| head.to.spot == end && it.chain == chain);
                 offset += bytes;
             }
+
             let fits = |from: &HistoryPosition| {
                 resume.is_some() && file_set.files.front().is_none_or(|next| from.spot <= next.from.spot)
             };
             let bytes = file.size()?;
-            // A segment ends no later than the next one with a known time begins.
+            // A segment's changes are no newer than the start of the next segment with a known
+            // time.
             let written_s = file_set.files.front().map_or(u64::MAX, |next| match next.from.time_us {
                 0 => next.written_s,
                 time_us => time_us.div_ceil(1_000_000),
             });
+
             match from.filter(fits) {
                 Some(from) => file_set.files.push_front(Segment {
                     number,
@@ -207,11 +222,14 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 None => file_set.dropped.push(number),
             }
         }
-        // Sync the directory: after a power loss, another history could be back beside new pages.
+
+        // Make the removals durable. Otherwise the segments of a different history could reappear
+        // next to new pages after a power loss.
         if !file_set.dropped.is_empty() {
             file_set.dropped.drain(..).try_for_each(|number| disk.remove(&segment_name(number)))?;
             disk.sync_directory()?;
         }
+
         let resume = resume.unwrap_or_default();
         file_set.compacted = resume.compacted;
         file_set.written_to = end;
@@ -231,14 +249,14 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         Ok((files, resume))
     }
 
-    /// Also retains the changes of the last `seconds`, unless a client compacts them. For them to
-    /// expire, call [`HistoryFiles::write`] now and then even if nothing is pending.
+    /// Also retains the changes of the last `seconds`, unless a client compacts them. They expire
+    /// only in [`HistoryFiles::write`], so call that periodically even if no pages are pending.
     #[must_use]
     pub fn retaining_for(self, seconds: u64) -> HistoryFiles<D> {
         HistoryFiles { min_age_s: seconds, ..self }
     }
 
-    /// Lets fewer pages wait for the writer, if the process has little memory.
+    /// Lowers the limit on pending pages, if the process has little memory.
     #[doc(hidden)]
     #[must_use]
     pub fn fitted_to(self, memory_bytes: u64) -> HistoryFiles<D> {
@@ -248,14 +266,14 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         }
     }
 
-    /// Sets the cluster version of the state, which decides the format of further pages.
+    /// Sets the cluster version of the state, which determines the format of new pages.
     #[inline]
     pub fn set_cluster_version(&self, version: Option<ClusterVersion>) {
         self.is_packing.store(version >= Some(ClusterVersion::V3), Relaxed);
     }
 
-    /// Lets the learner wait through `pause` while the writer is far behind, so that no history is
-    /// dropped. One slot of deletes may append gigabytes.
+    /// Makes the learner sleep in `pause` while the writer is far behind, so that no history is
+    /// dropped. This is needed because a single slot of deletes may append gigabytes.
     #[must_use]
     pub fn pausing_with(self, pause: fn(Duration)) -> HistoryFiles<D> {
         HistoryFiles { pause, ..self }
@@ -269,11 +287,12 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         };
         let Some((offset, frame)) = self.find_frame(&file, address, start)? else { return Ok(None) };
         let page = frame.read_page(&file, offset)?;
-        // The file may have been recycled meanwhile.
+        // The file may have been recycled in the meantime.
         Ok(page.filter(|page| page.head == frame.page && start.is_at_or_after(frame.page.from)))
     }
 
-    /// The offset and header of the page that contains `start`, searching from `address` on.
+    /// Finds the offset and header of the page that contains `start`, searching forwards from
+    /// `address`.
     fn find_frame(
         &self,
         file: &D::File,
@@ -301,7 +320,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
 }
 
 impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
-    /// The segments, as far as they are written now.
+    /// Returns a scrub target for each segment, which covers the pages written so far.
     #[doc(hidden)]
     pub fn scrub_targets(&self) -> Vec<ScrubTarget> {
         let mut file_set = lock(&self.file_set);
@@ -312,8 +331,8 @@ impl<D: Disk + Clone + Send + 'static> HistoryFiles<D> {
         file_set.scrubbed.iter().zip(ends).map(target).collect()
     }
 
-    /// Drops the history up to the end of this target, since it must have no gaps (D9). A backfill
-    /// may then fetch that part again. Returns false if the target isn't in use.
+    /// Drops the corrupt segment `name` and all older ones, because the history must have no gaps
+    /// (D9). A backfill may then fetch that part again. Returns false if the segment isn't in use.
     #[doc(hidden)]
     pub fn on_corrupt_file(&self, name: &str) -> bool {
         let mut file_set = lock(&self.file_set);
@@ -338,11 +357,13 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         if file_set.pending_bytes >= WRITE_BYTES.min(self.max_bytes / 4) {
             (self.wake_writer)();
         }
+
         while file_set.must_wait(self.max_pending_bytes, PAUSE_MS) {
             drop(file_set);
             (self.pause)(Duration::from_millis(PAUSE_MS));
             file_set = lock(&self.file_set);
         }
+
         while file_set.pending_bytes > self.max_pending_bytes {
             file_set.drop_files(u64::MAX);
             file_set.pop_pending();
@@ -443,7 +464,8 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
             file_set.address_before(start)?
         };
 
-        // The read of the whole page meets any error again, and reports it.
+        // Errors are ignored here. The caller falls back to reading the whole page, which reports
+        // them.
         let file = self.disk.clone().open(&segment_name(address.0)).ok()?;
         let (offset, frame) = self.find_frame(&file, address, start).ok()??;
         Some((frame.page, frame.read_part(&file, offset, part)?.into()))
@@ -494,7 +516,8 @@ impl FileSet {
         self.pending.get(place).filter(|page| start.is_at_or_after(page.head.from))
     }
 
-    /// The last known address up to `start`, within its segment. `None` if no segment has `start`.
+    /// The address from which to search for `start`: the closest sparse-index entry at or before it
+    /// in its segment, or else the start of that segment. `None` if no segment contains `start`.
     fn address_before(&self, start: SeekTarget) -> Option<PageAddress> {
         let files = self.files.partition_point(|file| start.is_at_or_after(file.from));
         let number = self.files[files.checked_sub(1)?].number;
@@ -505,13 +528,14 @@ impl FileSet {
         known.max(Some((number, 0)))
     }
 
-    /// Whether more than `max_bytes` are pending, and the writer is worth waiting for.
+    /// Whether more than `max_bytes` are pending, and the budget for waiting isn't used up. Charges
+    /// `waited_ms` to that budget.
     fn must_wait(&mut self, max_bytes: u64, waited_ms: u64) -> bool {
         self.pending_bytes > max_bytes
             && self.backpressure.may_wait(waited_ms, self.retention.lowest().is_some())
     }
 
-    /// Drops the files up to this number. Returns whether there were any.
+    /// Drops the segments with numbers up to and including `last`. Returns whether there were any.
     fn drop_files(&mut self, last: u64) -> bool {
         let count = self.files.partition_point(|file| file.number <= last);
         self.dropped.extend(

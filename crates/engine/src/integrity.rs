@@ -10,18 +10,20 @@ use xxhash_rust::xxh3::Xxh3;
 /// How a corrupt file is repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// The next checkpoint rewrites it from memory, even if no slot was applied since the last one.
+    /// The next checkpoint rewrites the file from memory, even if no slot was applied since the
+    /// last checkpoint.
     Checkpoint,
-    /// Its contents aren't in memory, so a peer's snapshot must replace the store.
+    /// The file's contents aren't in memory, so a peer's snapshot must replace the store.
     Snapshot,
 }
 
-/// The integrity of the last durable checkpoint.
+/// The interface through which a scrub checks the last durable checkpoint.
 pub trait Integrity: Send {
-    /// Its files that have this remedy.
+    /// The checkpoint's files that would be repaired by this remedy.
     fn targets(&self, remedy: Remedy) -> Vec<ScrubTarget>;
 
-    /// Records that a listed file is corrupt. Returns false if it has gone out of use.
+    /// Records that a file from `targets` is corrupt. Returns false if the file is no longer in
+    /// use.
     fn on_corrupt_file(&self, name: &str) -> bool;
 
     /// The name and remedy of the worst corrupt file, until its replacement is durable.
@@ -37,7 +39,8 @@ pub(crate) fn mismatch() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "its contents don't match their checksum")
 }
 
-/// Ignores poison: a panic can't leave this crate's data half changed.
+/// Locks `mutex`, and ignores poisoning, because a panic can't leave this crate's data half
+/// changed.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,8 +1,9 @@
-//! The file in a data directory that records the cluster version, so that it never falls.
+//! The file in a data directory that records the cluster version, so that the version never
+//! decreases across restarts.
 //!
 //! A release refuses a directory whose file has a version that it doesn't support. Release 0.1.0
-//! ignores the file, so from version 3 on the role's own data has a format that 0.1.0 refuses
-//! ([`synod_process::Maintenance::keep_cluster_version`]).
+//! ignores the file. From version 3 on, the role's own data therefore also has a format that 0.1.0
+//! refuses ([`synod_process::Maintenance::keep_cluster_version`]).
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -18,7 +19,8 @@ pub const CLUSTER_VERSION_FILE: &str = "cluster-version";
 /// The text of the file while the process has learned no version.
 const UNKNOWN: &[u8] = b"unknown\n";
 
-/// Reads the version, and refuses one that this release doesn't support.
+/// Reads the recorded version. Returns `None` if the version is unknown, or if the file is missing
+/// or corrupt. Fails if this release doesn't support the version.
 pub fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError> {
     let path = directory.join(CLUSTER_VERSION_FILE);
     let bytes = match fs::read(&path) {

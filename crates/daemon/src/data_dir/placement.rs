@@ -1,5 +1,5 @@
-//! The file in a data directory that keeps the operators' edits of sites and priorities, so that
-//! they outlast a restart of all processes. Older releases ignore it.
+//! The file in a data directory that stores the operators' changes to sites and leader priorities,
+//! so that they survive a restart of all processes. Older releases ignore the file.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Connects the event loop's storage to its [`Scrubber`].
+//! The event loop's part in scrubs, which are background checks for corrupt files. It connects the
+//! role's storage to the [`Scrubber`].
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ where
     R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
     D: Maintenance<R> + Send + 'static,
 {
-    /// Call it after the data directory is set.
+    /// Creates the scrubber, if the role has a data directory. Call this after the directory is
+    /// set.
     pub(crate) fn enable_scrubs(&mut self, settings: &Settings, history: ScrubHistory) {
         self.scrubber = self.data.as_ref().map(|data| Scrubber::new(data.directory(), settings, history));
     }
@@ -45,7 +47,8 @@ where
         }
     }
 
-    /// Whether a restart would find intact files. This blocks the role, so it is only for a stop.
+    /// Returns whether a restart would find intact files, and starts the repair of any corrupt
+    /// file. This blocks the role, so it is used only during a shutdown.
     pub(super) fn verify_files(&mut self) -> Result<bool, Halt> {
         if let Some(data) = &self.data
             && self.disk.unrepaired(&self.process.role).is_empty()

@@ -1,7 +1,9 @@
-//! Scratch files for the runs of the key index that don't fit in memory.
+//! Scratch files for the history's index, which maps keys to their changes. Each file holds one
+//! sorted run of the index that doesn't fit in memory.
 //!
-//! They are never synced, and are removed with their pages or at the next start. The index verifies
-//! what it reads, and rebuilds what is corrupt or missing.
+//! The files are never synced. They are removed together with the pages that they describe, or at
+//! the next start. The index verifies the data that it reads, and rebuilds any run that is corrupt
+//! or missing.
 
 use std::collections::BTreeMap;
 use std::io::{IoSlice, Result};
@@ -17,13 +19,13 @@ use super::{if_exists, lock};
 
 pub(super) const INDEX_PREFIX: &str = "index-";
 
-/// The lock is never held during disk I/O.
+/// The index's runs. The lock is never held during disk I/O.
 #[derive(Default)]
 pub(super) struct IndexFiles(Mutex<Runs>);
 
 #[derive(Default)]
 struct Runs {
-    /// For the number of each run, where the pages that it describes end.
+    /// For each run's number, the position at which the pages that the run describes end.
     ends: BTreeMap<u64, EntryOffset>,
     unwritten: BTreeMap<u64, Bytes>,
     last_number: u64,
@@ -44,7 +46,7 @@ impl IndexFiles {
         number
     }
 
-    /// Lets the next write remove all runs.
+    /// Marks all runs as obsolete, so that the next write removes them.
     pub(super) fn clear(&self) {
         lock(&self.0).ends.values_mut().for_each(|end| *end = EntryOffset::default());
     }
@@ -66,8 +68,8 @@ impl IndexFiles {
         Some(bytes.into())
     }
 
-    /// Writes the new runs, and removes those whose pages all lie before `first`. After an error,
-    /// runs stay in memory until the next call.
+    /// Writes the new runs, and removes the runs whose pages are all before `first`. After an
+    /// error, unwritten runs stay in memory until the next call.
     pub(super) fn write(&self, disk: &mut impl Disk, first: EntryOffset) {
         let written = self.remove_before(disk, first).and_then(|()| self.write_new(disk));
         let was_failing = std::mem::replace(&mut lock(&self.0).is_failing, written.is_err());

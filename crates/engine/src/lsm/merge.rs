@@ -1,4 +1,5 @@
-//! Reads the overlay, the frozen overlay and the tree as one ordered map, without a copy.
+//! An iterator that reads the live overlay, the frozen overlay and the tree as one ordered map,
+//! without copying. It is unrelated to the merges (compactions) of tables.
 //!
 //! If several sources have a key, the newest wins. The iterator yields tombstones too, so that each
 //! of its steps takes bounded time.
@@ -42,7 +43,8 @@ impl Entry<'_> {
         }
     }
 
-    /// `None` for a tombstone. The index takes its values from `zeros`.
+    /// The entry's record, or `None` for a tombstone. An index entry has no value, so it borrows a
+    /// placeholder of the right length from `zeros`.
     pub(super) fn record<'a>(&'a self, zeros: &'a mut Vec<u8>) -> Result<Option<RecordRef<'a>>, EngineError> {
         match self {
             Entry::Overlay(_, record) => Ok(record.as_ref().map(RecordRef::of)),
@@ -64,7 +66,7 @@ type Entries<'a> = Box<dyn Iterator<Item = Entry<'a>> + 'a>;
 
 /// Yields keys in order.
 pub(super) struct MergeIterator<'a> {
-    /// The next entry and the rest of each source, the newest first.
+    /// For each source, its next entry and its remaining entries. The newest source is first.
     sources: [(Option<Entry<'a>>, Entries<'a>); 3],
     uses_index: bool,
     /// About how many bytes it has read, older records included.
@@ -113,7 +115,8 @@ impl<'a> MergeIterator<'a> {
     }
 }
 
-/// The entries from `first` on. It jumps over the `cleared` ranges.
+/// The entries from `first` on that are outside the `cleared` ranges. The iterator seeks past those
+/// ranges.
 fn outside<'a, I: Iterator<Item = Entry<'a>> + 'a>(
     cleared: impl Iterator<Item = &'a KeyRange> + Clone + 'a,
     first: Bound<&'a [u8]>,

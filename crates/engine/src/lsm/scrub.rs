@@ -1,4 +1,4 @@
-//! The [`Integrity`] of the store that `owner` names.
+//! Implements [`Integrity`], the interface for scrubs, for the disk engine's current store.
 //!
 //! Every checkpoint writes a new manifest and `current`, and can rewrite `owner`. A table exists
 //! only on disk. A start doesn't read whole tables, so the corrupt ones are listed in a file.
@@ -18,12 +18,12 @@ use super::tree::Tree;
 use crate::data_dir::OWNER;
 use crate::integrity::{Integrity, Remedy, ensure_intact, hash_all, lock};
 
-/// The file in a store that has the id of each corrupt table on a line.
+/// The file in a store that lists the ids of the corrupt tables, one per line.
 const CORRUPT_TABLES: &str = "corrupt-tables";
-/// More than an intact `owner` has.
+/// An upper bound on the size of an intact `owner` file.
 const MAX_OWNER_BYTES: u64 = 1 << 10;
 
-/// It is empty until the first checkpoint.
+/// The scrub state of the current store. It is empty until the first checkpoint.
 #[derive(Clone, Default)]
 pub(super) struct StoreIntegrity(Arc<Mutex<Option<Store>>>);
 
@@ -40,7 +40,7 @@ struct Store {
 }
 
 impl StoreIntegrity {
-    /// An intact `owner` names the store of `tree`.
+    /// Records that an intact `owner` file names the store of `tree`.
     pub(super) fn on_owner(&self, tree: &Tree) {
         let mut store = lock(&self.0);
         match &mut *store {
@@ -57,7 +57,8 @@ impl StoreIntegrity {
         lock(&self.0).as_ref().and_then(Store::corrupt_table).is_some()
     }
 
-    /// A table that passes is no longer corrupt: its volume may have been unavailable.
+    /// The scrub target for a table. A table that passes the check is removed from the corrupt
+    /// list, because its volume may only have been unavailable before.
     fn table_target(&self, name: String, checksum: u128) -> ScrubTarget {
         let ScrubTarget { name, verify } = hashed_target(name, checksum);
         let shared = Arc::downgrade(&self.0);
@@ -112,7 +113,8 @@ impl Integrity for StoreIntegrity {
             return is_in_use;
         }
 
-        // A newer manifest changes `current`, and removes the listed one.
+        // The finding is obsolete if there is a newer manifest, because that changes `current` and
+        // removes the manifest that the scrub checked.
         let newest = store.tree.newest_manifest();
         let is_in_use = name.starts_with(&store.prefix) && store.listed_manifest == Some(newest);
         if is_in_use {
@@ -170,7 +172,7 @@ impl Store {
     }
 }
 
-/// A file whose whole contents have this checksum.
+/// The scrub target for a file whose whole contents must have this checksum.
 fn hashed_target(name: String, checksum: u128) -> ScrubTarget {
     let verify =
         move |file: &mut dyn Read, _| ensure_intact(hash_all(Xxh3::new(), file)?.digest128() == checksum);

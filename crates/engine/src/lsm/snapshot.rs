@@ -18,14 +18,17 @@ use super::span_counts::SpanCounts;
 use super::tables::Tables;
 use super::tree::Tree;
 
-/// The cost of a seek, expressed as bytes read. A scan steps over a smaller gap.
+/// The cost of a seek, expressed as bytes read. A scan steps through a smaller gap instead of
+/// seeking past it.
 const SEEK_BYTES: u64 = 4 << 10;
-/// Near large blocks, a slice looks up this many records before it reads whole blocks.
+/// In a range with large blocks, a slice looks up this many records individually before it switches
+/// to reading whole blocks.
 const MAX_LOOKUPS: usize = 128;
 
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>;
 
-/// A [`DiskStorage`](crate::DiskStorage) at one moment. It pins the files of its tables.
+/// A consistent view of a [`DiskStorage`](crate::DiskStorage) at one moment. It keeps the files of
+/// its tables from being removed.
 #[derive(Clone)]
 pub struct DiskSnapshot {
     tree: Tree,
@@ -92,7 +95,7 @@ impl DiskSnapshot {
         let mut last_record: Option<Entry<'_>> = None;
         let mut zeros = Vec::new();
         loop {
-            // Pass the tombstones before the next record.
+            // Skip the tombstones before the next record.
             let start_bytes = merged.read_bytes;
             let mut last_tombstone: Option<Entry<'_>> = None;
             let mut is_gap = false;
@@ -136,8 +139,9 @@ impl DiskSnapshot {
         }
     }
 
-    /// Takes the first keys from the index, and looks up their records. Merging would read ahead in
-    /// each run, and so load large values that are outdated or outside the range.
+    /// Reads the first keys from the key index, and looks up their records individually. A merging
+    /// scan would read ahead in each run, and so load large values that are outdated or outside the
+    /// range.
     fn slice_by_lookups(
         &self,
         first: Bound<&[u8]>,
@@ -232,7 +236,7 @@ impl Snapshot for DiskSnapshot {
         older.clone()
     }
 
-    /// Compares both snapshots as a whole. That is slow, but this engine doesn't need it for its
+    /// Compares the two snapshots key by key. That is slow, but this engine doesn't use it for its
     /// own checkpoints.
     fn changes<V>(&self, older: &DiskSnapshot, after: Option<&[u8]>, mut visit: V)
     where

@@ -1,4 +1,5 @@
-//! A pinned version of the tree's SSTables. All reads use it, not the tree, for three reasons:
+//! A pinned version of the tree's SSTables. All reads go through this type instead of the read API
+//! of `lsm-tree`, for three reasons:
 //!
 //! 1. The tree locks its readers out while it syncs a manifest.
 //! 2. It hides deleted keys, so one step of its scan may take any time.
@@ -71,7 +72,7 @@ impl Tables {
         self.runs.iter().flatten()
     }
 
-    /// How much space they take on disk.
+    /// The total size of the tables on disk.
     pub(super) fn bytes(&self) -> u64 {
         self.all().map(|table| table.metadata.file_size).sum()
     }
@@ -80,7 +81,7 @@ impl Tables {
         self.all().map(Table::tombstone_count).sum()
     }
 
-    /// Each table, with the number of its run.
+    /// Each table, with the index of its run.
     pub(super) fn with_runs(&self) -> impl Iterator<Item = (usize, &Table)> {
         self.runs.iter().enumerate().flat_map(|(number, run)| run.iter().map(move |table| (number, table)))
     }
@@ -107,12 +108,12 @@ impl Tables {
         Ok(self.newest(&self.runs[..run], key)?.is_some())
     }
 
-    /// The size of one of them before compression.
+    /// The size of `table` before compression.
     pub(super) fn uncompressed_bytes(&self, table: &Table) -> u64 {
         *self.uncompressed_bytes.get(&table.id()).unwrap_or(&table.metadata.file_size)
     }
 
-    /// About how many bytes a scan holds at once: a block of each run.
+    /// The approximate memory that a scan holds at once, which is one block of each run.
     pub(super) fn scan_bytes(&self) -> u64 {
         self.runs.iter().filter_map(|run| run.iter().map(|table| self.block_bytes(table)).max()).sum()
     }
@@ -126,7 +127,8 @@ impl Tables {
         self.block_bytes(table) >= LARGE_BLOCK_BYTES
     }
 
-    /// Whether a short scan from `key` on may load large blocks. It may reach a second table.
+    /// Whether a short scan from `key` on may load large blocks. It checks two tables per run,
+    /// because the scan may cross into the next table.
     pub(super) fn has_large_blocks_near(&self, key: &[u8]) -> bool {
         self.runs
             .iter()
@@ -134,7 +136,7 @@ impl Tables {
             .any(|table| self.has_large_blocks(table))
     }
 
-    /// The median length of the users' keys at which tables begin and end.
+    /// The median length of the user keys at which tables begin and end.
     pub(super) fn usual_key_bytes(&self) -> usize {
         let ranges = self.all().map(|table| &table.metadata.key_range);
         let keys = ranges.flat_map(|range| [range.min(), range.max()]);
@@ -144,7 +146,7 @@ impl Tables {
         lengths.get(lengths.len().saturating_sub(1) / 2).copied().unwrap_or(0)
     }
 
-    /// The stem of `key`, if that belongs into a bucket.
+    /// The stem of `key`, if the key is long enough to be stored in a bucket.
     pub(super) fn stem_of<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         if self.has_buckets { key.get(..STEM_BYTES) } else { None }
     }
@@ -155,7 +157,7 @@ impl Tables {
         address.map(|address| long_keys::listed(self.stored(&address)?)).transpose()
     }
 
-    /// The tree's own entry for `key`, which may be a bucket.
+    /// The raw value that the tree stores for `key`, which may be a bucket.
     pub(super) fn stored(&self, key: &[u8]) -> lsm_tree::Result<Option<UserValue>> {
         Ok(self.newest(&self.runs, key)?.filter(|entry| !entry.key.is_tombstone()).map(|entry| entry.value))
     }
@@ -167,8 +169,8 @@ impl Tables {
             .transpose()
     }
 
-    /// All entries from `first` on, in order. A key may have several, of which the first is the
-    /// newest. After a failed read, the scan resumes after the last key.
+    /// All entries from `first` on, in order. A key may have several entries, of which the first is
+    /// the newest. After a failed read, the scan resumes after the last key that it returned.
     fn entries(&self, mut first: Bound<UserKey>) -> impl Iterator<Item = Result<InternalValue, EngineError>> {
         let mut rest = None;
         let mut next = move || {
@@ -179,7 +181,8 @@ impl Tables {
         std::iter::from_fn(move || retry_read(&mut next).transpose())
     }
 
-    /// Like [`Tables::entries`], for the users' keys from `first` on that follow this prefix.
+    /// Like [`Tables::entries`], but only for the keys under `prefix`, starting at the user key
+    /// `first`. Buckets are expanded into their keys.
     pub(super) fn entries_under<'a>(
         &'a self,
         prefix: &'static [u8],
@@ -212,8 +215,9 @@ impl Tables {
         RunHeap::new(runs.collect())
     }
 
-    /// The key range of a table whose keys are all deleted. The tables within that range can be
-    /// dropped without compaction: none of them has a tombstone, so no older record reappears.
+    /// Finds the key range of a table whose keys are all deleted. The tables within that range can
+    /// be dropped without compaction. None of them has a tombstone, so no older record can
+    /// reappear.
     pub(super) fn dead_range(&self) -> lsm_tree::Result<Option<&KeyRange>> {
         let deleting = self.all().filter(|table| table.tombstone_count() > 0);
         let deleting: Vec<&KeyRange> = deleting.map(|table| &table.metadata.key_range).collect();
