@@ -36,7 +36,7 @@ pub struct RoleReport {
     /// The duration of a sync at each acceptor that has reported a slow disk.
     pub slow_syncs: BTreeMap<NodeId, Duration>,
     /// The most serious problem of the role itself or of its disk.
-    own: Option<RoleProblem>,
+    own_problem: Option<RoleProblem>,
     /// Whether the role is a proposer or learner that isn't connected to a Phase-1 quorum.
     is_cut_off: bool,
     is_out_of_quota: bool,
@@ -45,9 +45,9 @@ pub struct RoleReport {
 impl RoleReport {
     /// The role's problems, with the most serious first.
     pub(crate) fn troubles(&self) -> Vec<Trouble> {
-        let cut = self.is_cut_off.then_some(RoleProblem::CutOff);
+        let cut_off = self.is_cut_off.then_some(RoleProblem::CutOff);
         let quota = self.is_out_of_quota.then_some(RoleProblem::StoreFull);
-        [self.own, cut, quota].into_iter().flatten().map(Trouble::from).collect()
+        [self.own_problem, cut_off, quota].into_iter().flatten().map(Trouble::from).collect()
     }
 }
 
@@ -130,7 +130,7 @@ impl Examiner {
         let reached = quorums.acceptors().filter(|id| network.is_connected((*id).into())).count();
 
         self.files.refresh(now, network);
-        let own = match RoleProblem::of(&status) {
+        let own_problem = match RoleProblem::of(&status) {
             Some(RoleProblem::Diverged) => Some(RoleProblem::Diverged),
             _ if is_read_only => Some(RoleProblem::ReadOnlyDisk),
             Some(problem) => Some(problem),
@@ -144,7 +144,7 @@ impl Examiner {
             rosters: role.rosters().clone(),
             disk_delay: network.disk_delay(),
             slow_syncs: network.reported_syncs().clone(),
-            own,
+            own_problem,
             is_cut_off,
             is_out_of_quota: role.is_out_of_quota(),
         }

@@ -174,7 +174,7 @@ where
 
     /// Saves new placement edits in the data directory, and returns whether all edits are saved.
     /// After a failure, the next tick tries again.
-    fn keep_placement(&mut self) -> bool {
+    fn save_placement(&mut self) -> bool {
         let Some(data) = &self.data else { return true };
 
         let (_, edits) = self.process.network.placement();
@@ -291,7 +291,7 @@ where
         }
 
         drop(std::mem::take(&mut self.watchdog));
-        let kept = if self.stop.is_some() {
+        let kept_listener = if self.stop.is_some() {
             drop(listener);
             info!(why = self.stop, "stops");
             None
@@ -304,10 +304,10 @@ where
         self.disk
             .on_shutdown(&mut self.process.role)
             .map_err(|error| self.storage_failure("close its storage", &error))?;
-        if kept.is_none() {
+        if kept_listener.is_none() {
             info!("stopped");
         }
-        Ok(kept)
+        Ok(kept_listener)
     }
 
     /// One step: handles `first`, all other pending input and the due timers, then writes.
@@ -500,13 +500,13 @@ where
         }
 
         loop {
-            let Some(order) = self.process.commands().next() else { break };
-            if let HostCommand::Open { node, .. } | HostCommand::HangUp(node) = order {
-                self.recorder.link_changed(node, matches!(order, HostCommand::Open { .. }));
+            let Some(command) = self.process.commands().next() else { break };
+            if let HostCommand::Open { node, .. } | HostCommand::HangUp(node) = command {
+                self.recorder.link_changed(node, matches!(command, HostCommand::Open { .. }));
                 self.slow_requests.on_link_changed(self.stepped_at, node);
             }
-            let opened = if let HostCommand::Open { node, .. } = order { Some(node) } else { None };
-            self.transport.execute(order, |dialed| {
+            let opened = if let HostCommand::Open { node, .. } = command { Some(node) } else { None };
+            self.transport.execute(command, |dialed| {
                 let network = &self.process.network;
                 let mut own = Introduction { starts: self.starts.clone(), ..network.introduction(dialed) };
                 // An acceptor dials no quorum, so in its reply this flag means that it has a
@@ -589,7 +589,7 @@ where
                     total_bytes: data.total_bytes(),
                     is_exhausted: self.disk.is_exhausted(),
                 });
-                report.are_edits_durable = self.keep_placement();
+                report.are_edits_durable = self.save_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);
 
@@ -613,7 +613,7 @@ where
 
                 self.examiner.on_tick(now, &self.process.role, &self.process.network);
                 self.monitor.log_changes(now, &self.process.network);
-                self.keep_placement();
+                self.save_placement();
                 self.poll_scrubber(now)?;
                 self.disk.on_tick();
                 self.slow_requests.on_tick(now, |node| self.process.network.is_connected(node));

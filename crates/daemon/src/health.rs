@@ -32,11 +32,11 @@ const MAX_LAG: Duration = Duration::from_millis(100);
 /// to this many times the mean CPU wait therefore doesn't indicate a slow disk.
 const WAITS_PER_SYNC: u32 = 4;
 /// A peer is slow if its round-trip time exceeds twice the usual time plus this margin.
-const SLOW_TRIP: Duration = Duration::from_millis(50);
+const SLOW_ROUND_TRIP_MARGIN: Duration = Duration::from_millis(50);
 /// The upper limit for the usual round-trip time, even on a link that has never been faster.
-const MAX_USUAL_TRIP: Duration = Duration::from_millis(250);
+const MAX_USUAL_ROUND_TRIP: Duration = Duration::from_millis(250);
 /// A peer is unreachable if a ping is unanswered for this long plus two round trips.
-const SILENCE: Duration = Duration::from_secs(2);
+const MAX_PING_WAIT: Duration = Duration::from_secs(2);
 
 /// The recent measurements of one process. Times are durations since the process started.
 #[derive(Debug, Default)]
@@ -122,18 +122,19 @@ impl HealthMonitor {
 
         let links = peers.filter_map(|peer| {
             let trip = network.round_trip_time(peer).unwrap_or_default();
-            if !network.is_connected(peer) || network.unanswered_for(now, peer) > SILENCE + 2 * trip {
+            if !network.is_connected(peer) || network.unanswered_for(now, peer) > MAX_PING_WAIT + 2 * trip {
                 return Some(Symptom::Unreachable(peer));
             }
 
             // A short queueing delay may come from one large message, and is ignored. A long delay
             // indicates a link with too little bandwidth.
-            let queued = Some(network.queueing_delay(now, peer)).filter(|delay| *delay > SILENCE);
+            let queued = Some(network.queueing_delay(now, peer)).filter(|delay| *delay > MAX_PING_WAIT);
             let trip = trip.max(queued.unwrap_or_default());
             let usual = network.shortest_round_trip(peer)?;
 
             // A slow process reads every pong late, so it can't judge its peers.
-            let is_slow = own.is_none() && trip > 2 * usual.min(MAX_USUAL_TRIP) + SLOW_TRIP;
+            let is_slow =
+                own.is_none() && trip > 2 * usual.min(MAX_USUAL_ROUND_TRIP) + SLOW_ROUND_TRIP_MARGIN;
             let (round_trip_ms, usual_ms) = (trip.as_millis() as u64, usual.as_millis() as u64);
             is_slow.then_some(Symptom::SlowPeer { peer, round_trip_ms, usual_ms })
         });

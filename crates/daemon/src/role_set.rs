@@ -61,7 +61,7 @@ pub struct RoleStop {
     pub is_last: bool,
 }
 
-struct Slot {
+struct RoleHandle {
     inbox: InboxHandle,
     address: SocketAddr,
     stop: Arc<Notify>,
@@ -72,7 +72,7 @@ pub struct RoleSet {
     cluster: Cluster,
     scope: Scope,
     settings: Settings,
-    slots: BTreeMap<NodeId, Slot>,
+    handles: BTreeMap<NodeId, RoleHandle>,
     reception: Arc<Reception>,
     report_failure: mpsc::UnboundedSender<(NodeId, Halt)>,
     failures: Mutex<mpsc::UnboundedReceiver<(NodeId, Halt)>>,
@@ -84,7 +84,7 @@ pub struct RoleSet {
 
 impl fmt::Debug for RoleSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.slots.keys()).finish()
+        f.debug_set().entries(self.handles.keys()).finish()
     }
 }
 
@@ -99,24 +99,24 @@ impl RoleSet {
         ports: Vec<RolePort>,
         hosts: &[String],
     ) -> RoleSet {
-        let mut slots = BTreeMap::new();
+        let mut handles = BTreeMap::new();
         let mut local_ports = Vec::new();
         for RolePort { port, roles } in &ports {
             for (node, address) in roles {
-                slots.entry(*node).or_insert_with(|| {
+                handles.entry(*node).or_insert_with(|| {
                     let inbox = InboxHandle::new(*node, Route::Closed(Closed::NotStarted));
                     local_ports.push((inbox.clone(), LocalPort::open(*node, address.clone())));
-                    Slot { inbox, address: port.address(), stop: Arc::default() }
+                    RoleHandle { inbox, address: port.address(), stop: Arc::default() }
                 });
             }
         }
 
-        fit_connections_to_fd_limit(&mut cluster, slots.len().max(1));
-        let probes = Probes::of_server(slots.values().map(|slot| slot.inbox.clone()).collect());
+        fit_connections_to_fd_limit(&mut cluster, handles.len().max(1));
+        let probes = Probes::of_server(handles.values().map(|handle| handle.inbox.clone()).collect());
         let reception = Reception::new(cluster.clone(), hosts.into(), probes);
 
         let remote = ports.into_iter().map(|RolePort { port, roles }| {
-            let roles = roles.keys().map(|node| slots[node].inbox.clone()).collect();
+            let roles = roles.keys().map(|node| handles[node].inbox.clone()).collect();
             AbortOnDrop::spawn(listen(Arc::clone(&reception), roles, port, MAX_HANDSHAKES))
         });
         let local = local_ports
@@ -125,7 +125,7 @@ impl RoleSet {
         let listeners = remote.chain(local).collect();
 
         let (report_failure, failures) = mpsc::unbounded_channel();
-        let directories = slots.keys().filter(|node| !matches!(node, NodeId::Proposer(_))).count();
+        let directories = handles.keys().filter(|node| !matches!(node, NodeId::Proposer(_))).count();
         let own_cluster = scope.affiliation().cloned().map(|it| ServerCluster::new(it, directories).into());
 
         RoleSet {
@@ -134,7 +134,7 @@ impl RoleSet {
             cluster,
             scope,
             settings,
-            slots,
+            handles,
             reception,
             report_failure,
             failures: failures.into(),
@@ -172,7 +172,7 @@ impl RoleSet {
         directory: PathBuf,
         open: impl FnOnce(Setup, &Path) -> Result<Service, Halt> + Send + 'static,
     ) {
-        let Slot { inbox, address, stop } = &self.slots[&node];
+        let RoleHandle { inbox, address, stop } = &self.handles[&node];
         inbox.set_route(Route::Loading);
 
         let mut cluster = self.cluster.clone();
@@ -254,8 +254,8 @@ impl RoleSet {
 
     /// Waits until each role that was started has loaded its data, or has stopped.
     pub async fn loaded(&self) {
-        for slot in self.slots.values() {
-            while timeout(NOTIFY_INTERVAL, slot.inbox.loaded()).await.is_err() {
+        for handle in self.handles.values() {
+            while timeout(NOTIFY_INTERVAL, handle.inbox.loaded()).await.is_err() {
                 synod_console::still_starting();
             }
         }
@@ -266,13 +266,13 @@ impl RoleSet {
         let mut failures = self.failures.lock().await;
         let (node, halt) = failures.recv().await.expect("this holds a sender");
         let is_last =
-            self.slots.values().all(|slot| slot.inbox.why_closed().is_some()) && failures.is_empty();
+            self.handles.values().all(|handle| handle.inbox.why_closed().is_some()) && failures.is_empty();
         RoleStop { node, halt, is_last }
     }
 
     /// Makes each role ask all addresses that it knows for their rosters.
     pub fn look_around(&self) {
-        self.slots.values().for_each(|slot| slot.inbox.chore(Chore::LookAround));
+        self.handles.values().for_each(|handle| handle.inbox.chore(Chore::LookAround));
     }
 
     /// Records `halt` in the acceptor's directory, so that later starts of the acceptor fail with
@@ -293,11 +293,11 @@ impl RoleSet {
 
         let deployment = self.deployment();
         for are_proposers in [true, false] {
-            let slots =
-                self.slots.iter().filter(|(node, _)| matches!(node, NodeId::Proposer(_)) == are_proposers);
-            let ended = slots.map(|(_, slot)| {
-                slot.stop.notify_one();
-                slot.inbox.ended()
+            let handles =
+                self.handles.iter().filter(|(node, _)| matches!(node, NodeId::Proposer(_)) == are_proposers);
+            let ended = handles.map(|(_, handle)| {
+                handle.stop.notify_one();
+                handle.inbox.ended()
             });
             join_all(ended).await;
         }

@@ -20,7 +20,7 @@ use crate::transport::connection::AbortOnDrop;
 
 /// After one directory has named its cluster, how long to wait for the next directory, whose keys
 /// may take a long time to load.
-const SECOND_OPINION: Duration = Duration::from_secs(1);
+const NEXT_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a role waits for directories whose disks may be stuck.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
@@ -85,7 +85,7 @@ async fn compare_directories(
         let report = if found.is_empty() {
             reports.recv().await
         } else {
-            timeout(SECOND_OPINION, reports.recv()).await.unwrap_or_default()
+            timeout(NEXT_REPORT_TIMEOUT, reports.recv()).await.unwrap_or_default()
         };
         found.extend(report.flatten());
     }

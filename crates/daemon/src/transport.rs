@@ -71,7 +71,7 @@ pub(crate) struct Transport<M> {
     slow_clients: BTreeSet<NodeId>,
     /// The cluster version that peers must support. Older releases are refused, so that a slot
     /// never reaches a learner that can't apply it (S7).
-    fence: ClusterVersion,
+    required_version: ClusterVersion,
 }
 
 impl<M: Payload + Send + 'static> Transport<M> {
@@ -88,7 +88,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
             sent_bytes: 0,
             dropped,
             slow_clients: BTreeSet::new(),
-            fence: ClusterVersion::V1,
+            required_version: ClusterVersion::V1,
         }
     }
 
@@ -125,7 +125,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
     ) -> HostEvent<M> {
         let hello = if let Greeting::Hello(hello) = &*greeting { Some(hello.clone()) } else { None };
         if let Some(peer) = hello.as_ref().map(|hello| hello.from)
-            && link.protocol() < self.fence.min_protocol(peer)
+            && link.protocol() < self.required_version.min_protocol(peer)
         {
             return self.refuse_release((peer, connection), from.is_some().then_some(link));
         }
@@ -144,7 +144,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
     /// Disconnects the peers whose release doesn't support this cluster version, and refuses them
     /// from then on.
     pub(crate) fn raise_fence(&mut self, version: ClusterVersion) {
-        self.fence = version;
+        self.required_version = version;
         let inputs = &self.inputs;
         let is_supported = |peer: NodeId, socket: &Socket| {
             let is_supported = socket.protocol >= version.min_protocol(peer);
@@ -161,12 +161,12 @@ impl<M: Payload + Send + 'static> Transport<M> {
 
     /// Ends a connection with a peer of an older release. An inbound peer is sent the reason.
     fn refuse_release(&mut self, (peer, connection): Peer, caller: Option<Box<PendingLink>>) -> HostEvent<M> {
-        let why = too_old(peer, self.fence);
+        let why = too_old(peer, self.required_version);
         if let Some(caller) = caller {
             let timeout = Duration::from_millis(self.cluster.tuning.hello_timeout_ms);
             host::spawn(with_timeout(
                 timeout,
-                caller.refuse_release(self.node, peer, self.fence.min_protocol(peer)),
+                caller.refuse_release(self.node, peer, self.required_version.min_protocol(peer)),
             ));
             self.inputs.chore(Chore::Refused(why.clone()));
         }
@@ -215,8 +215,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
 
     /// Executes one of the process's connection commands. `introduce` builds the introduction that
     /// follows a greeting. Its argument is the dialed address, or `None` for a reply.
-    pub(crate) fn execute(&mut self, order: HostCommand, introduce: impl Fn(Option<&str>) -> Introduction) {
-        match order {
+    pub(crate) fn execute(&mut self, command: HostCommand, introduce: impl Fn(Option<&str>) -> Introduction) {
+        match command {
             HostCommand::Call { connection, to, address, greeting } => {
                 let cluster = Arc::clone(&self.cluster);
                 let inputs = self.inputs.clone();
@@ -249,8 +249,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
             HostCommand::Close { connection } => drop(self.pending.remove(&connection)),
             HostCommand::Open { connection, node } => {
                 let Some(Pending::Established(mut socket)) = self.pending.remove(&connection) else { return };
-                if socket.protocol < self.fence.min_protocol(node) {
-                    return self.inputs.ended(connection, too_old(node, self.fence));
+                if socket.protocol < self.required_version.min_protocol(node) {
+                    return self.inputs.ended(connection, too_old(node, self.required_version));
                 }
                 if socket.is_in_process {
                     // The next flush then reports the connection's queue length to the role.

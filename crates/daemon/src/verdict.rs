@@ -31,19 +31,19 @@ pub(crate) fn record(directory: &Path, halt: Halt) -> Halt {
         // A full disk may still have space for an empty file.
         .or_else(|_| File::create(directory.join(FILE))?.sync_all());
 
-    if halt.cause == HaltCause::Displaced { naming_file(directory, halt) } else { halt }
+    if halt.cause == HaltCause::Displaced { with_file_path(directory, halt) } else { halt }
 }
 
 /// Why the acceptor in `directory` may not start, if that is recorded.
 pub(crate) fn read(directory: &Path) -> Option<Halt> {
     let text = fs::read_to_string(directory.join(FILE)).ok()?;
-    Some(naming_file(directory, decode(&text)))
+    Some(with_file_path(directory, decode(&text)))
 }
 
 /// Adds the file's path to the halt's text. Deleting the file is suggested only if another cluster
 /// has displaced the acceptor's cluster. In all other cases, the acceptor has permanently lost its
 /// vote.
-fn naming_file(directory: &Path, Halt { cause, fact }: Halt) -> Halt {
+fn with_file_path(directory: &Path, Halt { cause, fact }: Halt) -> Halt {
     let file = directory.join(FILE);
     cause.because(if cause == HaltCause::Displaced {
         format!("{fact}; a server starts with this data only after you delete {}", file.display())
@@ -58,14 +58,14 @@ fn encode(halt: &Halt) -> String {
 }
 
 fn decode(text: &str) -> Halt {
-    let Some((fact, name)) = text.rsplit_once(CAUSE_KEY) else { return decode_released(text) };
+    let Some((fact, name)) = text.rsplit_once(CAUSE_KEY) else { return decode_legacy(text) };
     let known = CAUSES.iter().find(|(_, known)| *known == name.trim());
     known.map_or(HaltCause::Unusable, |(cause, _)| *cause).because(fact)
 }
 
 /// Infers the cause from a file without a `cause=` line, as releases up to 0.1.3 wrote it. Their
 /// wording is fixed, so matching on the text is safe.
-fn decode_released(text: &str) -> Halt {
+fn decode_legacy(text: &str) -> Halt {
     if text.starts_with("S13: ") {
         HaltCause::Displaced.because(text)
     } else if text.starts_with("M10: ") {

@@ -56,8 +56,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
     }
 
     fn busy_reply_for(&self, message: &Message) -> Option<Message> {
-        let Message::Client(ToClient::Seen(shown)) = message else { return None };
+        let Message::Client(ToClient::Seen(reply)) = message else { return None };
         let result = QueryResult::Busy { retry_ms: self.cluster.tuning.times.busy_retry_ms };
-        Some(Message::Client(ToClient::Seen(QueryReply { sight: result, ..*shown })))
+        Some(Message::Client(ToClient::Seen(QueryReply { sight: result, ..*reply })))
     }
 }

@@ -106,7 +106,7 @@ impl Listener {
     /// Passes connections to the event loop behind `inputs`, including those that are already
     /// waiting.
     pub(crate) fn attach<M: Send + 'static>(&self, inputs: InboxSender<M>) {
-        let send = move |visit| match visit {
+        let send = move |inbound| match inbound {
             Inbound::Greeted(connection, from, greeting, caller) => {
                 inputs.send(Input::Greeted(connection, Some(from), greeting, caller))
             }

@@ -133,7 +133,7 @@ impl Reception {
         let offered = Arc::downgrade(&socket);
         let reception = Arc::clone(self);
         let role = role.clone();
-        let rest = async move {
+        let finish_handshake = async move {
             let socket =
                 offered.upgrade().and_then(|it| it.lock().ok()?.take()).ok_or(LinkError::ClosedEarly)?;
             let accepted =
@@ -141,9 +141,9 @@ impl Reception {
             Box::pin(reception.deliver(&role, accepted, from)).await
         };
 
-        let Some(spawner) = spawner else { return rest.await };
+        let Some(spawner) = spawner else { return finish_handshake.await };
         let mut task = JoinSet::new();
-        spawner.spawn_in(&mut task, rest);
+        spawner.spawn_in(&mut task, finish_handshake);
         // The task is cancelled if the role ends.
         task.join_next().await.and_then(Result::ok).unwrap_or(Ok(()))
     }

@@ -90,8 +90,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                 return count;
             }
 
-            let room_bytes = disk_share(capacity).min(capacity.free_bytes.saturating_sub(added_bytes));
-            if disk_bytes + added_bytes > room_bytes {
+            let limit_bytes = disk_share(capacity).min(capacity.free_bytes.saturating_sub(added_bytes));
+            if disk_bytes + added_bytes > limit_bytes {
                 warn!(
                     after = %page.head.to.revision,
                     "its history has reached an eighth of its disk, or the size of the free space: fetches no older \

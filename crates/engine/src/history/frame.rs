@@ -78,10 +78,10 @@ impl FrameHeader {
         let rest = file.fill(offset + PageHeader::BYTES as u64, &mut bytes[PageHeader::BYTES..]);
         let page = if_exists(rest)?.and_then(|()| PageHeader::read(&bytes[TRIPLE_BYTES..]));
         let min_bytes = copies.saturating_mul(TRIPLE_BYTES as u64).saturating_add(bytes.len() as u64);
-        let is_sound = |page: &PageHeader| {
+        let is_valid = |page: &PageHeader| {
             copies > 0 && (min_bytes..=page.bytes + TRIPLE_BYTES as u64).contains(&frame_bytes)
         };
-        Ok(page.filter(is_sound).map(|page| FrameHeader { page, bytes: frame_bytes, copies }))
+        Ok(page.filter(is_valid).map(|page| FrameHeader { page, bytes: frame_bytes, copies }))
     }
 
     /// Reads a part of the body of the frame at `offset`, without verifying it. Returns `None` if

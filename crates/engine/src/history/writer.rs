@@ -35,7 +35,7 @@ const MAX_REUSE_AGE_S: u64 = 15;
 const MAX_REMOVALS: usize = 4;
 /// The lowest number for the first segment of a history that doesn't start at the first slot. Lower
 /// numbers are reserved for a backfill.
-const MIDWAY_NUMBER: u64 = 1_000_000_000;
+const NUMBERS_FOR_BACKFILL: u64 = 1_000_000_000;
 
 /// How much history is retained.
 #[derive(Clone, Copy)]
@@ -87,7 +87,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         while let Some(page) = pages.first() {
             let last = lock(&self.file_set).files.back().copied();
             if last.is_none() && page.head.from.spot > (Slot::FIRST, 0) {
-                *next = MIDWAY_NUMBER.max(*next);
+                *next = NUMBERS_FOR_BACKFILL.max(*next);
             }
             let mut file =
                 last.filter(|last| last.is_open && last.page_bytes < file_bytes).unwrap_or_else(|| {
@@ -239,18 +239,20 @@ impl FileSet {
             let Some((oldest, (next, ..))) = parts.next().zip(parts.next()) else { break };
             let (_, oldest_bytes, oldest_disk_bytes, written_s) = oldest;
 
-            let is_retained = self.retention.lowest().is_some_and(|slot| (slot, 0) < next.spot);
-            if is_retained && disk_bytes <= capacity.free_bytes || bytes - oldest_bytes < max_bytes / 2 {
+            let is_needed_by_archive = self.retention.lowest().is_some_and(|slot| (slot, 0) < next.spot);
+            if is_needed_by_archive && disk_bytes <= capacity.free_bytes
+                || bytes - oldest_bytes < max_bytes / 2
+            {
                 break;
             }
 
             let fits = disk_bytes <= disk_share(capacity).min(capacity.free_bytes);
-            let is_listed = self.listed.is_some_and(|revision| revision < next.revision);
-            if is_listed && fits {
+            let is_needed_by_list = self.listed.is_some_and(|revision| revision < next.revision);
+            if is_needed_by_list && fits {
                 break;
             }
 
-            let mut is_early = is_retained || is_listed;
+            let mut is_early = is_needed_by_archive || is_needed_by_list;
             if min_age_s > 0 {
                 // The changes at the compaction revision itself are kept, because a watch may start
                 // there.

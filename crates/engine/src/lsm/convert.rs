@@ -275,7 +275,7 @@ struct IntoStore {
 }
 
 /// Runs `step` and stores its error, unless an earlier step has failed.
-fn run(
+fn run_unless_failed(
     result: &mut Result<BulkLoad, EngineError>,
     step: impl FnOnce(&mut BulkLoad) -> Result<(), EngineError>,
 ) {
@@ -291,7 +291,7 @@ impl Target for IntoStore {
 
     fn start(&mut self, files: usize) -> KeyCount {
         self.read_bytes = 0;
-        run(&mut self.load, BulkLoad::clear);
+        run_unless_failed(&mut self.load, BulkLoad::clear);
         self.splitter = Some(SnapshotSplitter::new(files, METADATA_CHUNK_BYTES.get()));
         KeyCount::default()
     }
@@ -303,7 +303,9 @@ impl Target for IntoStore {
         reread: &mut dyn FnMut(usize) -> Option<Bytes>,
     ) -> Result<ControlFlow<()>, SnapshotError> {
         let splitter = self.splitter.as_mut().expect("chunks follow a start");
-        splitter.push(loader, chunk, reread, &mut |part| run(&mut self.load, |load| load.push(part)))?;
+        splitter.push(loader, chunk, reread, &mut |part| {
+            run_unless_failed(&mut self.load, |load| load.push(part))
+        })?;
 
         let logged = self.read_bytes / PROGRESS_BYTES;
         self.read_bytes += chunk.len() as u64;

@@ -108,12 +108,12 @@ impl Flusher {
             return Ok(());
         }
 
-        let entries = present(encoding::RECORDS, vec![KeyRange::all()], &tables, tree).map(|entry| {
+        let entries = live_entries(encoding::RECORDS, vec![KeyRange::all()], &tables, tree).map(|entry| {
             let key = &entry.key.user_key[encoding::RECORDS.len()..];
             let record = encoding::borrow(key, &entry.value).unwrap_or_else(|error| tree.fail_stop(error));
             ([key_index::PREFIX, key].concat(), Some(key_index::encode(record)))
         });
-        let outdated = present(key_index::PREFIX, vec![KeyRange::all()], &tables, tree)
+        let outdated = live_entries(key_index::PREFIX, vec![KeyRange::all()], &tables, tree)
             .map(|entry| entry.key.user_key.to_vec());
 
         let mut all = with_deletes(entries, outdated).peekable();
@@ -167,7 +167,7 @@ fn writes(
     });
 
     let source = if tables.is_indexed() { key_index::PREFIX } else { encoding::RECORDS };
-    let cleared = present(source, overlay.cleared().to_vec(), tables, tree);
+    let cleared = live_entries(source, overlay.cleared().to_vec(), tables, tree);
     with_deletes(entries, cleared.map(move |entry| [prefix, &entry.key.user_key[source.len()..]].concat()))
 }
 
@@ -187,7 +187,7 @@ fn with_deletes(
 }
 
 /// The newest entry of each live key in `ranges` under `prefix`, in key order.
-fn present(
+fn live_entries(
     prefix: &'static [u8],
     mut ranges: Vec<KeyRange>,
     tables: &Tables,

@@ -124,11 +124,11 @@ impl StoredBlock<'_> {
     }
 }
 
-/// Calls `see` for each data block, in order. This reads only the table's index, and bypasses the
+/// Calls `visit` for each data block, in order. This reads only the table's index, and bypasses the
 /// cache.
 pub(super) fn for_each_block(
     table: &Table,
-    mut see: impl FnMut(StoredBlock<'_>) -> lsm_tree::Result<()>,
+    mut visit: impl FnMut(StoredBlock<'_>) -> lsm_tree::Result<()>,
 ) -> lsm_tree::Result<()> {
     let file = File::open(&*table.path)?;
     let entries = |handle: BlockHandle| -> lsm_tree::Result<Vec<KeyedBlockHandle>> {
@@ -140,7 +140,7 @@ pub(super) fn for_each_block(
     let is_partitioned = table.regions.index.is_some();
     for top in entries(table.regions.tli)? {
         for block in if is_partitioned { entries(top.into_inner())? } else { vec![top] } {
-            see(StoredBlock { file: &file, handle: block.into_inner(), compression })?;
+            visit(StoredBlock { file: &file, handle: block.into_inner(), compression })?;
         }
     }
     Ok(())

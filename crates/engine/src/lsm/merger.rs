@@ -19,7 +19,7 @@ pub(super) struct Merger {
     running: Option<Running>,
     /// Whether a checkpoint or a request has arrived since the running round began, so that another
     /// round is needed.
-    is_outdated: bool,
+    needs_another_round: bool,
     /// A review that was requested, and hasn't begun.
     review: Option<Occasion>,
     /// The reply channels of the defragmentation requests that haven't begun.
@@ -50,12 +50,12 @@ impl Round {
             return tree.compact_on(occasion, free_bytes).inspect_err(mark);
         }
 
-        let had_room = tree.defragment().inspect_err(mark);
+        let had_space = tree.defragment().inspect_err(mark);
         for reply in waiting {
             // The requester may have stopped waiting.
-            let _ = reply.send(matches!(had_room, Ok(true)));
+            let _ = reply.send(matches!(had_space, Ok(true)));
         }
-        had_room
+        had_space
     }
 }
 
@@ -79,8 +79,8 @@ impl Merger {
             ended => {
                 self.running = None;
                 match ended.expect("a panic ends the process") {
-                    Err(error) if error.is_no_space() => Ok(self.is_outdated),
-                    more => Ok(more? || self.is_outdated),
+                    Err(error) if error.is_no_space() => Ok(self.needs_another_round),
+                    more => Ok(more? || self.needs_another_round),
                 }
             }
         }
@@ -93,7 +93,7 @@ impl Merger {
         } else {
             Occasion::Defragment
         };
-        self.is_outdated = false;
+        self.needs_another_round = false;
 
         // A merge on the caller's thread blocks checkpoints, so it must be short. `free_bytes: 0`
         // keeps merges from being postponed, and pauses are disabled below.
@@ -101,10 +101,10 @@ impl Merger {
         if self.has_thread {
             tree.allow_pauses(occasion != Occasion::Defragment);
             let (done, result) = channel();
-            let lazy = Round { free_bytes, ..round.clone() };
+            let background_round = Round { free_bytes, ..round.clone() };
             if std::thread::Builder::new()
                 .name("merges".into())
-                .spawn(move || drop(done.send(lazy.run())))
+                .spawn(move || drop(done.send(background_round.run())))
                 .is_ok()
             {
                 self.running = Some(Running { tree: round.tree, result: result.into() });
@@ -117,17 +117,17 @@ impl Merger {
     }
 
     pub(super) fn on_checkpoint(&mut self) {
-        self.is_outdated = true;
+        self.needs_another_round = true;
     }
 
     pub(super) fn request_review(&mut self, tree: &Tree) {
         self.review = Some(Occasion::Review { added_bytes: tree.take_added_bytes() });
-        self.is_outdated = true;
+        self.needs_another_round = true;
     }
 
     pub(super) fn request_defragmentation(&mut self, reply: Sender<bool>) {
         self.waiting.push(reply);
-        self.is_outdated = true;
+        self.needs_another_round = true;
         self.hurry();
     }
 

@@ -142,19 +142,21 @@ impl Space {
         let garbage_bytes = self.dead_bytes + self.tombstone_bytes;
         let waste_bytes =
             garbage_bytes + if self.is_worth_compressing() { self.compressible_bytes } else { 0 };
-        let trifle_bytes = self.table_bytes / 256;
+        let negligible_bytes = self.table_bytes / 256;
         match occasion {
             // Runbooks request a defragmentation once for each member, and only the first request
             // should cause a rewrite.
             Occasion::Defragment => waste_bytes > self.total_bytes / 32,
             // Few writes are arriving. At this threshold, a rewrite writes three bytes for each
             // byte that it frees.
-            Occasion::Review { added_bytes } if added_bytes <= (self.total_bytes / 32).max(trifle_bytes) => {
-                waste_bytes > (self.total_bytes / 4).max(trifle_bytes)
+            Occasion::Review { added_bytes }
+                if added_bytes <= (self.total_bytes / 32).max(negligible_bytes) =>
+            {
+                waste_bytes > (self.total_bytes / 4).max(negligible_bytes)
             }
             // Heavy writes would soon undo the gain.
             Occasion::Review { .. } | Occasion::Batch => {
-                garbage_bytes > (self.total_bytes / 4 * 3).max(trifle_bytes)
+                garbage_bytes > (self.total_bytes / 4 * 3).max(negligible_bytes)
             }
         }
     }

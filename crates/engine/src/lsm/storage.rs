@@ -121,13 +121,13 @@ impl DiskStorage {
         self.in_overlay(key).or_else(|| prefetched.get(key).map(Option::as_ref))
     }
 
-    /// Reads a key's record from the tree, and passes it to `see` without copying it out of its
+    /// Reads a key's record from the tree, and passes it to `visit` without copying it out of its
     /// block.
-    fn read<T>(&self, key: &[u8], see: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
+    fn read<T>(&self, key: &[u8], visit: impl FnOnce(Option<RecordRef<'_>>) -> T) -> T {
         let stored = retry_read(|| Ok(self.tree.tables().get(&encoding::record_key(key))?));
         let stored = stored.unwrap_or_else(|error| self.tree.fail_stop(error));
         let record = stored.as_ref().map(|bytes| encoding::borrow(key, bytes)).transpose();
-        see(record.unwrap_or_else(|error| self.tree.fail_stop(error)))
+        visit(record.unwrap_or_else(|error| self.tree.fail_stop(error)))
     }
 
     fn set(&mut self, key: &[u8], record: Option<Record>) {
@@ -172,7 +172,7 @@ impl Storage for DiskStorage {
         }
     }
 
-    fn show(&self, keys: &[&[u8]], mut see: impl FnMut(usize, Option<RecordRef<'_>>)) {
+    fn show(&self, keys: &[&[u8]], mut visit: impl FnMut(usize, Option<RecordRef<'_>>)) {
         for (part, some) in keys.chunks(MAX_PREFETCH_KEYS.get()).enumerate() {
             let prefetched = match some.len() {
                 ..MIN_PREFETCH_KEYS => Prefetched::new(),
@@ -180,8 +180,8 @@ impl Storage for DiskStorage {
             };
             for (number, key) in (part * MAX_PREFETCH_KEYS.get()..).zip(some) {
                 match self.known(key, &prefetched) {
-                    Some(known) => see(number, known.map(RecordRef::of)),
-                    None => self.read(key, |record| see(number, record)),
+                    Some(known) => visit(number, known.map(RecordRef::of)),
+                    None => self.read(key, |record| visit(number, record)),
                 }
             }
         }
@@ -225,10 +225,10 @@ impl Storage for DiskStorage {
         stamp
     }
 
-    fn delete(&mut self, key: &[u8], see: impl FnOnce(RecordRef<'_>)) -> bool {
+    fn delete(&mut self, key: &[u8], visit: impl FnOnce(RecordRef<'_>)) -> bool {
         let before = self.get(key);
         if let Some(record) = &before {
-            see(RecordRef::of(record));
+            visit(RecordRef::of(record));
             self.len -= 1;
             self.counts.adjust(key, -1, self.len);
             self.deleted_bytes += record.value.len() as u64;

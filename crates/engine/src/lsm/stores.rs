@@ -214,7 +214,7 @@ fn quarantine(directory: &Path, folder: &Path, exists: bool) -> Result<PathBuf, 
 }
 
 /// Ignores a merge's error if the disk is full. The merge after the next checkpoint tries again.
-fn unless_full(merged: Result<bool, EngineError>) -> Result<bool, String> {
+fn ignore_disk_full(merged: Result<bool, EngineError>) -> Result<bool, String> {
     match merged {
         Err(error) if !error.is_no_space() => Err(error.to_string()),
         more => Ok(more.unwrap_or(false)),
@@ -258,11 +258,11 @@ impl LsmCheckpointWriter {
     /// - Free space is so low that the disk might be unable to merge a backlog. This doesn't wait
     ///   for a rewrite of the whole tree, which takes too long, and which aborts if its space runs
     ///   out.
-    fn make_way_for(&mut self, tree: &Tree) -> Result<(), String> {
+    fn wait_for_merge_before(&mut self, tree: &Tree) -> Result<(), String> {
         let Some(merged) = &self.written else { return Ok(()) };
         self.merger.on_checkpoint();
         if merged.folder() != tree.folder() {
-            unless_full(self.merger.finish())?;
+            ignore_disk_full(self.merger.finish())?;
         } else if self.directory.capacity().free_bytes < tree.bytes() / 2 * 3 {
             self.merger.finish_unless_rewriting().map_err(|error| error.to_string())?;
         }
@@ -290,7 +290,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
         _is_replaced: bool,
     ) -> Result<CheckpointStep, String> {
         self.check_directory()?;
-        self.make_way_for(snapshot.keys().tree())?;
+        self.wait_for_merge_before(snapshot.keys().tree())?;
         let flusher = self.written.insert(Flusher::new(snapshot.keys().tree().clone()));
         let (result, number) = (flusher.write_checkpoint(&snapshot), store_number(flusher.folder()));
 
@@ -301,7 +301,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
             Err(error) if error.is_no_space() => return Ok(CheckpointStep::Over(None)),
             Err(error) => {
                 // A merge may have failed first, in which case its error is the real cause.
-                let cause = unless_full(self.merger.finish()).err();
+                let cause = ignore_disk_full(self.merger.finish()).err();
                 return Err(
                     cause.map_or_else(|| error.to_string(), |cause| format!("{error}. Its merge: {cause}"))
                 );
@@ -358,7 +358,7 @@ impl CheckpointWriter for LsmCheckpointWriter {
         if owner.is_some_and(|owner| owner.format == StoreFormat::Compressed) {
             store.tree().allow_compression();
         }
-        unless_full(self.merger.advance(store.tree(), self.directory.capacity().free_bytes))
+        ignore_disk_full(self.merger.advance(store.tree(), self.directory.capacity().free_bytes))
     }
 
     fn request_review(&mut self) {

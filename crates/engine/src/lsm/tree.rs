@@ -50,7 +50,7 @@ const MAX_COMPACTIONS: usize = 4;
 const MAX_L0_RUNS: usize = 100;
 /// With up to this many level-0 runs, a batch interrupts a running merge immediately. For each
 /// further run, the merge may write another half table before the batch gets its turn.
-const FREE_L0_RUNS: usize = 16;
+const SLOWDOWN_L0_RUNS: usize = 16;
 /// With this many level-0 runs, a batch waits until the running merge ends.
 const STOP_L0_RUNS: usize = 40;
 /// A merge that isn't urgent pauses for this long at each sync, which limits it to about 50 MB/s.
@@ -225,7 +225,7 @@ impl Tree {
         hook.set(Box::new(move |bytes| {
             let tree = Tree(merged.upgrade().expect("a merge holds its tree"));
             if tree.0.write_lock.on_merged(bytes)? {
-                tree.check_room()?;
+                tree.check_free_space()?;
             }
             tree.pace();
             tree.on_written(bytes)
@@ -261,7 +261,7 @@ impl Tree {
 
     /// Aborts a rewrite before it fills the disk, if other writes have used up the free space that
     /// it needs.
-    fn check_room(&self) -> io::Result<()> {
+    fn check_free_space(&self) -> io::Result<()> {
         let Some(RunningRewrite { first_table, copy_bytes }) = *lock(&self.0.rewriting) else {
             return Ok(());
         };
@@ -345,7 +345,7 @@ impl Tree {
 
     /// Whether so many runs are waiting for a merge that further batches should be slowed down.
     pub(super) fn has_backlog(&self) -> bool {
-        self.inner().l0_run_count() >= FREE_L0_RUNS || self.are_scans_too_large()
+        self.inner().l0_run_count() >= SLOWDOWN_L0_RUNS || self.are_scans_too_large()
     }
 
     /// Whether a scan or merge would take more memory than the overlay may (I14). It holds one
@@ -392,7 +392,7 @@ impl Tree {
         let merge_bytes = match runs {
             STOP_L0_RUNS.. => u64::MAX,
             MIN_L0_TABLES.. if self.are_scans_too_large() => u64::MAX,
-            runs => runs.saturating_sub(FREE_L0_RUNS) as u64 * self.0.table_bytes / 2,
+            runs => runs.saturating_sub(SLOWDOWN_L0_RUNS) as u64 * self.0.table_bytes / 2,
         };
         if merge_bytes > 0 {
             self.allow_pauses(false);
@@ -463,9 +463,10 @@ impl Tree {
             return Ok(has_dropped);
         }
 
-        let note = |error: &EngineError| self.0.has_filled_disk.store(error.is_no_space(), Relaxed);
+        let record_full_disk =
+            |error: &EngineError| self.0.has_filled_disk.store(error.is_no_space(), Relaxed);
         for _ in 0..MAX_COMPACTIONS {
-            if !self.merge(occasion, spare_bytes).inspect_err(note)? {
+            if !self.merge(occasion, spare_bytes).inspect_err(record_full_disk)? {
                 return Ok(has_dropped);
             }
         }

@@ -47,14 +47,14 @@ pub(super) struct Guard<'a>(&'a WriteLock, Holder);
 impl WriteLock {
     /// Waits until `is_ready` holds, and returns the locked state. Poisoning is ignored, because a
     /// panic can't leave the state half changed.
-    fn state_once(&self, is_ready: impl Fn(&mut State) -> bool) -> MutexGuard<'_, State> {
+    fn wait_until(&self, is_ready: impl Fn(&mut State) -> bool) -> MutexGuard<'_, State> {
         let WriteLock { state, changed } = self;
         let state = state.lock().unwrap_or_else(PoisonError::into_inner);
         changed.wait_while(state, |state| !is_ready(state)).unwrap_or_else(PoisonError::into_inner)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state_once(|_| true)
+        self.wait_until(|_| true)
     }
 
     fn give_to(&self, holder: Holder) {
@@ -63,14 +63,14 @@ impl WriteLock {
     }
 
     pub(super) fn exclusive(&self) -> Guard<'_> {
-        self.state_once(|state| state.holder == Holder::Nobody).holder = Holder::Exclusive;
+        self.wait_until(|state| state.holder == Holder::Nobody).holder = Holder::Exclusive;
         Guard(self, Holder::Nobody)
     }
 
     /// Acquires the lock for a batch. Waits until the lock is free, or until a merge that can be
     /// interrupted has written `merge_bytes` since the last batch.
     pub(super) fn for_batch(&self, merge_bytes: u64) -> Guard<'_> {
-        let mut state = self.state_once(|state| {
+        let mut state = self.wait_until(|state| {
             state.waiting = Some(merge_bytes);
             matches!(state.holder, Holder::Nobody | Holder::Offered)
         });
@@ -110,7 +110,7 @@ impl WriteLock {
 
         drop(state);
         self.give_to(Holder::Offered);
-        drop(self.state_once(|state| state.holder == Holder::Merge));
+        drop(self.wait_until(|state| state.holder == Holder::Merge));
         self.check().map(|()| true)
     }
 }
