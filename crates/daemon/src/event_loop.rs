@@ -1,15 +1,15 @@
 //! The event loop that drives one role. Each step collects all input that has arrived, runs the
 //! role, syncs the disk once, and writes once to each peer. This is group commit.
 //!
-//! Batching needs no delay, thanks to the order in which a current-thread runtime polls. One return
-//! of epoll wakes a reader task for each readable socket, before any of them runs. The first reader
-//! that sends an input wakes this loop, which is a task like them, and so is queued *behind* them.
-//! When the loop runs, every such reader has emptied its socket, and `try_recv` finds all inputs.
-//! While records are synced, the next batch gathers in the kernel.
+//! Batching needs no delay, thanks to the order in which a current-thread runtime polls its tasks.
+//! One return from epoll wakes a reader task for each readable socket, before any reader runs. The
+//! first reader that sends an input wakes this loop, which is a task too, and is therefore queued
+//! *behind* the other readers. When the loop runs, those readers have emptied their sockets, and
+//! `try_recv` finds all inputs. During a sync, the next batch accumulates in the kernel.
 //!
-//! A role that no client waits for yields the core before each batch. Otherwise the scheduler may
-//! let it run for milliseconds while a process that a client waits for is runnable. It doesn't
-//! yield before each event, since the scheduler may then delay it just as long.
+//! If no client is waiting for the role, the loop yields the CPU before each batch. Otherwise the
+//! scheduler may run it for milliseconds while a process that clients are waiting for is runnable.
+//! The loop doesn't yield before each event, because each yield may cost milliseconds too.
 //!
 //! Upholds S3: after a disk error, the process exits without sending the step's messages. The loop
 //! only performs I/O, and leaves all protocol logic to [`Process`].

@@ -142,7 +142,8 @@ impl HealthMonitor {
         own.into_iter().chain(links).collect()
     }
 
-    /// Logs the symptoms that have begun or ended. The dialer logs connections that are down.
+    /// Logs the symptoms that have begun or ended. Connections that are down are left out, because
+    /// the code that dials them logs them.
     pub(crate) fn log_changes(&mut self, now: Duration, network: &Network) {
         for symptom in self.symptoms(now, network) {
             let is_down = symptom.peer().is_some_and(|peer| !network.is_connected(peer));

@@ -34,7 +34,7 @@ pub(crate) enum Input<M> {
     },
     /// A control message, with its flow-control credit.
     Control(Peer, Box<Control>, OwnedSemaphorePermit),
-    /// An event that goes to the process unchanged.
+    /// An event that is passed to the `Process` unchanged.
     Event(Box<HostEvent<M>>),
     /// A greeting has arrived. The address is the peer's on an inbound connection, and `None` if
     /// the greeting is the reply on an outbound connection.
@@ -82,8 +82,8 @@ pub(crate) enum Chore {
     Refused(String),
     /// A user has sent a request that is allowed only with the cluster's own client certificate.
     Forbidden(Actor),
-    /// Another role of this server has found a successor of its cluster, so this role should ask
-    /// all known addresses for their rosters.
+    /// The server suspects that this role's roster is stale, for example because another role has
+    /// found a successor of the cluster. The role should ask all known addresses for their rosters.
     LookAround,
     /// A peer has sent a malformed frame.
     Garbage(NodeId, LinkError),

@@ -1,4 +1,5 @@
-//! The read behind a learner's `/readyz`: a learner is ready if it can serve a linearizable read.
+//! Performs the test read for a learner's `/readyz`. A learner is ready if it can serve a
+//! linearizable read.
 //!
 //! The daemon sends its role a read barrier (a linearizable count of an empty range), on behalf of
 //! an internal client that has no connection. Probes need no authentication, so their cost is

@@ -121,8 +121,8 @@ impl Scrubber {
     }
 
     fn finish(&mut self, now: Duration, files: u64, bytes: u64) {
-        // The interval begins now. Otherwise long scrubs would follow each other without a pause,
-        // and operators and repairing peers would never see one end.
+        // The interval begins when a scrub ends. Otherwise long scrubs would follow each other
+        // without a pause, and operators and repairing peers would never see a scrub as finished.
         self.pass = None;
         self.due_at = self.due_at.min(now.saturating_add(self.interval));
 

@@ -61,7 +61,7 @@ pub(crate) struct Transport<M> {
     pending: BTreeMap<ConnectionId, Pending>,
     /// The nodes whose outboxes have received messages since the last flush.
     dirty: Vec<NodeId>,
-    /// The result of the last flush, kept for its allocation.
+    /// The result of the last flush. It is a field so that its allocation is reused.
     local_queues: Vec<(ClientId, u64)>,
     /// Bytes written to sockets.
     sent_bytes: u64,

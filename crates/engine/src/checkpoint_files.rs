@@ -45,7 +45,7 @@ const LONG_CHAIN_FILES: usize = 16;
 /// An incremental file below this size counts as small.
 const SMALL_FILE_BYTES: u64 = 128 << 10;
 
-/// The learner, its limits, and how to write its checkpoints.
+/// The learner's identity, the cluster's limits, and the settings for writing checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The learner.
@@ -117,7 +117,7 @@ pub enum CheckpointError {
     Format {
         /// The file.
         name: String,
-        /// Its format.
+        /// The format version in the file's header.
         format: u32,
     },
 }

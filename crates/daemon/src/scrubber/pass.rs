@@ -1,4 +1,5 @@
-//! One scrub: a thread that verifies a list of files, and sends its findings to the event loop.
+//! One scrub, which is a check for corrupt files. A thread verifies a list of files, and sends its
+//! findings to the event loop.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

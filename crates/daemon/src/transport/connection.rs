@@ -34,7 +34,7 @@ impl AbortOnDrop {
         AbortOnDrop(host::spawn(work).abort_handle())
     }
 
-    /// Aborts the task, and waits until it has dropped what it owns.
+    /// Aborts the task, and waits until the task's resources have been dropped.
     pub(crate) async fn end(self) {
         self.0.abort();
         while !self.is_finished() {

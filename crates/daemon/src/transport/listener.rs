@@ -43,7 +43,7 @@ impl Endpoint {
         Endpoint { node, cluster, listen, hosts: hosts.into() }
     }
 
-    /// Opens the port. An error says what to check.
+    /// Opens the port. An error includes advice for the operator.
     pub(crate) async fn bind(&self) -> Result<Listener, Failure> {
         let Endpoint { node, listen, .. } = self;
         let hosts = Arc::clone(&self.hosts);

@@ -212,7 +212,8 @@ impl Reception {
             Ok(()) => {}
             // The peer only checked whether the port is open, as a health check does.
             Err(LinkError::ClosedEarly) => debug!("a peer disconnected during the handshake"),
-            // A short-lived client exits while it still connects to processes that it didn't need.
+            // A short-lived client may exit while it is still connecting to processes that it
+            // didn't need.
             Err(LinkError::Io(error))
                 if matches!(
                     error.kind(),

@@ -61,7 +61,8 @@ pub(super) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Returns `None` if the frame at `offset` is missing, or its header is corrupt.
+    /// Reads the header of the frame at `offset`. Returns `None` if the frame is missing, or its
+    /// header is corrupt.
     pub(super) fn read(file: &impl FrameSource, offset: u64) -> Result<Option<FrameHeader>> {
         let mut bytes = [0; TRIPLE_BYTES + PageHeader::BYTES];
         let Some(()) = if_exists(file.fill(offset, &mut bytes[..PageHeader::BYTES]))? else {

@@ -22,9 +22,9 @@ const FILE_BYTES: Cap<u64> = Cap::size(64 << 20, 4_000..=40_000);
 /// The approximate maximum size of one write. Long writes let the kernel use fewer and larger pages
 /// in its cache.
 const RUN_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=3_000);
-/// A history whose retained pages span less than this many microseconds isn't synced. Syncing would
-/// slow the disk under the highest load, and would protect only seconds of history from a power
-/// loss.
+/// A history that turns over completely within this many microseconds isn't synced, unless an
+/// archive needs it. Syncing would slow the disk under the highest load, and would protect only
+/// seconds of history from a power loss.
 const SHORT_LIVED_US: u64 = 60_000_000;
 /// A file older than this many seconds isn't recycled. By default, Linux writes a file back 30 s
 /// after its first change, and an acceptor's votes would then queue behind the whole history. A
@@ -141,7 +141,8 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         Ok(())
     }
 
-    /// Writes all pages, and makes them durable.
+    /// Writes all pages, and makes them durable. The sync is skipped while the whole history turns
+    /// over within a minute and no archive needs it.
     pub fn sync(&self, now_s: u64) -> Result<()> {
         self.write(now_s)?;
         self.sync_segments(1)?;

@@ -95,8 +95,8 @@ impl Merger {
         };
         self.needs_another_round = false;
 
-        // A merge on the caller's thread blocks checkpoints, so it must be short. `free_bytes: 0`
-        // keeps merges from being postponed, and pauses are disabled below.
+        // Checkpoints can't interrupt a merge on the caller's thread, so such a merge is neither
+        // postponed (`free_bytes: 0`) nor slowed down by pauses.
         let round = Round { tree: tree.clone(), occasion, free_bytes: 0, waiting };
         if self.has_thread {
             tree.allow_pauses(occasion != Occasion::Defragment);

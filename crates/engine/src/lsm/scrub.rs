@@ -29,7 +29,7 @@ pub(super) struct StoreIntegrity(Arc<Mutex<Option<Store>>>);
 
 struct Store {
     tree: Tree,
-    /// The name of its folder, with a slash.
+    /// The name of the store's directory, with a trailing slash.
     prefix: String,
     /// The manifest that the running scrub checks.
     listed_manifest: Option<u64>,

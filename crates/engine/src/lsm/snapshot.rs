@@ -77,7 +77,8 @@ impl DiskSnapshot {
         entry.record(zeros).unwrap_or_else(|error| self.tree.fail_stop(error))
     }
 
-    /// Reads all sources in order. It seeks past known [gaps](super::gaps), and reports new ones.
+    /// Scans the overlays and the tree together, in key order. The scan seeks past known
+    /// [gaps](super::gaps), and reports new ones.
     fn slice_by_merging(
         &self,
         first: Bound<&[u8]>,

@@ -1,5 +1,5 @@
 //! The disk engine's [`Storage`]: point reads with prefetching, and writes into the overlay. A full
-//! overlay applies backpressure (I14).
+//! overlay applies backpressure, which bounds the memory (I14).
 
 use std::cell::RefCell;
 use std::collections::HashMap;

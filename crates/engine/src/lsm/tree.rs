@@ -159,7 +159,8 @@ impl Tree {
             .with_compaction_filter_factory(Some(Arc::new(hook.clone())))
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
             .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES as u32))
-            // The crate's default would write tables that earlier releases can't read.
+            // The default of `lsm-tree` would write tables that Synod's earlier releases can't
+            // read.
             .data_block_compression_policy(CompressionPolicy::disabled())
             .index_block_compression_policy(CompressionPolicy::disabled())
             // Otherwise a read that misses the cache loads a table's whole index.
