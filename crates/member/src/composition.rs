@@ -1,4 +1,5 @@
-//! A server: a host's roles and its gateway in one process, made of the daemons' own code.
+//! Runs a host's roles and its gateway in one process, with the same code as the separate daemons.
+//! This module and its children serve both kinds of server: with a cluster file, and in etcd mode.
 
 mod formation;
 mod program;
@@ -29,7 +30,8 @@ pub(crate) use program::is_own_ip;
 pub use program::{Stop, is_own_address, run_program, stop_request};
 pub(crate) use twin::{Calls, Claim, REPLY_TIMEOUT, Twin, listening_time};
 
-/// Listens for these roles. `source` is what has named the address.
+/// Opens a port at `address` for `roles`. `source` is the flag or file that specified the address,
+/// and appears in the error message.
 pub(crate) async fn open_port(
     address: &str,
     roles: BTreeMap<NodeId, Option<String>>,
@@ -51,15 +53,15 @@ pub(crate) async fn open_port(
     Ok(RolePort { port, roles })
 }
 
-/// Checks that a server could listen at the address that `flag` names.
+/// Checks that a server could listen at `address`, which the flag `flag` specified.
 ///
 /// # Errors
-/// If it is in use, or not this host's.
+/// If the address is in use, or doesn't belong to this host.
 pub async fn check_port(address: &str, flag: &str) -> Result<()> {
     open_port(address, BTreeMap::new(), flag).await.map(drop)
 }
 
-/// Says that the server is ready: in its log, on standard output, and to the service manager.
+/// Reports that the server is ready: in the log, on standard output, and to the service manager.
 pub(crate) fn announce(gateway: Option<&dyn Gateway>) {
     info!(version = %env!("CARGO_PKG_VERSION"), "{READY}");
     if !host::is_virtual() {
@@ -68,7 +70,7 @@ pub(crate) fn announce(gateway: Option<&dyn Gateway>) {
     }
 }
 
-/// The parts of a running server.
+/// The roles and the gateway of a running server.
 pub(crate) struct Composition {
     own_cluster: ScopedCluster,
     roles: RoleSet,
@@ -98,7 +100,8 @@ impl Composition {
         }
     }
 
-    /// The cluster file, for callers that must keep to the cluster of this server's data (S13).
+    /// The cluster file, restricted to the cluster to which this server's data belongs. Connections
+    /// that are made with it can't reach another cluster at the same addresses (S13).
     pub(crate) fn own_cluster(&self) -> &ScopedCluster {
         &self.own_cluster
     }
@@ -114,7 +117,7 @@ impl Composition {
             NodeId::Acceptor(_) => synod_acceptor::daemon::recover(setup, directory),
             NodeId::Learner(_) => Ok(synod_learner::daemon::open(setup, directory, engine)?),
             NodeId::Proposer(id) => {
-                // S5: a new random incarnation for each start, so that no ballot is used twice.
+                // Each start gets a new random incarnation, so that no ballot is used twice (S5).
                 let proposer = Proposer::new(Config::new(id, synod_daemon::random_u64(), &setup.cluster));
                 Ok(setup.service(proposer, NothingToPersist))
             }
@@ -122,7 +125,8 @@ impl Composition {
         });
     }
 
-    /// Opens the gateway's ports. The caller lets it serve.
+    /// Opens the gateway's ports. The gateway accepts clients only once the caller runs
+    /// `Gateway::serve`.
     pub(crate) async fn open_gateway(
         &self,
         ports: &dyn ClientPorts,
@@ -138,8 +142,10 @@ impl Composition {
         self.gateway.get().map(|gateway| &**gateway)
     }
 
-    /// Drains the gateway while the roles still serve it, and then stops them. After a failed write
-    /// or sync it does neither, so that the process ends at once (S3).
+    /// Shuts the server down. Drains the gateway while the roles can still answer its requests, and
+    /// then stops the roles. `ended` is the result of the server's run. If it is a fatal error,
+    /// such as a failed write or sync, both steps are skipped so that the process exits immediately
+    /// (S3).
     pub(crate) async fn finish(self, ended: Result<()>) -> Result<()> {
         if ended.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Failure::Fatal(_)))) {
             return ended;

@@ -1,4 +1,6 @@
-//! Does the I/O for the machine of a server's life, and decides nothing.
+//! The main loop of a server. It runs the tasks that the state machine in `machine` requests, and
+//! feeds their results back as events. The state machine makes the decisions, and this module does
+//! the I/O.
 
 use std::time::Duration;
 
@@ -20,9 +22,10 @@ pub use crate::machine::Removed;
 use crate::machine::{Action, End, Event, Machine, Reason, Task};
 use crate::wait::Waiting;
 
-/// How long a founder may take to answer before a restore names it.
+/// How long an initial member may take to answer before a restore logs that it is missing.
 const PROMPT: Duration = Duration::from_secs(1);
 
+/// The server whose tasks are run: one with a cluster file, or one in etcd mode.
 #[derive(Clone, Copy)]
 enum Server<'a> {
     File(&'a FileServer),
@@ -45,11 +48,11 @@ impl<'a> Server<'a> {
     }
 }
 
-/// Runs a server with a cluster file until `stop` completes, or it can't go on. The future is
-/// boxed, so that it is compiled once and not in each caller.
+/// Runs a server with a cluster file until `stop` completes, or the server can't continue. The
+/// future is boxed, so that it is compiled once instead of in each calling crate.
 ///
 /// # Errors
-/// With a [`synod_daemon::Failure`] if a role has ended it.
+/// Returns a [`synod_daemon::Failure`] if a role has stopped the server.
 pub fn run_from_file(plan: ServerPlan, mut stop: Stop) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let mut server = FileServer::open(plan).await?;
@@ -62,11 +65,11 @@ pub fn run_from_file(plan: ServerPlan, mut stop: Stop) -> BoxFuture<'static, Res
     })
 }
 
-/// Like [`run_from_file`], with the roles that `finder` finds. When a later lookup adds to them,
-/// the server stops cleanly and starts again within this process.
+/// Like [`run_from_file`], with the roles that `finder` finds. If a later DNS lookup finds another
+/// role, the server stops cleanly and starts again within this process.
 ///
 /// # Errors
-/// Also if it has no role, or `plan` fails.
+/// As for `run_from_file`. Also fails if this host has no role, or if `plan` fails.
 pub fn run_found_roles(
     mut finder: RoleFinder,
     plan: Box<dyn Fn(HostRoles) -> Result<ServerPlan> + Send>,
@@ -99,10 +102,10 @@ pub fn run_found_roles(
     })
 }
 
-/// Runs a member with etcd's flags until `stop` completes.
+/// Runs a member in etcd mode until `stop` completes.
 ///
 /// # Errors
-/// If it can't start or go on, or has been [`Removed`].
+/// If the member can't start or continue, or has been [`Removed`].
 pub fn run_like_etcd(
     config: MemberConfig,
     ports: Box<dyn ClientPorts>,
@@ -120,7 +123,8 @@ pub fn run_like_etcd(
                 Ok(Some(End::Retry)) => member.finish(Ok(())).await?,
                 Ok(Some(End::Reopen)) => {
                     member.abandon().await?;
-                    // The path may still lead to the locked directory.
+                    // The old lock is released first, because the path may still lead to the same
+                    // directory.
                     drop(directory);
                     directory = DataDirectory::lock(&config)?;
                 }
@@ -130,7 +134,8 @@ pub fn run_like_etcd(
     })
 }
 
-/// Runs the machine until the roles must stop. Returns `None` after `stop`.
+/// Runs the state machine until it ends this run of the roles. Returns `None` if `stop` completed
+/// first.
 async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Result<Option<End>> {
     let began = Instant::now();
     let mut tasks = FuturesUnordered::new();
@@ -153,7 +158,7 @@ async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Re
                 }
                 Action::Cancel => tasks.clear(),
                 Action::End(End::Stop(reason)) => {
-                    // A task may hold the record's lock.
+                    // A task may hold the lock of the member record, which is written next.
                     tasks.clear();
                     return Err(record(server, *reason).await.into_error(machine.deployment()));
                 }
@@ -169,7 +174,7 @@ async fn drive(machine: &mut Machine, server: Server<'_>, stop: &mut Stop) -> Re
     }
 }
 
-/// Writes down what the next start must know of this end.
+/// Saves the reason for stopping, if the next start needs to know it.
 async fn record(server: Server<'_>, reason: Reason) -> Reason {
     if let (Server::Flags(member), Some(stage)) = (server, reason.stage()) {
         member.record_stage(stage).await;
@@ -181,11 +186,14 @@ async fn record(server: Server<'_>, reason: Reason) -> Reason {
     }
 }
 
+/// Runs a task, and returns its event. If the task is part of a wait in etcd mode and the data
+/// directory has changed meanwhile, returns `Event::DirectoryChanged` instead.
 async fn perform(server: Server<'_>, task: Task) -> Result<Option<Event>> {
     let is_round_of_wait = matches!(task, Task::AskSeeds(None) | Task::Survey | Task::Examine);
     let result = run_task(server, task).await;
 
-    // A round can take seconds, so the directory is checked last, just before the machine acts.
+    // A task can take seconds, so the directory is checked after it, just before the state machine
+    // acts on the result.
     if is_round_of_wait
         && let Server::Flags(member) = server
         && member.has_directory_changed().await
@@ -266,7 +274,8 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
         }
         (Task::Settle(limit), Server::Flags(member)) => {
             let registry = &member.roles().registry;
-            // A new leader may first have to be elected, and to announce the last roster again.
+            // The time limit allows for four replies of a quorum, because a new leader may first
+            // have to be elected and announce the last roster again.
             let settled = registry.within(limit, 4, Box::pin(registry.settled())).await;
             Event::Settled(settled.map(|_| registry.known()))
         }

@@ -1,4 +1,5 @@
-//! A server with a cluster file. The operator says which roles it runs, and where their data is.
+//! The tasks of a server that is configured by a cluster file, as opposed to etcd's flags. Its
+//! operator specifies which roles it runs, and where their data is.
 
 mod role_finder;
 mod selection;
@@ -26,7 +27,7 @@ use crate::like_etcd::Started;
 pub use role_finder::{Directories, HostRoles, RoleFinder};
 pub use selection::Selection;
 
-/// Time between two comparisons of the rosters that a server's roles know.
+/// The interval at which a server compares the rosters of its roles.
 const ALERT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One role of a server.
@@ -34,32 +35,33 @@ const ALERT_INTERVAL: Duration = Duration::from_secs(5);
 pub struct RolePlan {
     /// The role.
     pub node: NodeId,
-    /// Where it listens, perhaps with others.
+    /// The address at which the role listens. Several roles may share it.
     pub listen: String,
-    /// Its data directory. A proposer makes none.
+    /// The role's data directory. A proposer doesn't create one.
     pub directory: PathBuf,
 }
 
-/// What a server runs.
+/// The configuration of a server with a cluster file.
 pub struct ServerPlan {
     /// The cluster file.
     pub cluster: Cluster,
-    /// Its table `[settings]`.
+    /// The `[settings]` table of the cluster file.
     pub settings: Settings,
-    /// The roles.
+    /// The roles to run.
     pub roles: Vec<RolePlan>,
-    /// Where its learner keeps the keys.
+    /// The learner's storage engine.
     pub engine: Engine,
-    /// Its gateway, if it has one.
+    /// The gateway's ports, if the server runs a gateway.
     pub clients: Option<Box<dyn ClientPorts>>,
-    /// More names of this host, for its metrics.
+    /// Additional names of this host that requests for metrics may use in their `Host` header.
     pub host_whitelist: Vec<String>,
-    /// Whether it forms the cluster, if that is new.
+    /// Whether the server forms the cluster if none exists yet (`--new-cluster`).
     pub is_new_cluster: bool,
 }
 
 impl ServerPlan {
-    /// Absent unless this server may replace its acceptor's disk, and has the rights for that.
+    /// Creates the `Healer` for the server's acceptor. Returns `None` if `heal_after` isn't set, if
+    /// the server has no acceptor, or if it lacks the client certificate that a replacement needs.
     fn healer(&self) -> Option<Healer> {
         self.settings.heal_after?;
         let (id, role) = self.roles.iter().find_map(|role| match role.node {
@@ -98,7 +100,7 @@ impl FileServer {
             ports.push(open_port(address, roles, "the cluster file or --listen").await?);
         }
 
-        // Only data can tie a server to one cluster.
+        // A server is bound to a cluster by its data, and proposers have no data.
         let has_data = roles.iter().any(|role| !matches!(role.node, NodeId::Proposer(_)));
         let scope =
             if has_data { Scope::Own(Affiliation::of_server(cluster, None)) } else { Scope::AnyCluster };
@@ -115,6 +117,7 @@ impl FileServer {
         self.healer.as_ref().expect("only a server with a healer reports heal_after")
     }
 
+    /// Starts the roles, and opens the gateway's ports.
     pub(crate) async fn start(&self) -> Result<Started> {
         let FileServer { plan, server, healer } = self;
         plan.roles.iter().for_each(|role| server.start(role.node, role.directory.clone()));
@@ -137,12 +140,14 @@ impl FileServer {
         Founder::of_file(&self.plan.cluster, &self.plan.settings)
     }
 
-    /// Its own learner may be the only one to show that a cluster exists, so that loads first.
+    /// Determines the progress of the formation. Waits for this server's roles to load first,
+    /// because its learner may have the only evidence that a cluster exists.
     pub(crate) async fn survey(&self) -> Founding {
         self.server.roles().loaded().await;
         self.founder().survey().await
     }
 
+    /// Serves etcd clients, and reports readiness once the roles have loaded their data.
     pub(crate) async fn serve(&self) -> Infallible {
         let gateway = self.server.gateway();
         let ready = async {
@@ -153,8 +158,11 @@ impl FileServer {
         tokio::join!(biased; ready, OptionFuture::from(gateway.map(Gateway::serve)), self.alert_acceptor()).2
     }
 
-    /// An acceptor asks for the roster only while nobody is connected to it. On a replaced host its
-    /// own server's roles may stay connected, so it would never learn of its removal (M10).
+    /// Makes the roles ask for the current roster whenever their rosters name different disks.
+    ///
+    /// An acceptor asks for the roster by itself only while no other role is connected to it. On a
+    /// host that was replaced, the server's own roles may stay connected. The acceptor would then
+    /// never learn that it was removed and must stop (M10).
     async fn alert_acceptor(&self) -> Infallible {
         let roles = self.server.roles();
         loop {
@@ -172,8 +180,11 @@ impl FileServer {
         }
     }
 
-    /// Completes with the address of another server at which all of these roles answer. The own
-    /// acceptor must have stopped: then that address isn't this one's in another spelling.
+    /// Waits until all roles of this server answer at another server, and returns the address of
+    /// that server's acceptor.
+    ///
+    /// Call this only after this server's acceptor has stopped. The address then can't be another
+    /// spelling of this server's own address.
     pub(crate) async fn until_replaced(&self) -> String {
         loop {
             if let Some(address) = self.successor().await {
@@ -183,6 +194,7 @@ impl FileServer {
         }
     }
 
+    /// The address of the server that has taken over all roles of this server, if there is one.
     async fn successor(&self) -> Option<String> {
         let file = self.server.own_cluster();
         let members = file.discover_members(REPLY_TIMEOUT).await?;
@@ -190,9 +202,10 @@ impl FileServer {
         let acceptor = self.plan.roles.iter().find(|role| matches!(role.node, NodeId::Acceptor(_)))?.node;
         let address = addresses.get(&acceptor)?;
 
-        // If only the acceptor was replaced, the other roles still answer from this server. They
-        // have gone with it if they share its port, or if all of them changed or kept their
-        // addresses together.
+        // If only the acceptor was replaced, the other roles still answer from this server. A role
+        // counts as replaced if it has the acceptor's address. It also counts if it is on the
+        // acceptor's host, and the two addresses either both differ from the cluster file or both
+        // match it.
         let has_moved =
             |node: NodeId| self.plan.cluster.address(node) != addresses.get(&node).map(String::as_str);
         let is_with_acceptor = |node: NodeId, at: &String| {

@@ -1,5 +1,5 @@
-//! What a member needs of the ports for its clients. Their settings and etcd's messages are the
-//! gateway's.
+//! The traits through which a server controls its gateway, which serves etcd's clients. The gateway
+//! crate implements them, so this crate needn't know the gateway's settings or etcd's messages.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -12,45 +12,46 @@ use synod_operator::ScopedCluster;
 
 use crate::member_list::{Entry, Registry};
 
-/// The ports for clients, before they are open.
+/// The configuration of a gateway's client ports, before they are opened.
 pub trait ClientPorts: Send + Sync {
-    /// The member works in the directory `home`, and can't serve yet, for the reason `why`.
+    /// Reports that the member is starting in the directory `home`, and can't serve yet for the
+    /// reason `why`. An implementation can answer health probes with that reason.
     fn on_starting<'a>(&'a self, _home: &'a Path, _why: &'static str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Opens them.
+    /// Opens the ports.
     fn open(&self, beside: Beside) -> BoxFuture<'_, Result<Box<dyn Gateway>>>;
 }
 
-/// What a gateway knows of the server in which it runs.
+/// The parts of a server that its embedded gateway needs.
 #[derive(Debug)]
 pub struct Beside {
-    /// The cluster of the server's data.
+    /// The cluster to which the server's data belongs.
     pub cluster: ScopedCluster,
-    /// The server's roles.
+    /// Access to the status and health of the server's roles.
     pub probes: Probes,
-    /// The member list, with etcd's flags.
+    /// The member list. Present only in etcd mode.
     pub registry: Option<Arc<Registry>>,
 }
 
-/// The open ports.
+/// A gateway whose ports are open.
 pub trait Gateway: Send + Sync {
     /// Accepts clients until the future is dropped.
     fn serve(&self) -> BoxFuture<'_, Infallible>;
 
-    /// The id, name and URLs under which clients know it.
+    /// The member ID, name and URLs that the gateway reports to clients.
     fn card(&self) -> Entry;
 
-    /// The line that tells where clients connect.
+    /// The message that shows users where to connect their clients.
     fn invitation(&self) -> String;
 
-    /// Whether it takes the cluster to have a leader.
+    /// Whether the cluster has a leader, as far as the gateway knows.
     fn has_leader(&self) -> bool;
 
-    /// Whether clients see it as the leader.
+    /// Whether this gateway is reported to etcd's clients as the leader.
     fn is_leader(&self) -> bool;
 
-    /// Closes the ports, and answers the calls that it has taken.
+    /// Closes the ports, and finishes the requests that were already accepted.
     fn drain(self: Box<Self>) -> BoxFuture<'static, ()>;
 }

@@ -1,14 +1,16 @@
-//! The tasks with which a server replaces its own acceptor's disk, if `heal_after` is set.
+//! Automatic disk replacement: the tasks with which a server replaces its own acceptor's empty or
+//! corrupt disk, if `heal_after` is set. `machine/healing.rs` determines when they run.
 //!
-//! The new disk is a new voter, so the rules of reconfiguration (M1 to M10) make this safe. Each
-//! step is atomic, and the next one follows from what is on disk, so it resumes after a crash.
+//! The new disk is a new voter, so the ordinary rules of reconfiguration (M1 to M10) make this
+//! safe. Each step is atomic, and the next step follows from the state on disk, so a replacement
+//! resumes after a crash.
 //!
-//! | the acceptor is | the next step |
+//! | state of the acceptor | next step |
 //! |---|---|
 //! | corrupt | Its directory is renamed, and an empty acceptor starts. |
-//! | empty | A marker names the lost disk, and the acceptor joins with a new one. |
-//! | open, with a marker | The leader is asked to replace the lost disk. |
-//! | a member, with a marker | The marker is removed. |
+//! | empty | A marker file records the lost disk's ID, and the acceptor joins with a new disk ID. |
+//! | joined, with a marker | The leader is asked to replace the lost disk in the roster. |
+//! | in the roster, with a marker | The marker is removed. |
 
 pub(crate) mod directory;
 
@@ -28,41 +30,44 @@ use tracing::{debug, info, warn};
 use crate::composition::Composition;
 use directory::{AcceptorDirectory, Fingerprint, Label};
 
+/// The time that the acceptor gets to learn of the new roster after a replacement.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 
-/// What a server knows about its own acceptor.
+/// The state of a server's own acceptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OwnDisk {
-    /// It is a member's disk, or an operator is making it one.
+    /// The acceptor's disk is in the roster, or is being added by other means than this module.
     Intact,
     /// The acceptor is loading, is busy, or has stopped.
     Silent,
     Empty,
-    /// It has joined the cluster to replace the lost disk.
+    /// The acceptor has joined the cluster to replace the lost disk, but isn't in the roster yet.
     Joined,
 }
 
-/// The result of a look at the acceptor and its directory.
+/// The result of examining the acceptor and its directory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Finding {
     pub(crate) disk: OwnDisk,
-    /// The disk that this directory is meant to replace.
+    /// The lost disk that this directory is meant to replace, according to the marker file.
     pub(crate) replaces: Option<DiskId>,
     /// The disk that was last set aside because it was corrupt.
     pub(crate) corrupt: Option<DiskId>,
-    /// Whether the directory was replaced since the last look. For an acceptor that doesn't answer,
-    /// a changed file counts too.
+    /// Whether the directory was replaced since the previous examination. If the acceptor answered
+    /// neither time, a changed file counts too.
     pub(crate) has_changed: bool,
 }
 
-/// Does the I/O of self-replacement for one acceptor.
+/// Does the I/O for the automatic replacement of one acceptor's disk.
 pub(crate) struct Healer {
     id: AcceptorId,
     directory: AcceptorDirectory,
-    /// Where the server's configuration says that others reach the acceptor.
+    /// The addresses at which other members reach the acceptor, according to this server's
+    /// configuration.
     addresses: Vec<String>,
+    /// The result of the last successful `confirm`, until `replace` uses it.
     confirmation: Mutex<Option<Confirmation>>,
-    /// The acceptor's state and its directory at the last look.
+    /// The state of the acceptor and its directory at the previous examination.
     last_look: Mutex<Option<(OwnDisk, Fingerprint)>>,
 }
 
@@ -81,7 +86,7 @@ impl Healer {
         &self.directory
     }
 
-    /// The disk may be stuck, so another thread uses it.
+    /// Runs `work` on another thread, because the disk may hang.
     async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(AcceptorDirectory) -> Result<T> + Send + 'static,
@@ -90,7 +95,8 @@ impl Healer {
         host::spawn_blocking(move || work(directory)).await?
     }
 
-    /// Looks at the acceptor, and removes the marker of a finished replacement.
+    /// Examines the acceptor and its directory. Removes the marker file if the replacement is
+    /// complete.
     pub(crate) async fn examine(&self, server: &Composition) -> Result<Finding> {
         // An acceptor that is still loading creates and changes files.
         server.roles().loaded().await;
@@ -110,7 +116,8 @@ impl Healer {
         };
 
         if disk == OwnDisk::Intact && replaces.is_some() {
-            // A marker that stays has no effect on a member, and the next start removes it.
+            // A failure is harmless: a leftover marker has no effect on a disk that is in the
+            // roster, and the next start removes it.
             let _ = self.on_disk(|it| it.remove_marker()).await;
             info!("{} has replaced its disk, and votes again", self.id);
         }
@@ -119,7 +126,8 @@ impl Healer {
         Ok(Finding { disk, replaces, corrupt: corrupt.map(|it| it.disk), has_changed })
     }
 
-    /// Returns whether the directory has changed, and remembers it for the next look.
+    /// Returns whether the directory has changed since the previous examination, and saves its
+    /// state for the next one.
     fn compare_with_last_look(&self, disk: OwnDisk, now: Fingerprint) -> bool {
         let mut last_look = self.last_look.lock().expect("no holder panics");
         let has_changed = last_look.as_ref().is_some_and(|(last_disk, last)| {
@@ -132,9 +140,10 @@ impl Healer {
         has_changed
     }
 
-    /// The acceptor's disk in the roster that a quorum of the others confirms.
+    /// Asks the other acceptors for the roster. Returns this acceptor's disk in the roster that a
+    /// quorum of them confirms.
     pub(crate) async fn confirm(&self, server: &Composition) -> Result<DiskId, Obstacle> {
-        // The learner's data may name the cluster.
+        // Wait for the learner to load, because its data may identify the cluster.
         server.roles().loaded().await;
         let file = server.own_cluster();
         let expected = file.affiliation_or_new().id();
@@ -156,7 +165,8 @@ impl Healer {
         Ok(())
     }
 
-    /// Makes one attempt to replace the confirmed disk. Fails only if the marker can't be written.
+    /// Makes one attempt to replace the disk that `confirm` returned. Fails only if the marker file
+    /// can't be written.
     pub(crate) async fn replace(&self) -> Result<()> {
         let confirmation = self.confirmation.lock().expect("no holder panics").take();
         let confirmation = confirmation.expect("the machine asks the others first");
@@ -170,7 +180,8 @@ impl Healer {
         };
         if let Err(error) = confirmation.replace(on_progress).await {
             warn!(%error, "{} hasn't replaced its disk yet, and tries again by itself", self.id);
-            // The leader makes one change at a time, so operators get their turn meanwhile.
+            // The leader makes one change at a time, so this pause lets an operator's change
+            // proceed.
             sleep(JOIN_RETRY).await;
         } else {
             // The acceptor may learn of the new roster a moment later.

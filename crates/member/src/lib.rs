@@ -1,17 +1,20 @@
-//! A member's life cycle: what its start means, how its cluster is formed, which roles run in its
-//! process, and who the other members are. Only the gateway and the server use this crate, so
-//! nothing in it is promised.
+//! The life cycle of a server, which runs all roles of a host and its gateway in one process. This
+//! crate determines how the server starts, forms or joins a cluster, and tracks the other members.
+//! Only `synod-gateway` and `synod-server` use it, so its API has no stability guarantee.
 //!
-//! | module | job |
+//! A server is configured either by a cluster file, or by etcd's flags ("etcd mode").
+//!
+//! | module | purpose |
 //! |---|---|
-//! | `machine`, `wait` | what a server does next, and why it waits or stops; no I/O decides it |
-//! | `driver` | the loop that runs the machine's tasks |
-//! | `from_file`, `like_etcd` | those tasks, with a cluster file and with etcd's flags |
-//! | `composition` | what they share: the roles in one process, the guard against twins, the end |
-//! | `healing` | the tasks with which either kind replaces its own acceptor's disk |
-//! | `gateway` | what they need of the ports for clients, which the gateway supplies |
-//! | `member_list` | the replicated member list, and its changes as reconfigurations |
-//! | `port`, `syntax` | listening sockets; URLs and durations as etcd writes them |
+//! | `machine`, `wait` | the state machine, without I/O, that determines a server's next action |
+//! | `driver` | the loop that runs the state machine's tasks |
+//! | `from_file` | the tasks of a server with a cluster file |
+//! | `like_etcd` | the tasks of a server in etcd mode |
+//! | `composition` | code for both modes: starting and stopping roles, and forming a cluster |
+//! | `healing` | the tasks with which a server replaces its own acceptor's disk |
+//! | `gateway` | the traits through which a server controls its gateway |
+//! | `member_list` | etcd's member list, which is replicated in the roster |
+//! | `port`, `syntax` | listening sockets; URLs and durations in etcd's syntax |
 
 #[doc(hidden)]
 pub mod composition;

@@ -1,32 +1,32 @@
-//! The life of a server as a state machine without I/O, for a cluster file and for etcd's flags.
+//! The life cycle of a server as a state machine without I/O, both for a server with a cluster file
+//! and for a member in etcd mode. `driver` runs its actions.
 //!
-//! | state | the server | on | it goes to |
-//! |---|---|---|---|
-//! | `Observing` | reads its directory | what that holds | `Joining`, `Checking`, `Starting` |
-//! | `Joining` | looks for itself in a cluster's list | its started roles | `Serving` |
-//! | `Checking` | asks whose directory it has | no objection | `Starting` |
-//! | `Starting` | opens its ports | its started roles | `Forming`, `Listening`, `Serving` |
-//! | `Forming` | founds a cluster with the others | the formed cluster | `Loading`, `Serving` |
-//! | | | founders that disagree | `Lingering` |
-//! | `Lingering` | lets the others see that too | its timer | the end |
-//! | `Loading` | fills the new cluster | the loaded state | `Observing` |
-//! | `Listening` | waits for members that it has forgotten | silence | `Serving` |
-//! | `Healing` | replaces its disk if that is lost | an intact acceptor | `Serving` |
-//! | `Serving` | serves, and follows the list | a lost vote | `Explaining` |
-//! | `Explaining` | asks whether the others serve | their answer | the end, `Observing` |
+//! | state | activity | next state |
+//! |---|---|---|
+//! | `Observing` | Reads the data directory. | `Joining`, `Checking` or `Starting` |
+//! | `Joining` | Looks for itself in a running cluster's member list, and starts. | `Serving` |
+//! | `Checking` | Asks the cluster whether the directory is another member's. | `Starting` |
+//! | `Starting` | Opens the ports, and starts the roles. | `Forming`, `Listening` or `Serving` |
+//! | `Forming` | Forms a cluster with the other initial members. | `Loading`, `Serving` or `Lingering` |
+//! | `Lingering` | Stays up briefly, so that all initial members see that they disagree. | exit |
+//! | `Loading` | Loads a snapshot or recovered state into the new cluster. | `Observing` |
+//! | `Listening` | As a sole voter, listens for members that its directory doesn't list. | `Serving` |
+//! | `Healing` | Replaces the acceptor's disk if it is empty or corrupt. | `Serving` |
+//! | `Serving` | Serves clients, and follows the member list. | `Explaining`, if it can't vote |
+//! | `Explaining` | Checks for a quorum, to choose the advice in its error. | exit, or `Observing` |
 //!
-//! Each state can also end for a [`Reason`]. A server with a cluster file begins in `Starting`,
-//! since its operator has said which roles it runs.
+//! The server can also stop in any state, for a [`Reason`]. A server with a cluster file begins in
+//! `Starting`, because its operator has specified which roles it runs.
 //!
 //! With `heal_after`, a voter passes through `Healing` before `Serving`. A member that has lost its
 //! whole directory first waits in `Joining` or `Forming`, where it would otherwise exit. It then
-//! gets a new home with its old identity.
+//! creates a new member directory (`Home`) with its old identity.
 //!
-//! A volume may be mounted while a server waits in one of these three states. Each round therefore
-//! checks the directory, and the server begins again if that has changed.
+//! A volume may be mounted while a server waits in `Joining`, `Forming` or `Healing`. Each round of
+//! the wait therefore checks the directory, and the server starts again if it has changed.
 //!
-//! The driver runs all [`Action`]s side by side, and each yields at most one [`Event`]. An event
-//! that a state doesn't expect answers an action of an earlier state, and is dropped.
+//! The driver runs all [`Action`]s concurrently, and each yields at most one [`Event`]. An event
+//! that the current state doesn't expect comes from an action of an earlier state, and is dropped.
 
 mod healing;
 mod reason;
@@ -56,94 +56,104 @@ pub use reason::Removed;
 use reason::{Loss, Others};
 use rejoin::Rejoin;
 
-/// How long a sole voter waits for its own acceptor, whose roster is compared with a caller's.
+/// How long a sole voter waits for its own acceptor before it serves. The acceptor's roster is
+/// needed for the comparison with the rosters of peers that connect.
 const ACCEPTOR_WAIT: Duration = Duration::from_secs(5);
-/// How long a member that must end still talks with the others.
+/// How long a member keeps answering the other initial members before it exits over a disagreement.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// What a server learns.
+/// An input of the state machine, usually the result of a task.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// No role runs: this is the start, or a restart.
+    /// The server starts or restarts. No role is running.
     Begin,
+    /// The data directory was read.
     Found(Found),
     /// The data directory was mounted, replaced or restored since the server read it.
     DirectoryChanged,
-    /// The member at this address of `--initial-cluster` has reported its cluster.
+    /// The member at this address from `--initial-cluster` has reported its cluster.
     Seed(String, Report),
-    /// An attempt has come no further than this.
+    /// A task can't make further progress yet, for this reason.
     Blocked(Wait),
     Started(Started),
     Surveyed(Founding),
+    /// A running cluster regards this empty server as one of its members.
     Claimed(Box<Claim>),
     Loaded,
-    /// The newest list, and the disk of the own acceptor if that answers.
+    /// The newest known member list, and the state of this member's acceptor if it answered.
     Listed(Known, Option<Formation>),
-    /// The list that a quorum has confirmed in time.
+    /// The member list that a quorum has confirmed, or `None` after a timeout.
     Settled(Option<Known>),
     Twin(Box<Twin>),
-    /// A caller knows a roster that this sole voter has forgotten.
+    /// A peer has a roster that proves this sole voter's directory to be outdated.
     Forgotten,
-    /// The server at this address has all of its roles.
+    /// The server at this address has taken over all of this server's roles.
     Replaced(String),
     RoleStopped(RoleStop),
     Examined(Finding),
-    /// The own acceptor's disk in the roster that a quorum of the others confirms.
+    /// This acceptor's disk in the roster that a quorum of the other acceptors confirms.
     Confirmed(Result<DiskId, Obstacle>),
-    /// An empty acceptor starts in place of the stopped one.
+    /// The stopped acceptor's directory was renamed, and an empty acceptor is starting.
     SetAside,
     CannotHeal(String),
     Timer,
 }
 
-/// What a server does.
+/// An output of the state machine, which the driver carries out.
 #[derive(Debug)]
 pub(crate) enum Action {
     Do(Task),
-    /// It logs the reason from time to time, and pauses until an [`Event::Timer`].
+    /// Logs the reason occasionally, and yields an [`Event::Timer`] after a pause.
     Wait(Wait),
-    /// It drops all tasks. The roles go on.
+    /// Cancels all running tasks. The roles keep running.
     Cancel,
-    /// It stops its roles too.
+    /// Cancels all running tasks, and stops the roles.
     End(End),
 }
 
-/// A piece of I/O.
+/// An I/O operation that the driver runs for the state machine.
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// Reads the directory, perhaps after this change.
+    /// Makes the given change to the data directory, if any, and then reads the directory.
     Observe(Option<Chore>),
-    /// Asks the members of `--initial-cluster`: as one that joins, or from this home.
+    /// Asks the members of `--initial-cluster` for their cluster. The argument is this member's
+    /// directory, or `None` for a member that joins without data.
     AskSeeds(Option<Box<Home>>),
-    /// Starts the first roles, from this origin or as the cluster file says.
+    /// Starts the first roles. The argument is `None` for a server with a cluster file.
     Start(Option<Origin>),
-    /// Names the founders that don't answer promptly.
+    /// Logs the initial members that don't answer promptly.
     CallRoll,
+    /// Determines the progress of the formation.
     Survey,
     /// Records that the cluster was formed without this member's directory.
     NoteLeftOut,
+    /// Takes the next step of the formation.
     Form,
     Load,
     Serve,
-    /// Lets a voter's proposer run.
+    /// Starts the member's proposer, unless it is running already.
     Propose,
-    /// Reads the list once it has another roster than this, or after a while.
+    /// Reads the member list once its roster number differs from this one, or after a timeout.
     Look(Option<u64>),
+    /// Waits at most this long for a quorum to confirm the member list.
     Settle(Duration),
+    /// Makes all roles ask their peers for the current roster.
     LookAround,
     Sleep(Duration),
-    /// Keeps the peer port, and the members' whereabouts, up to date.
+    /// Runs the background work for peers: access control at the peer port, and the tracking of
+    /// members that have moved. Also checks the member record for corruption.
     TendPeers,
     AwaitClaim,
     AwaitTwin,
     AwaitForgotten,
     AwaitReplacement,
     AwaitRoleStop,
-    /// Looks at the own acceptor and its directory.
+    /// Examines this server's acceptor and its directory.
     Examine,
-    /// Asks the other acceptors which disk the roster has for this one.
+    /// Asks the other acceptors which disk the roster lists for this server's acceptor.
     Confirm,
-    /// Renames the directory of the stopped acceptor, and starts an empty one to replace this disk.
+    /// Renames the directory of the stopped acceptor, and starts an empty acceptor that will
+    /// replace the given disk.
     SetAside(Label, DiskId),
     /// Asks the leader to replace the confirmed disk.
     Replace,
@@ -152,19 +162,21 @@ pub(crate) enum Task {
 /// Why the roles are stopped.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// The new home is complete, and the server begins again.
+    /// The load of the new member directory is complete, and the server starts again.
     Loaded,
-    /// The server begins again, to force a new cluster or to rejoin its own.
+    /// The server starts again, to force a new cluster or to rejoin its cluster.
     Retry,
-    /// The server begins again with the directory that is now at its path.
+    /// The data directory has changed, and the server starts again with the new contents.
     Reopen,
+    /// The server exits.
     Stop(Box<Reason>),
 }
 
 #[derive(Debug)]
 enum State {
     Observing,
-    /// It has found itself listed as a voter since this time.
+    /// Has the time at which the member first found itself listed as a voter, without a quorum to
+    /// confirm that.
     Joining(Option<Duration>),
     Checking(Box<Home>),
     Starting,
@@ -178,25 +190,29 @@ enum State {
     Ended,
 }
 
-/// What a founder has heard of a running cluster whose twin it would form (S13).
+/// The state of a formation. It tracks connections from a running cluster, of which this server
+/// would otherwise form an empty twin (S13).
 #[derive(Debug, Default)]
 struct Forming {
-    /// It agrees to nothing before this time.
+    /// Until this time, the server only listens for such connections, and doesn't begin a
+    /// formation.
     listens_until: Duration,
-    /// A call since the last survey.
+    /// The latest claim by a running cluster that hasn't been handled yet.
     claim: Option<Box<Claim>>,
+    /// When the first claim was handled.
     claimed_since: Option<Duration>,
 }
 
-/// Decides what a server does. Times are durations since any fixed moment.
+/// The state machine that determines a server's next actions. Times are durations since an
+/// arbitrary fixed moment.
 #[derive(Debug)]
 pub(crate) struct Machine {
     state: State,
-    /// What etcd's flags say. Absent with a cluster file.
+    /// The kind of start that etcd's flags request. `None` for a server with a cluster file.
     intent: Option<Intent>,
-    /// The running roles. Their home has the newest list that has this member.
+    /// The running roles. Their `home` has the newest member list that includes this member.
     roles: Started,
-    /// The end of the acceptor, while it is undecided what follows from that.
+    /// The report that the acceptor has stopped, kept until the machine has determined what to do.
     acceptor_stop: Option<RoleStop>,
     rejoin: Rejoin,
 }
@@ -224,6 +240,7 @@ impl Machine {
         if self.intent.is_some() { Deployment::LikeEtcd } else { Deployment::Server }
     }
 
+    /// Handles an event, and returns the actions to run.
     pub(crate) fn on(&mut self, now: Duration, event: Event) -> Vec<Action> {
         use State::{
             Checking, Ended, Explaining, Forming, Healing, Joining, Lingering, Listening, Loading, Observing,
@@ -297,6 +314,7 @@ impl Machine {
         }
     }
 
+    /// Chooses how to start, according to the contents of the data directory.
     fn on_found(&mut self, found: Found) -> Vec<Action> {
         let origin = match decide(found, self.intent()) {
             Decision::Tidy(chore) => return tasks([Task::Observe(Some(chore))]),
@@ -328,7 +346,9 @@ impl Machine {
         })
     }
 
-    /// A member without data may join only as one that is announced, and has never voted (S12).
+    /// Handles a seed's report for a member without data. The member may join only if it is
+    /// announced and has never voted, because a disk that has lost votes must not count (S12). The
+    /// exception is a voter that may replace its disk because `heal_after` is set.
     fn on_seed_of_joiner(&mut self, now: Duration, seed: String, report: Report) -> Vec<Action> {
         let wanted = self.intent().entry();
         let listed = report.known.list.at(&wanted.peer_urls).max_by_key(|member| member.is_admitted).cloned();
@@ -359,7 +379,8 @@ impl Machine {
         }
     }
 
-    /// Why a voter without data may not take a new disk yet. `None` once `heal_after` has passed.
+    /// Returns the reason why a voter without data can't replace its disk yet, or `None` once a
+    /// quorum has confirmed the report and `heal_after` has passed.
     fn wait_for_volume(&mut self, now: Duration, report: &Report) -> Option<Wait> {
         let intent = self.intent.as_mut().expect("only a member in etcd mode rejoins");
         let delay = if intent.has_waited { Duration::ZERO } else { intent.heal_after.unwrap_or_default() };
@@ -369,7 +390,8 @@ impl Machine {
         wait
     }
 
-    /// Exits because the directory lacks the votes of `own`. Says why `heal_after` doesn't help.
+    /// Exits because the directory lacks the votes of the member `own`. If `heal_after` is set but
+    /// can't help, logs the reason.
     fn stop_without_vote(&mut self, loss: Loss, own: Entry, report: &Report, others: Others) -> Vec<Action> {
         if self.intent().heal_after.is_some()
             && let Some(why) = self.intent().obstacle_to_rejoining(&own, report)
@@ -379,7 +401,7 @@ impl Machine {
         self.stop(Reason::LostVote(loss, own, others))
     }
 
-    /// Begins again, as a service manager would after an exit.
+    /// Starts the server again within this process, as a service manager would after an exit.
     fn reopen(&mut self) -> Vec<Action> {
         info!("the data directory has changed, so this server reads it again");
         self.rejoin.reset_delay();
@@ -389,8 +411,8 @@ impl Machine {
         self.end(End::Reopen)
     }
 
-    /// The home was made for another URL. That is a move, unless a quorum expects another member
-    /// at the URL of the flags.
+    /// Handles a directory that was created for a different peer URL than the one in the flags. The
+    /// member is assumed to have moved, unless a quorum lists another member at the flags' URL.
     fn check_owner(&mut self, report: Option<Report>) -> Vec<Action> {
         let State::Checking(home) = std::mem::replace(&mut self.state, State::Starting) else {
             unreachable!("the caller has matched it")
@@ -412,14 +434,14 @@ impl Machine {
         let is_sole_voter = home.as_ref().is_some_and(|home| home.record.is_sole_voter());
 
         let mut actions = match home {
-            // Its roles and its gateway wait for a cluster by themselves.
+            // With a cluster file, the roles and the gateway wait for a cluster by themselves.
             None => tasks([Task::Serve, Task::AwaitTwin]),
             Some(_) if is_load => tasks([Task::TendPeers, Task::CallRoll]),
             Some(_) => tasks([Task::TendPeers, Task::AwaitForgotten, Task::AwaitTwin]),
         };
 
         if needs_formation {
-            // A load is meant to take the place of any cluster that still calls.
+            // A restore or forced start is meant to replace any cluster that still connects.
             let listening_time = if is_load { None } else { listening_time };
             let listens_until = now + listening_time.unwrap_or_default();
             actions.extend(listening_time.map(|_| Action::Do(Task::AwaitClaim)));
@@ -427,21 +449,23 @@ impl Machine {
                 self.enter(State::Forming(Forming { listens_until, ..Forming::default() }), Task::Survey),
             );
         } else if is_sole_voter && let Some(time) = listening_time {
-            // Its directory may be a copy from before the cluster has grown. It would be a quorum
-            // of its own, so nobody could stop it (S12). But the others keep dialing it.
+            // The directory may be a copy from before the cluster grew. This member would then be a
+            // quorum by itself, so no other process could detect its lost votes (S12). But the
+            // other members keep connecting to it, so it listens for them first.
             actions.extend(self.enter(State::Listening, Task::Sleep(time)));
         } else {
             actions.extend(self.heal_or_serve());
         }
 
-        // This comes last, so that a role which has stopped already doesn't look like the last one.
+        // This task is last, so that the other tasks have started their roles before it runs. A
+        // role that has stopped already would otherwise be reported as the last running role.
         actions.push(Action::Do(Task::AwaitRoleStop));
         actions
     }
 
     fn on_surveyed(&mut self, now: Duration, founding: Founding) -> Vec<Action> {
         match founding {
-            // A disk with a history takes no part in a formation.
+            // The acceptor has stopped with existing data, so it can't take part in a formation.
             _ if self.acceptor_stop.is_some() && self.roles.heal_after.is_some() => self.heal_or_serve(),
             Founding::Untouched if self.rejoin.forbids_formation() && !self.roles.is_load => {
                 self.refuse_formation()
@@ -455,7 +479,7 @@ impl Machine {
         }
     }
 
-    /// The other members already run a cluster, and this founder's disk isn't part of it.
+    /// Handles an initial member that finds the other members running a cluster without its disk.
     fn on_left_out(&mut self, now: Duration, report: &Report) -> Vec<Action> {
         let own = match report.known.list.at(&self.own().peer_urls).next().cloned() {
             Some(own) if own.is_admitted => own,
@@ -469,8 +493,8 @@ impl Machine {
         let home = self.roles.home.as_ref().expect("only a member in etcd mode is left out");
         self.rejoin.note_voters(report, &home.record.known.list);
 
-        // It waits as a founder, with its empty acceptor running. If an operator wipes all other
-        // members too, they need its answer to form a new cluster.
+        // The member stays in `Forming` while it waits, with its empty acceptor running. If an
+        // operator wipes all other members too, they need that acceptor to form a new cluster.
         match self.wait_for_volume(now, report) {
             Some(why) => vec![Action::Do(Task::NoteLeftOut), Action::Wait(why)],
             None => {
@@ -484,7 +508,7 @@ impl Machine {
     fn refuse_formation(&mut self) -> Vec<Action> {
         let State::Forming(forming) = &mut self.state else { unreachable!("the caller has matched it") };
 
-        // A sole founder knows no member that it could ask, so waiting can't help it.
+        // The only initial member knows no other member that it could ask, so waiting can't help.
         let is_sole_voter = self.roles.home.as_ref().is_some_and(|home| home.record.is_sole_voter());
         match forming.claim.take() {
             Some(claim) if is_sole_voter => {
@@ -495,7 +519,8 @@ impl Machine {
         }
     }
 
-    /// Takes the first step of a formation, unless a running cluster calls this member its own.
+    /// Takes the first step of a formation once the listening time has passed, unless a running
+    /// cluster claims this server as its member.
     fn consent(&mut self, now: Duration) -> Vec<Action> {
         let State::Forming(forming) = &mut self.state else { unreachable!("the caller has matched it") };
         let Some(claim) = forming.claim.take() else {
@@ -503,8 +528,9 @@ impl Machine {
             return tasks([if left.is_zero() { Task::Form } else { Task::Sleep(left) }]);
         };
 
-        // Another founder may still tell of that cluster. With a cluster file, the acceptor must
-        // run to be replaced.
+        // A claimed member in etcd mode exits, but first gives any other initial members time to
+        // report the running cluster. With `heal_after`, it waits for that report indefinitely. A
+        // server with a cluster file never exits, because its acceptor must run to be replaced.
         let may_heal = self.intent.as_ref().is_some_and(|intent| intent.heal_after.is_some());
         let has_waited = !may_heal && now > *forming.claimed_since.get_or_insert(now) + QUORUM_WAIT;
         if self.roles.home.as_ref().is_some_and(|home| has_waited || home.record.is_sole_voter()) {
@@ -550,9 +576,11 @@ impl Machine {
         if self.intent.is_some() { tasks([Task::Serve, Task::Look(None)]) } else { Vec::new() }
     }
 
+    /// Handles a new reading of the member list. `disk` is the state of this member's acceptor.
     fn on_listed(&mut self, known: Known, disk: Option<Formation>) -> Vec<Action> {
         let record = &mut self.roles.home.as_mut().expect("only a member has a list").record;
-        // Its acceptor may be needed until its removal is settled (M10).
+        // This member was removed, but its acceptor may be needed until a quorum of the remaining
+        // members has recorded the removal (M10).
         if known.list.by_number(record.number).is_none() {
             return tasks([Task::Settle(Duration::MAX)]);
         }
@@ -563,12 +591,14 @@ impl Machine {
             return tasks([look]);
         }
 
-        // Either the member is being removed, or this is a disk that it has replaced.
+        // The acceptor has stopped as removed. Either the member is being removed, or it has
+        // replaced this disk with a newer one. The confirmed list shows which is the case.
         if self.acceptor_stop.is_some() && record.known.is_replicated {
             return tasks([Task::Settle(Duration::MAX)]);
         }
 
-        // Without a replicated list, an empty acceptor must run to be replaced.
+        // A voter can't use an acceptor that is empty or belongs to another cluster. Without a
+        // replicated list, however, an empty acceptor must keep running so that it can be replaced.
         match disk.map(|disk| disk.cluster()) {
             Some(cluster) if record.known.is_replicated && cluster != record.known.cluster => {
                 self.explain(cluster.map_or(Loss::Empty, Loss::OtherCluster))
@@ -599,23 +629,26 @@ impl Machine {
 
         let RoleStop { halt, is_last, .. } = stop;
         let is_displaced = halt.cause == HaltCause::Displaced;
-        // A failed disk ends the whole process (S3), and so does a cluster that gives way (S13).
+        // A failed write or sync ends the whole process (S3). So does the replacement of this
+        // cluster by another one (S13), once the acceptor or the last role has noticed it.
         if !halt.cause.is_of_data() || is_displaced && (is_acceptor || is_last) {
             return self.stop(Reason::Role(halt));
         }
 
-        // An acceptor dials nobody, so it would never meet the other cluster by itself.
+        // Another role has found the cluster that replaces this one. An acceptor opens no
+        // connections unless asked to, so it would never find that cluster by itself.
         if is_displaced {
             return tasks([Task::LookAround, Task::AwaitRoleStop]);
         }
 
-        // A replaced host's other roles keep their ids, so no roster tells them to stop.
+        // When a host is replaced, its proposer and learner keep their IDs on the new host. No
+        // roster makes the old ones stop, so the server watches for its replacement.
         if self.intent.is_none() && is_acceptor && halt.cause == HaltCause::Removed && !is_last {
             return tasks([Task::AwaitReplacement, Task::AwaitRoleStop]);
         }
 
-        // As in etcd, a member exits without its vote: some managers take any member that answers a
-        // get for healthy.
+        // As in etcd, a member that can't vote exits, because some cluster managers regard any
+        // member that answers a get as healthy.
         let is_vital = self.intent.is_some() && is_acceptor && halt.cause != HaltCause::Removed;
         if !is_vital && !is_last {
             tasks([Task::AwaitRoleStop])
@@ -626,16 +659,18 @@ impl Machine {
         }
     }
 
-    /// This directory may be the best that is left, so the advice depends on the other members.
+    /// Prepares to exit because this member can't vote. The advice in the error depends on whether
+    /// the other members have a quorum: if not, this directory may be the best remaining copy.
     fn explain(&mut self, loss: Loss) -> Vec<Action> {
         self.state = State::Explaining(loss);
         vec![Action::Cancel, Action::Do(Task::Settle(ACCEPTOR_TIMEOUT))]
     }
 
+    /// Handles the member list that a quorum has confirmed. `settled` is `None` after a timeout.
     fn on_settled(&mut self, settled: Option<Known>) -> Vec<Action> {
         let home = self.roles.home.as_ref().expect("only a member has a list");
         let others = match settled {
-            // A removed member's roles may end before it has seen the new list.
+            // A removed member's roles may stop before the member has seen the new list.
             Some(known) if known.list.by_number(home.record.number).is_none() => {
                 return self.stop(Reason::Removed);
             }
@@ -644,13 +679,15 @@ impl Machine {
             None if home.is_formed() => Others::HaveNoQuorum,
             None => Others::NotAsked,
         };
+
         let loss = match (std::mem::replace(&mut self.state, State::Serving), self.acceptor_stop.take()) {
             (State::Explaining(loss), _) => loss,
             (_, Some(stop)) => Loss::Halted(stop.halt.fact),
             (_, None) => return tasks([Task::Look(None)]),
         };
 
-        // Only its acceptor can tell that a sole member needs `--force-new-cluster`.
+        // In a single-member cluster, `--force-new-cluster` has an effect only if the acceptor
+        // can't vote. That is known only after the roles have started, so the server starts again.
         if let Some(intent) = self.intent.as_mut().filter(|intent| intent.forces_without_vote(home)) {
             intent.has_lost_vote = true;
             return self.end(End::Retry);

@@ -1,10 +1,11 @@
-//! The member list of a cluster that was started with etcd's flags.
+//! The member list of a cluster in etcd mode, which `etcdctl member` shows and changes.
 //!
-//! The list is the annotation of the roster. So each change of it is one reconfiguration (M1 to
-//! M10), which also adds, removes or moves the member's roles. Changes are ordered by the rosters'
-//! numbers, and the leader finishes or undoes one whose caller has gone. No gateway keeps a state.
+//! The list is stored as JSON in the roster's annotation. Each change of the list is therefore one
+//! reconfiguration (rules M1 to M10), which also adds, removes or moves the member's roles. Roster
+//! numbers order the changes. If the client that requested a change disappears, the leader finishes
+//! or undoes the change. Gateways keep no state for it.
 //!
-//! A member is first *announced*: it is listed, and its learner runs as an observer. It is
+//! A new member is first *announced*: it is in the list, and its learner runs as an observer. It is
 //! *admitted* when its acceptor, proposer and learner enter the roster.
 
 mod list;

@@ -1,4 +1,4 @@
-//! Listening sockets, for peers and for clients.
+//! Opens the listening TCP sockets for peers and for clients.
 
 use std::io::{self, ErrorKind};
 use std::net::Ipv6Addr;
@@ -25,7 +25,8 @@ pub async fn bind_tcp(address: &str) -> io::Result<Listener> {
     }
 }
 
-/// One socket for IPv4 and IPv6, whatever the system's default is.
+/// Listens on one socket for both IPv4 and IPv6, regardless of the system's default for
+/// `IPV6_V6ONLY`.
 fn bind_dual_stack(port: u16) -> io::Result<Listener> {
     let socket = TcpSocket::new_v6()?;
     rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;

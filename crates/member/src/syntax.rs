@@ -1,4 +1,4 @@
-//! URLs and durations, as etcd's flags write them.
+//! Parses URLs and durations in the syntax of etcd's flags.
 
 use std::time::Duration;
 
@@ -18,10 +18,11 @@ pub fn interval(text: &str) -> Result<Duration, String> {
 }
 
 /// Validates a URL, and normalizes it to `SCHEME://HOST:PORT`. `unix://PATH` and `unixs://PATH`
-/// stay as they are.
+/// are returned unchanged.
 ///
 /// # Errors
-/// If it lacks one of the three, or has more.
+/// If the URL lacks a scheme, host or port, has a scheme other than `http` or `https`, or has a
+/// path.
 pub fn url(text: &str) -> Result<String, String> {
     if socket_path(text.trim()).is_some() {
         return Ok(text.trim().into());
@@ -40,7 +41,7 @@ pub fn socket_path(url: &str) -> Option<&str> {
     url.strip_prefix("unix://").or_else(|| url.strip_prefix("unixs://")).filter(|path| !path.is_empty())
 }
 
-/// Whether a URL asks for TLS.
+/// Whether a URL's scheme uses TLS.
 pub fn is_https(url: &str) -> bool {
     url.starts_with("https://") || url.starts_with("unixs://")
 }
@@ -50,7 +51,8 @@ pub fn address(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
-/// Whether a client can connect to this URL: its host is no wildcard, and its port isn't 0.
+/// Whether a client can connect to this URL: its host isn't a wildcard address such as 0.0.0.0, and
+/// its port isn't 0.
 pub fn is_connectable(url: &str) -> bool {
     !host(url).parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified()) && !url.ends_with(":0")
 }

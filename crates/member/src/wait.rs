@@ -1,4 +1,5 @@
-//! What a server waits for, and how its log says so.
+//! The reasons for which a server may have to wait before it can serve, with their log messages and
+//! retry intervals.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,17 +9,21 @@ use synod_protocol::advice::{Deployment, ROUTINE_WAIT, Remedy};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-/// How long an acceptor may take to reply, and so a peer port, whose greetings it answers. It first
-/// finishes the sync that it is in, which takes up to 2 s on a slow disk.
+/// How long an acceptor may take to reply. This also applies to a handshake at a peer port, which
+/// the acceptor answers. The acceptor first finishes its current sync, which takes up to 2 s on a
+/// slow disk.
 pub(crate) const ACCEPTOR_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// How long a voter without data waits for a quorum, which may know that it was replaced.
+/// How long a voter without data waits for a quorum to answer before it exits. The quorum may have
+/// a newer member list, in which the voter was replaced.
 pub(crate) const QUORUM_WAIT: Duration = Duration::from_secs(10);
-/// Time between two checks of a member that waits to replace its disk. Each dials all members.
+/// The interval between the checks of a member that waits to replace its disk. Each check connects
+/// to all members.
 const HEAL_POLL: Duration = Duration::from_secs(2);
 /// How long a wait lasts before it is logged.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 
-/// Why a server can't go on yet. The texts in it are details for people.
+/// The reason why a server can't continue yet. The strings in the variants are only for log
+/// messages.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Wait {
     #[error("a new cluster forms once all its members answer, and these don't: {}. To go on without them, {}", .0.join(", "), .1.worded(*.2))]
@@ -73,14 +78,14 @@ pub(crate) enum Wait {
 }
 
 impl Wait {
-    /// Whether the service manager is asked to wait beyond its timeout for a start. Its restart
-    /// would begin `heal_after` again, and erase what the member has learned about its cluster.
+    /// Whether the service manager should extend its startup timeout during this wait. A restart
+    /// would reset the `heal_after` timer, and erase what the member has learned about its cluster.
     pub(crate) fn extends_startup(&self) -> bool {
         matches!(self, Wait::OwnAcceptor | Wait::HealDelay(_) | Wait::OtherMembers | Wait::NoQuorumToHeal(_))
     }
 }
 
-/// A wait for other servers, which may start much later.
+/// Paces the retries and log messages of a wait, for example for servers that start much later.
 pub(crate) struct Waiting {
     began: Instant,
     log_at: Instant,
@@ -91,7 +96,7 @@ impl Waiting {
         Waiting { began: Instant::now(), log_at: Instant::now() + QUIET_TIME }
     }
 
-    /// Logs the reason from time to time. Returns the pause before the next attempt.
+    /// Logs the reason `why` if a message is due. Returns the pause before the next attempt.
     pub(crate) fn note(&mut self, why: &Wait) -> Duration {
         let waited = self.began.elapsed();
         if Instant::now() >= self.log_at {
@@ -106,6 +111,7 @@ impl Waiting {
         }
     }
 
+    /// Logs the reason `why` if a message is due, and sleeps until the next attempt.
     pub(crate) async fn pause(&mut self, why: Wait) {
         sleep(self.note(&why)).await;
     }

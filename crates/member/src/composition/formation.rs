@@ -1,4 +1,8 @@
-//! One server's part in forming a cluster as `synod admin form` would, if that is new (S12).
+//! Automatic bootstrap: one server's part in forming a new cluster, with the same steps as
+//! `synod admin form`.
+//!
+//! The server first checks that no cluster exists yet. If a cluster exists, an empty acceptor may
+//! have lost its votes, and must not be counted (S12).
 
 use std::time::Duration;
 
@@ -19,30 +23,35 @@ use crate::wait::Wait;
 /// How long an acceptor may take to answer a step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How far a formation is.
+/// The progress of a formation, as one server sees it.
 #[derive(Debug)]
 pub(crate) enum Founding {
-    /// This server has agreed to nothing yet.
+    /// This server hasn't taken part in any formation yet.
     Untouched,
+    /// An acceptor has been prepared, but the formation isn't complete.
     Begun,
     /// The cluster exists, and this server can run in it.
     Done,
-    /// The other members have this cluster, which was formed without this one's disk.
+    /// The other members run the reported cluster, whose roster doesn't contain this server's disk.
     Without(Report),
 }
 
-/// What a server contributes to a formation.
+/// A server in its role as an initial member of a new cluster.
 pub(crate) struct Founder<'a> {
-    /// A founder has no cluster yet, and must see any that exists.
+    /// The addresses of the initial members. Any cluster may answer at them, because this server
+    /// belongs to none yet and must notice an existing one.
     pub(crate) cluster: ScopedCluster,
     pub(crate) settings: &'a Settings,
     pub(crate) formation: UnattendedFormation,
-    /// The founders' names, with etcd's flags.
+    /// The member list, which supplies names for messages. Present only in etcd mode.
     pub(crate) list: Option<&'a MemberList>,
 }
 
-/// Whether [`Founder::of_file`] has made `own`: its id then follows from its name and its founders.
-/// Those are in its roster, or else in the `file` of its first day.
+/// Whether the cluster `own` was formed automatically, by [`Founder::of_file`].
+///
+/// The ID of such a cluster is derived from its name and its first roster, so it can be recomputed.
+/// The first roster is either still the current one, or is rebuilt from the cluster `file`, which
+/// may still list the initial members.
 pub(crate) fn is_unattended(file: &Cluster, own: &Profile) -> bool {
     let mut disks = own.rosters.now.disks.clone();
     disks.retain(|id, _| file.acceptors.contains_key(id));
@@ -52,17 +61,18 @@ pub(crate) fn is_unattended(file: &Cluster, own: &Profile) -> bool {
 }
 
 impl<'a> Founder<'a> {
-    /// One that prepares all acceptors of a cluster file.
+    /// Creates a `Founder` that prepares all acceptors in a cluster file.
     pub(crate) fn of_file(cluster: &Cluster, settings: &'a Settings) -> Founder<'a> {
         let formation = UnattendedFormation { formation: wire::hash_of(&cluster.name), ..Default::default() };
         Founder { cluster: ScopedCluster::any(cluster), settings, formation, list: None }
     }
 
-    /// Asks all processes how far the formation is.
+    /// Queries all processes to determine the progress of the formation.
     pub(crate) async fn survey(&self) -> Founding {
         let (founding, has_empty) = self.look().await;
 
-        // The processes are asked one by one, so only a second look shows that a disk stays empty.
+        // The replies aren't an atomic snapshot, so an acceptor may have been prepared just after
+        // it replied. Only a second query shows that its disk remains empty.
         if matches!(founding, Founding::Done) && has_empty && self.look().await.1 {
             warn!(
                 "forms no new cluster, because one exists; an empty acceptor doesn't vote, and `synod status` says what to do"
@@ -71,7 +81,8 @@ impl<'a> Founder<'a> {
         founding
     }
 
-    /// Also returns whether an acceptor is empty.
+    /// Queries each process once. Returns the progress of the formation, and whether any acceptor
+    /// is empty.
     async fn look(&self) -> (Founding, bool) {
         let members = self.cluster.poller_of_members(REPLY_TIMEOUT);
         let mut disks = Vec::new();
@@ -94,7 +105,9 @@ impl<'a> Founder<'a> {
         (founding, disks.contains(&Formation::Empty))
     }
 
-    /// The wait for the founders that don't answer within `limit`, if there are any.
+    /// Queries the initial members' acceptors. If some don't answer within `limit`, returns a
+    /// `Wait` that names them. Returns `None` if all answer, or if one reports a configuration
+    /// mismatch, which the formation step then reports.
     pub(crate) async fn call_roll(&self, limit: Duration) -> Option<Wait> {
         let others = self.cluster.acceptors.keys().copied().filter(|id| Some(*id) != self.formation.only);
         let ask = |id| async move { (id, self.cluster.form(id, FormStep::Query, limit).await) };
@@ -119,7 +132,7 @@ impl<'a> Founder<'a> {
         ))
     }
 
-    /// Takes the next step, and returns what the one after it waits for.
+    /// Takes the next step of the formation. Returns the reason to wait before the following step.
     pub(crate) async fn step(&self) -> Wait {
         if let Some(silent) = self.call_roll(STEP_TIMEOUT).await {
             return silent;

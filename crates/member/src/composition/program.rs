@@ -1,4 +1,5 @@
-//! What the programs around a gateway share: their runtime, signals and exit codes.
+//! Process-level code that `synod-server` and `synod-gateway` share: the async runtime, signal
+//! handling, exit codes, and the detection of this host's addresses.
 
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use std::process::ExitCode;
@@ -18,7 +19,8 @@ const EXIT_CONFIG_ERROR: u8 = 2;
 /// Completes when a server is asked to stop.
 pub type Stop = futures::future::BoxFuture<'static, ()>;
 
-/// Runs the whole of the program `name`, and reports its error.
+/// Runs `work` as the main future of the program `name`. Prints its error, if any, and returns the
+/// exit code.
 pub fn run_program(name: &str, work: impl Future<Output = Result<()>>) -> ExitCode {
     synod_console::randomize_caps();
     synod_console::memory::fit_allocator();
@@ -45,13 +47,13 @@ pub fn run_program(name: &str, work: impl Future<Output = Result<()>>) -> ExitCo
     code.into()
 }
 
-/// Completes at SIGTERM or SIGINT, and with `lifeline` at the end of standard input. As in a
-/// daemon, SIGHUP is ignored.
+/// Returns a future that completes at SIGTERM or SIGINT. If `lifeline` is set, it also completes
+/// when standard input is closed. As in a daemon, SIGHUP is ignored.
 ///
 /// # Errors
 /// If signals can't be handled.
 pub fn stop_request(lifeline: bool) -> Result<Stop> {
-    // The handler outlives this value.
+    // The signal handler stays installed after this value is dropped.
     let _hangups = signal(SignalKind::hangup())?;
     let mut stop = Shutdown::listen()?;
     if lifeline {
@@ -60,7 +62,7 @@ pub fn stop_request(lifeline: bool) -> Result<Stop> {
     Ok(Box::pin(async move { stop.requested().await }))
 }
 
-/// Whether the host of `host:port` is this one.
+/// Whether `address`, which has the form `host:port`, resolves to an IP address of this host.
 pub fn is_own_address(address: &str) -> bool {
     address.to_socket_addrs().into_iter().flatten().any(|socket| is_own_ip(socket.ip()))
 }
@@ -70,8 +72,8 @@ pub(crate) fn is_own_ip(ip: IpAddr) -> bool {
         return ip.is_unspecified() || ip == Host::current().address();
     }
 
-    // With `ip_nonlocal_bind`, any address can be bound, but only the host's own can connect.
-    // Connecting a UDP socket sends nothing.
+    // With the sysctl `ip_nonlocal_bind`, a socket can bind any address, but can connect only from
+    // an address of this host. Connecting a UDP socket sends no packet.
     let connect = |socket: UdpSocket| socket.connect(socket.local_addr()?);
     UdpSocket::bind((ip, 0)).and_then(connect).is_ok()
 }

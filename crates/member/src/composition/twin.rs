@@ -1,9 +1,14 @@
-//! A founder that has lost its disk, and still has the flags of its first day, would form a *twin*:
-//! an empty cluster with the name of the one that has grown from it (S13).
+//! Watches inbound connections to keep a server from running an accidental second cluster (S13: a
+//! request is answered only by the cluster that its client intends).
 //!
-//! Nothing on this host tells it so. But the other members keep dialing it. So it listens for them
-//! before it forms a cluster, and goes on listening afterwards. So does a sole voter, whose
-//! directory may be from before its cluster has grown.
+//! Suppose that a cluster starts on one host and grows to three. The first host then loses its
+//! disk, but still has its original configuration. It would form a *twin*: an empty cluster with
+//! the same name as the real one.
+//!
+//! Nothing on that host shows that the real cluster exists, but the other members keep connecting
+//! to it. A server therefore listens for their connections before it forms a cluster, and keeps
+//! listening afterwards. The only voter of a cluster listens too, because its directory may be a
+//! copy from before the cluster grew.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +28,13 @@ use crate::wait::ACCEPTOR_TIMEOUT;
 /// How long a process of any role may take to reply.
 pub(crate) const REPLY_TIMEOUT: Duration = ACCEPTOR_TIMEOUT;
 
-/// Longer than a peer pauses between two attempts to connect.
+/// How long a server listens for the members of an existing cluster. This is longer than the
+/// maximum pause between a peer's connection attempts.
 pub(crate) fn listening_time(cluster: &Cluster) -> Duration {
     Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2)
 }
 
-/// A running cluster takes this empty server for its member.
+/// Evidence that a running cluster regards this empty server as one of its members.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{from} of a running cluster calls this member as one of its own, and this data directory is empty; no second cluster was \
@@ -37,18 +43,19 @@ pub(crate) fn listening_time(cluster: &Cluster) -> Duration {
 pub(crate) struct Claim {
     pub(crate) from: NodeId,
     pub(crate) caller: Profile,
-    /// Whether that cluster may have members that this server's configuration doesn't list.
+    /// Whether the running cluster may have members that this server's configuration doesn't list.
     pub(crate) has_other_members: bool,
 }
 
-/// This server's `own` cluster is a twin of the caller's, which has its quorum.
+/// Evidence that this server's cluster `own` is a twin of the cluster `caller`, which has connected
+/// to this server and has a quorum.
 #[derive(Debug)]
 pub(crate) struct Twin {
     pub(crate) own: Profile,
     pub(crate) caller: Profile,
 }
 
-/// The calls of other servers and daemons at this server's ports.
+/// A subscription to the handshakes that other servers and daemons send to this server's ports.
 pub(crate) struct Calls<'a> {
     server: &'a Composition,
     affiliation: Arc<Affiliation>,
@@ -61,7 +68,7 @@ impl Calls<'_> {
         Calls { server, affiliation, hellos: server.roles().hellos() }
     }
 
-    /// The next hello of a process that belongs to a cluster. Cancel-safe.
+    /// Waits for the next handshake from a process that belongs to a cluster. Cancel-safe.
     async fn next(&mut self) -> (Hello, Option<Introduction>) {
         loop {
             match self.hellos.recv().await {
@@ -72,11 +79,12 @@ impl Calls<'_> {
         }
     }
 
-    /// Completes when a cluster calls whose twin would be formed here.
+    /// Waits for a connection from a cluster of which this server would form a twin.
     pub(crate) async fn until_claimed(mut self) -> Claim {
         loop {
             let (hello, introduction) = self.next().await;
-            // An older release tells neither its name nor its roster, so it always objects.
+            // An older release sends neither its cluster's name nor its roster, so its connection
+            // always counts as a claim.
             let is_listed = introduction.as_ref().is_none_or(|it| it.lists_receiver);
             let own_layout = Layout::of(self.server.own_cluster().nodes());
             let has_other_members = introduction.as_ref().is_none_or(|it| !it.layout.is_within(&own_layout));
@@ -91,8 +99,12 @@ impl Calls<'_> {
         }
     }
 
-    /// Completes when a caller knows a roster that this member has forgotten. A sole voter has
-    /// voted for each next roster, and is needed for the one after it.
+    /// Waits for a connection from a peer whose roster proves that this member's directory is
+    /// outdated. This applies only to a sole voter.
+    ///
+    /// For example, a sole voter with roster 3 may have voted for roster 4 without learning the
+    /// result. But roster 5 can't take effect without this member, so a peer with roster 5 proves
+    /// that the member has lost data.
     pub(crate) async fn until_forgotten(mut self, registry: &Registry) {
         loop {
             let (hello, _) = self.next().await;
@@ -105,7 +117,7 @@ impl Calls<'_> {
             };
 
             if is_forgotten() {
-                // The record may lag behind the acceptor.
+                // The registry may lag behind this member's acceptor, so it is updated first.
                 registry.settled().await;
                 if is_forgotten() {
                     return;
@@ -114,7 +126,8 @@ impl Calls<'_> {
         }
     }
 
-    /// Completes when this server's cluster turns out to be a twin.
+    /// Waits until an inbound connection shows that this server's cluster is a twin.
+    /// `is_unattended` determines whether a cluster was formed automatically and empty.
     pub(crate) async fn until_twin(mut self, is_unattended: impl Fn(&Profile) -> bool) -> Twin {
         loop {
             let (_, Some(introduction)) = self.next().await else { continue };
@@ -133,7 +146,7 @@ impl Calls<'_> {
         }
     }
 
-    /// Which acceptors of `own` answer for it.
+    /// Connects to each acceptor of the cluster `own`, and records which cluster answers there.
     async fn ask_acceptors(&self, own: &Profile) -> Sightings {
         let cluster = &self.server.own_cluster().with_rosters(&own.rosters, None);
         let ask =

@@ -1,8 +1,8 @@
 //! Finds a server's roles by resolving the host names in its cluster file.
 //!
-//! A failed lookup says nothing about whose address it is. The server runs the roles that it knows,
-//! and repeats the lookup. Each name is resolved once per attempt, so the roles that share a name
-//! are found together.
+//! A failed DNS lookup doesn't show whether the name belongs to this host. The server therefore
+//! runs the roles that it has found, and repeats the lookup. Each name is resolved once per
+//! attempt, so roles that share a name are found together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -49,16 +49,16 @@ impl Directories {
     }
 }
 
-/// What a host runs, as far as its lookups have succeeded.
+/// The roles and the gateway that a host runs, according to the DNS lookups that have succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostRoles {
     /// The roles.
     pub roles: Vec<RolePlan>,
-    /// Where its gateway listens, if it has one.
+    /// The address at which the gateway listens, if the host runs one.
     pub gateway: Option<String>,
 }
 
-/// A server's flags and cluster file, with the results of its lookups.
+/// Determines a server's roles from its flags, its cluster file and DNS lookups.
 #[derive(Debug)]
 pub struct RoleFinder {
     cluster: Cluster,
@@ -71,7 +71,8 @@ pub struct RoleFinder {
 }
 
 impl RoleFinder {
-    /// Makes the first attempt to resolve the names that the flags leave open.
+    /// Creates a finder, and makes the first attempt to resolve the host names. No lookup is needed
+    /// for roles or a gateway that the flags specify.
     pub async fn new(cluster: Cluster, selection: Selection, directories: Directories) -> RoleFinder {
         let mut addresses = Vec::new();
         if !selection.names_gateway() {
@@ -106,10 +107,11 @@ impl RoleFinder {
         !self.pending.contains_key(host(address))
     }
 
-    /// What this host is known to run. It logs a warning if that may be incomplete.
+    /// Returns the roles and the gateway that have been found so far. Logs a warning if the result
+    /// may be incomplete.
     ///
     /// # Errors
-    /// If that is nothing, or the flags don't fit it.
+    /// If nothing was found, or if the flags don't match the roles.
     pub fn roles(&self) -> Result<HostRoles, Failure> {
         let found = self.select()?;
         if let Some(fact) = unresolved(self.pending.values().map(String::as_str), |_| false) {
@@ -135,8 +137,9 @@ impl RoleFinder {
         Ok(HostRoles { roles: nodes.into_iter().map(plan).collect::<Result<_, Failure>>()?, gateway })
     }
 
-    /// The unresolved roles that evidently belong here. Any other may be a peer's, whose failure
-    /// must not make this server unhealthy.
+    /// The roles whose names don't resolve, but which evidently belong to this server: their
+    /// directory exists here, or their host name is that of this machine or its gateway. Any other
+    /// unresolved role may belong to a peer, whose failure must not make this server unhealthy.
     fn missing(&self, running: &HostRoles) -> Vec<NodeId> {
         if self.selection.names_roles() {
             return Vec::new();
@@ -163,7 +166,8 @@ impl RoleFinder {
             .collect()
     }
 
-    /// Repeats the failed lookups until this host has more to run, and keeps `probes` informed.
+    /// Repeats the failed lookups, and returns when this host's roles or gateway differ from
+    /// `running`. Meanwhile, reports the missing roles to the health checks in `probes`.
     pub(crate) async fn until_changed(&mut self, running: &HostRoles, probes: &Probes) {
         while self.select().is_ok_and(|found| found == *running) {
             probes.set_unresolved(self.missing(running));

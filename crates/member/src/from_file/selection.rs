@@ -1,4 +1,5 @@
-//! Which roles of the cluster file a server runs, and which gateway.
+//! Selects the roles and the gateway that a server runs from its cluster file, according to the
+//! flags `--id`, `--roles`, `--listen` and `--gateway`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,7 @@ use synod_daemon::Failure;
 use synod_operator::membership::parse_node;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 
-/// The value of `--gateway` for a server without one.
+/// The value of `--gateway` that disables the gateway.
 const NONE: &str = "none";
 
 /// The flags that say what this host runs.
@@ -31,7 +32,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Whether the flags name the roles, instead of leaving that to their addresses.
+    /// Whether `--id` or `--roles` specifies the roles. Otherwise, they are selected by address.
     pub fn names_roles(&self) -> bool {
         self.id.is_some() || !self.roles.is_empty()
     }
@@ -45,13 +46,15 @@ impl Selection {
         self.listen.as_deref()
     }
 
-    /// The value of `--gateway`, or else `default`, unless that is `none`.
+    /// The value of `--gateway`, or `default` if the flag isn't given. Returns `None` if the
+    /// resulting value is `none`.
     pub fn gateway_or<'a>(&'a self, default: &'a str) -> Option<&'a str> {
         Some(self.gateway.as_deref().unwrap_or(default)).filter(|address| *address != NONE)
     }
 
-    /// The roles with the addresses at which they listen, and the gateway's. `is_own` says whether
-    /// an address is this host's, and `resolves` whether its name is known.
+    /// Returns the selected roles with their listening addresses, and the gateway's address.
+    /// `is_own` returns whether an address belongs to this host, and `resolves` whether its host
+    /// name resolves.
     pub(crate) fn select(
         &self,
         cluster: &Cluster,
@@ -60,6 +63,7 @@ impl Selection {
     ) -> Result<(BTreeMap<NodeId, String>, Option<String>), Failure> {
         let wrong = |text: String| Failure::configuration(format!("{text}; nothing was started"));
         let listed = BTreeMap::from_iter(cluster.nodes().chain(cluster.observers()));
+
         let mut nodes = self.roles.clone();
         match self.id {
             _ if !nodes.is_empty() => {}
@@ -71,11 +75,13 @@ impl Selection {
             }
             None => nodes.extend(listed.iter().filter(|(_, address)| is_own(address)).map(|(node, _)| *node)),
         }
+
         let addresses = BTreeSet::from_iter(nodes.iter().filter_map(|node| listed.get(node).copied()));
         if self.listen.is_some() && addresses.len() > 1 {
             let all = Vec::from_iter(addresses).join(", ");
             return Err(wrong(format!("--listen needs roles that share one address, and these have {all}")));
         }
+
         let mut roles = BTreeMap::new();
         for node in nodes {
             let address = self.listen().or(listed.get(&node).copied()).ok_or_else(|| {
@@ -83,11 +89,14 @@ impl Selection {
             })?;
             roles.insert(node, address.to_string());
         }
+
         let listed_gateway = || listed_gateway(cluster, &roles, &is_own).unwrap_or(NONE);
         let gateway =
             self.gateway_or(if self.gateway.is_none() { listed_gateway() } else { NONE }).map(String::from);
+
         if roles.is_empty() && (gateway.is_none() || self.gateway.is_some()) {
-            // A name may not resolve yet, so a restart may help.
+            // A name may resolve later, so these errors use the exit code after which a restart may
+            // help.
             if let Some(fact) = unresolved(listed.values().copied(), resolves) {
                 return Err(Failure::fatal(format!(
                     "{fact}, and no other address in the cluster file is this host's; nothing was started: check DNS and /etc/hosts"
@@ -101,12 +110,13 @@ impl Selection {
     }
 }
 
-/// Says which hosts of these addresses don't resolve, if any.
+/// Returns a message that lists the host names in `addresses` that don't resolve, or `None` if all
+/// resolve.
 pub(crate) fn unresolved<'a>(
     addresses: impl Iterator<Item = &'a str>,
     resolves: impl Fn(&str) -> bool,
 ) -> Option<String> {
-    // A lookup may take seconds, so each name gets one.
+    // A lookup may take seconds, so each name is looked up only once.
     let mut by_name = BTreeMap::from_iter(addresses.map(|address| (host(address), address)));
     by_name.retain(|_, address| !resolves(address));
 
@@ -117,8 +127,8 @@ pub(crate) fn unresolved<'a>(
     }
 }
 
-/// This host's entry of `gateways`. Servers that share a host take its entries in the order of
-/// their learners.
+/// This host's entry of `gateways` in the cluster file. If several servers share a host, its
+/// entries are assigned to them in the order of their learners.
 fn listed_gateway<'a>(
     cluster: &'a Cluster,
     roles: &BTreeMap<NodeId, String>,
@@ -130,11 +140,15 @@ fn listed_gateway<'a>(
         || cluster.nodes().chain(cluster.observers()).filter(|(node, _)| matches!(node, NodeId::Learner(_)));
     let neighbours = Vec::from_iter(learners().filter(|(_, address)| hosts.contains(host(address))));
     let rank = neighbours.iter().position(|(node, _)| roles.contains_key(node));
+
+    // Prefer an entry with the same host name as one of this server's roles.
     let mut named = gateways().filter(|address| hosts.contains(host(address))).peekable();
     if named.peek().is_some() {
         return named.nth(if neighbours.is_empty() { 0 } else { rank? });
     }
-    // An address that every host has, such as 0.0.0.0, is for those with a learner.
+
+    // Otherwise, use an entry that resolves to this host and has no member's host name. An address
+    // that every host has, such as 0.0.0.0, applies only to servers with a learner.
     let is_anybodys = |address: &str| {
         synod_protocol::cluster::is_loopback(address) || ["0.0.0.0", "::"].contains(&host(address))
     };

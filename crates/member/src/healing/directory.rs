@@ -1,10 +1,11 @@
-//! What self-replacement keeps on disk. It never deletes votes.
+//! The files and directories that automatic disk replacement (`heal_after`) uses. An old directory
+//! is only renamed, so votes are never deleted. For the acceptor a1, the names are:
 //!
 //! | name | content |
 //! |---|---|
-//! | `a1/replaces` | The marker, which has the id of the lost disk. |
-//! | `a1.corrupt-TIME-DISK` | The corrupt directory of that disk. `TIME` is in Unix seconds. |
-//! | `a1.unused-TIME-DISK` | A replacement for that disk which other changes have overtaken. |
+//! | `a1/replaces` | The marker file, which contains the ID of the lost disk. |
+//! | `a1.corrupt-TIME-DISK` | The corrupt directory of the disk `DISK`. `TIME` is in Unix seconds. |
+//! | `a1.unused-TIME-DISK` | A replacement for `DISK` that other membership changes have overtaken. |
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -33,7 +34,7 @@ pub(crate) enum Label {
 pub(crate) struct CorruptCopy {
     pub(crate) path: PathBuf,
     pub(crate) disk: DiskId,
-    /// When it was renamed, since 1970.
+    /// When the directory was renamed, as a Unix time.
     time: Duration,
 }
 
@@ -68,6 +69,7 @@ impl AcceptorDirectory {
         }
     }
 
+    /// The ID of the lost disk in the marker file, if that file exists.
     pub(super) fn marker(&self) -> Option<DiskId> {
         parse_disk(&fs::read_to_string(self.0.join(MARKER)).ok()?)
     }
@@ -84,11 +86,13 @@ impl AcceptorDirectory {
         Ok(remove_file(&self.0, MARKER)?)
     }
 
-    /// Follows symbolic links, so that the new directory is on the same volume as the old one.
+    /// The directory's path with symbolic links resolved, so that the new directory is created on
+    /// the same volume as the old one.
     fn resolved(&self) -> PathBuf {
         self.0.canonicalize().or_else(|_| std::path::absolute(&self.0)).unwrap_or_else(|_| self.0.clone())
     }
 
+    /// The corrupt directory that was set aside most recently.
     pub(crate) fn last_corrupt(&self) -> Option<CorruptCopy> {
         let own = self.resolved();
         let prefix = format!("{}.corrupt-", own.file_name()?.to_string_lossy());
@@ -101,7 +105,8 @@ impl AcceptorDirectory {
         fs::read_dir(own.parent()?).ok()?.flatten().filter_map(parse).max_by_key(|copy| copy.time)
     }
 
-    /// Renames the directory, and makes an empty one. Returns the new name of the old one.
+    /// Renames the directory, and creates an empty one in its place. Returns the old directory's
+    /// new path.
     pub(super) fn set_aside(&self, label: Label, lost: DiskId, now: Duration) -> Result<PathBuf> {
         if label == Label::Corrupt
             && let Some(last) = self.last_corrupt()
@@ -134,7 +139,8 @@ impl AcceptorDirectory {
     }
 }
 
-/// The new journal gets about as large as the old one, which stays.
+/// Checks that the disk has free space for a second journal. The old journal is kept, and the new
+/// one grows to about the same size.
 fn check_space(directory: &Path) -> Result<()> {
     let sizes = fs::read_dir(directory)?.flatten().filter_map(|entry| Some(entry.metadata().ok()?.len()));
     let needed: u64 = sizes.sum();

@@ -1,8 +1,9 @@
-//! The state `Healing`: decides when a server replaces its own acceptor's disk.
+//! The state `Healing` of the server's state machine. It determines when a server with `heal_after`
+//! replaces its own acceptor's disk.
 //!
 //! Each round examines the acceptor, asks the other members, and takes one step. Corruption proves
-//! that the volume is mounted and that the old disk won't vote again, so it is healed at once. An
-//! empty directory proves neither, so it waits for `heal_after`.
+//! that the volume is mounted and that the old disk won't vote again, so a corrupt disk is replaced
+//! immediately. An empty directory proves neither, so the server first waits for `heal_after`.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::healing::directory::Label;
 use crate::healing::{Finding, OwnDisk};
 use crate::wait::Wait;
 
-/// What the server does next.
+/// The server's next step.
 #[derive(Debug)]
 pub(super) enum Step {
     Confirm,
@@ -23,19 +24,20 @@ pub(super) enum Step {
     Replace,
     Wait(Wait),
     Serve,
-    /// The server begins again, because the acceptor's directory has changed.
+    /// The server starts again, because the acceptor's directory has changed.
     Reopen,
-    /// It continues as it would without `heal_after`, for this reason.
+    /// The server continues as it would without `heal_after`, for this reason.
     GiveUp(String),
 }
 
 #[derive(Debug)]
 pub(super) struct Healing {
-    /// How long an empty acceptor waits.
+    /// How long to wait before an empty acceptor replaces the lost disk.
     delay: Duration,
-    /// The finding of this round.
+    /// The result of examining the acceptor in this round.
     finding: Option<Finding>,
-    /// The roster's disk, and since when it is known to be missing.
+    /// The disk that the roster lists for this acceptor, and the time since which it has been known
+    /// to be missing.
     missing: Option<(DiskId, Duration)>,
     /// Whether the roster's disk answered at this member's address in the last round.
     was_in_use: bool,
@@ -46,9 +48,10 @@ impl Healing {
         Healing { delay, finding: None, missing: None, was_in_use: false }
     }
 
-    /// `stop` is how the acceptor has ended, if it has.
+    /// Chooses the step after the acceptor was examined. `stop` is the report that the acceptor has
+    /// stopped, if it has.
     pub(super) fn on_examined(&mut self, finding: Finding, stop: Option<&RoleStop>) -> Step {
-        // An acceptor that is only busy changes its own files.
+        // A silent acceptor that hasn't stopped is only busy, and may have changed its own files.
         if finding.has_changed && (stop.is_some() || finding.disk == OwnDisk::Empty) {
             return Step::Reopen;
         }
@@ -64,7 +67,8 @@ impl Healing {
         }
     }
 
-    /// `listed` is the acceptor's disk in the confirmed roster.
+    /// Chooses the step after the other members were asked. `listed` is this acceptor's disk in the
+    /// roster that they confirmed.
     pub(super) fn on_confirmed(
         &mut self,
         now: Duration,
@@ -75,8 +79,9 @@ impl Healing {
         let Some(finding) = self.finding.take() else { return Step::Wait(Wait::OwnAcceptor) };
         let was_in_use = std::mem::replace(&mut self.was_in_use, matches!(listed, Err(Obstacle::InUse(_))));
 
-        // An acceptor that runs may have become a member since it was examined. If it is still
-        // empty in the next round, the answer came from another process.
+        // `InUse` means that the roster's disk answers at this member's address. That may be this
+        // server's running acceptor, if it was admitted after it was examined. If the acceptor is
+        // still empty in the next round, the answer came from another process.
         let may_be_own_disk = stop.is_none() && !(was_in_use && finding.disk == OwnDisk::Empty);
         let listed = match listed {
             Ok(disk) => disk,
@@ -94,21 +99,27 @@ impl Healing {
         let is_begun = finding.replaces == Some(listed);
         match stop.map(|stop| stop.halt.cause) {
             Some(HaltCause::Damaged) => Step::SetAside(Label::Corrupt, listed),
-            // A new disk that waits through several other changes considers itself removed (M10).
+            // A new disk that is still waiting to join after several other membership changes
+            // regards itself as removed, and stops (M10). The replacement begins again with another
+            // disk.
             Some(_) if is_begun => Step::SetAside(Label::Unused, listed),
-            // The cluster may have admitted that disk after it had stopped.
+            // The roster has a different disk than the marker. It may be this directory's disk,
+            // admitted after its acceptor had stopped.
             Some(_) if finding.replaces.is_some() => {
                 self.after_delay(now, listed, Step::SetAside(Label::Unused, listed))
             }
             Some(_) => Step::GiveUp("the cluster has removed this disk".into()),
             None if is_begun => Step::Replace,
             None if finding.disk == OwnDisk::Empty && finding.corrupt == Some(listed) => Step::Replace,
-            // If it has joined, the disk that it was meant to replace is gone from the roster. The
-            // one that is there doesn't answer either, and gets the same time to return.
+            // The acceptor is empty, or has joined to replace a disk that has since left the
+            // roster. The disk that the roster lists doesn't answer, and gets the full delay to
+            // return.
             None => self.after_delay(now, listed, Step::Replace),
         }
     }
 
+    /// Returns `step` once the disk `listed` has been missing for the whole delay, and a wait until
+    /// then.
     fn after_delay(&mut self, now: Duration, listed: DiskId, step: Step) -> Step {
         self.missing.take_if(|(disk, _)| *disk != listed);
         let (_, since) = *self.missing.get_or_insert((listed, now));

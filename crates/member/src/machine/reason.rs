@@ -1,4 +1,4 @@
-//! Why a server stops by itself, and the error that says so.
+//! The reasons for which a server stops by itself, and their error messages.
 
 use anyhow::{Error, anyhow};
 use synod_daemon::Failure;
@@ -9,46 +9,60 @@ use crate::composition::{Claim, Twin};
 use crate::like_etcd::home::{Home, Stage};
 use crate::member_list::{Entry, Report};
 
-/// Why a server stops. An entry in it is the server's own.
+/// The reason why a server stops. An `Entry` in a variant is the server's own entry in the member
+/// list.
 #[derive(Debug)]
 pub(crate) enum Reason {
+    /// The data directory can't be used.
     Unusable(Error),
+    /// A role has stopped, and the server can't continue without it.
     Role(Halt),
-    /// Its cluster is a twin, and later starts must end with this halt too.
+    /// The server's cluster is an accidental second cluster. Later starts must fail with this halt
+    /// too.
     Twin(Halt),
+    /// The member was removed while it was running.
     Removed,
+    /// The member record shows that the member was removed before this start.
     RemovedEarlier,
-    /// The server at this address has taken its place.
+    /// The server at this address has replaced this server.
     Replaced(String),
-    /// Its directory is a copy from before the cluster has grown.
+    /// The data directory is a copy from before the cluster grew.
     Outdated(Entry),
+    /// The member is a voter, but can't vote with this data directory.
     LostVote(Loss, Entry, Others),
+    /// The member wants to join a cluster that hasn't added it.
     NotAnnounced(Entry),
-    /// It has a founder's flags, but the others' cluster has added it.
+    /// The flags ask for a new cluster, but the other members run a cluster that has added this
+    /// member, and expects it to join.
     AnnouncedFounder,
+    /// The flags ask for a new cluster, but the other members run a cluster that doesn't list this
+    /// member.
     UnlistedFounder,
+    /// The initial members have different flags or snapshots.
     Disagreement,
+    /// This member was to load a new cluster, but the other members run a cluster without it.
     LoadOvertaken,
 }
 
-/// How a voter knows that its directory lacks its votes.
+/// The evidence that a voter's data directory lacks its votes.
 #[derive(Debug)]
 pub(crate) enum Loss {
     Empty,
-    /// It is empty, and was about to found the cluster again.
+    /// The directory is empty, and the member was about to form the existing cluster again.
     LeftOut,
     Claimed(Box<Claim>),
     OtherOwner(Box<Home>),
     OtherCluster(ClusterId),
-    /// Its acceptor has stopped, with this fact.
+    /// The acceptor has stopped, with this description of the cause.
     Halted(String),
 }
 
-/// What is known of the other members.
+/// The state of the other members, which determines the advice in the error message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Others {
     Serve,
-    /// They serve, but can't change their member list below cluster version 4.
+    /// The other members serve, but can't change their member list, because the cluster version is
+    /// below 4.
     ServeWithoutList,
     HaveNoQuorum,
     NotAsked,
@@ -60,7 +74,8 @@ impl Others {
     }
 }
 
-/// The end of a member that was removed while it ran. Scripts wait for etcd's first words.
+/// The error of a member that was removed while it was running. The message begins with the same
+/// words as etcd's, because scripts wait for them.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the member has been permanently removed from the cluster; its data directory isn't needed any more. To bring this host back, {}",
@@ -82,7 +97,7 @@ impl Reason {
         )))
     }
 
-    /// What the member's record must tell its next start.
+    /// The stage to save in the member record, if the next start must know about this reason.
     pub(crate) fn stage(&self) -> Option<Stage> {
         match self {
             Reason::Removed => Some(Stage::Removed),
@@ -94,7 +109,8 @@ impl Reason {
         }
     }
 
-    /// A [`Failure`] has an exit code of its own.
+    /// Converts the reason to the server's error. An error that is a [`Failure`] determines the
+    /// exit code.
     pub(crate) fn into_error(self, deployment: Deployment) -> Error {
         let add = for_member(Remedy::Add);
         match self {
@@ -146,10 +162,11 @@ impl Reason {
     }
 }
 
-/// It advises a replacement only if the others may serve.
+/// The error message of a voter that can't vote. It advises replacing the member only if the other
+/// members may still be serving.
 fn lost_vote(loss: Loss, own: &Entry, others: Others) -> String {
     let why = match loss {
-        // These begin with etcd's words, for which scripts wait.
+        // This message begins with the same words as etcd's, because scripts wait for them.
         Loss::Empty | Loss::LeftOut => {
             format!(
                 "member {:x} has already been bootstrapped, and this data directory lacks its votes",

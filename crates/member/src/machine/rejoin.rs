@@ -6,7 +6,8 @@
 //!
 //! For example, m1 and m2 form a cluster, which grows to five members. Both lose their disks, and
 //! restart with an `--initial-cluster` that lists only m1 and m2. The other three connect to them,
-//! and are then cut off. From then on, only this memory keeps m1 and m2 from forming a cluster.
+//! and are then partitioned away. From then on, only the memory of those connections keeps m1 and
+//! m2 from forming a cluster.
 //!
 //! Members of `--initial-cluster` needn't be remembered. A formation requires each of them to
 //! answer that it is empty, so their silence already prevents it.
@@ -18,7 +19,7 @@ use synod_protocol::advice::Deployment;
 use crate::member_list::{MemberList, Report};
 use crate::wait::Wait;
 
-/// What a member without data has learned about the cluster that lists it.
+/// The information that a member without data has collected about the cluster that lists it.
 #[derive(Debug, Default)]
 pub(super) struct Rejoin {
     /// When a quorum first confirmed that this member is a voter.
@@ -38,7 +39,7 @@ impl Rejoin {
         self.has_other_members = true;
     }
 
-    /// Compares the reported voters with the `initial` members.
+    /// Records whether the reported cluster has voters that aren't among the `initial` members.
     pub(super) fn note_voters(&mut self, report: &Report, initial: &MemberList) {
         let is_other = report.known.list.voters().any(|voter| initial.at(&voter.peer_urls).next().is_none());
 
@@ -48,7 +49,8 @@ impl Rejoin {
         }
     }
 
-    /// Why the member can't replace its disk yet, or `None` once `delay` has passed.
+    /// Returns the reason why the member can't replace its disk yet. Returns `None` if the report
+    /// has a quorum, and `delay` has passed since the first such report.
     pub(super) fn wait(&mut self, now: Duration, delay: Duration, report: &Report) -> Option<Wait> {
         if !report.has_quorum {
             return Some(Wait::NoQuorumToHeal(Deployment::LikeEtcd));
@@ -58,7 +60,7 @@ impl Rejoin {
         (!left.is_zero()).then_some(Wait::HealDelay(left))
     }
 
-    /// Begins the delay again. The memory of other members stays.
+    /// Restarts the delay. `has_other_members` is kept.
     pub(super) fn reset_delay(&mut self) {
         self.confirmed_at = None;
     }

@@ -1,5 +1,5 @@
-//! The list itself, and what each of etcd's calls makes of it. The errors have etcd's
-//! texts, because kubeadm branches on them.
+//! The member list as a data structure, and the effect of each of etcd's membership requests on it.
+//! The errors have the same texts as etcd's, because kubeadm branches on them.
 
 use serde::{Deserialize, Serialize};
 use synod_protocol::advice::EtcdMember;
@@ -9,39 +9,44 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::syntax::{address, is_connectable, socket_path, url};
 
-/// Maximum size of the list as JSON, so that a roster fits a greeting: some 150 members.
+/// The maximum size of the list as JSON, so that a roster fits into a handshake message. This
+/// allows about 150 members.
 const MAX_BYTES: usize = 32 << 10;
 
-/// One member.
+/// One member's entry in the list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Entry {
-    /// Its id for etcd's clients.
+    /// The member ID that etcd's clients see.
     pub id: u64,
-    /// The id of its acceptor, proposer and learner. No later member gets it.
+    /// The ID of the member's acceptor, proposer and learner, such as 2 for a2, p2 and l2. Numbers
+    /// are never reused.
     pub number: u16,
     pub name: String,
-    /// At least one. The others dial the first.
+    /// The peer URLs, of which there is at least one. Other members connect to the first.
     pub peer_urls: Vec<String>,
-    /// Empty until it has started.
+    /// The client URLs. Empty until the member has started.
     pub client_urls: Vec<String>,
-    /// Whether it is what etcd calls a learner, and waits for MemberPromote.
+    /// Whether the member is a learner in etcd's sense: it doesn't vote until `MemberPromote`.
     pub is_learner: bool,
+    /// Whether the member's roles are in the roster, so that it votes.
     pub is_admitted: bool,
-    /// The addresses of its roles, if release 0.1.1 has given each its own.
+    /// The addresses of the acceptor, proposer and learner, if the member was created by release
+    /// 0.1.1, which gives each role its own address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub separate: Option<[String; 3]>,
-    /// The size quota that its flags name, 0 for none. Releases before 0.1.3 drop it.
+    /// The storage quota in the member's `--quota-backend-bytes`, where 0 means no quota. Releases
+    /// before 0.1.3 drop this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
-    /// The limit of a value that its flags name, if that is above the one of the formation.
-    /// Releases before 0.1.4 drop it.
+    /// The value size limit in the member's `--max-request-bytes`, if it is higher than the limit
+    /// with which the cluster was formed. Releases before 0.1.4 drop this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_bytes: Option<u64>,
 }
 
 impl Entry {
-    /// Its acceptor, proposer and learner, with their addresses.
+    /// The member's acceptor, proposer and learner, with their addresses.
     pub(crate) fn roles(&self) -> [(NodeId, String); 3] {
         let shared = || std::array::from_fn(|_| self.peer_urls.first().map_or("", |url| address(url)).into());
         let [acceptor, proposer, learner] = self.separate.clone().unwrap_or_else(shared);
@@ -57,12 +62,14 @@ impl Entry {
         EtcdMember { id: self.id, name: &self.name, peer_urls: &self.peer_urls }
     }
 
-    /// Whether its id is final. A member of release 0.1.1 derives it from its client URL.
+    /// Whether the member's ID is final. A member from release 0.1.1 derives its ID from its client
+    /// URL, so the ID is unknown until that URL is published.
     pub fn has_id(&self) -> bool {
         self.separate.is_none() || !self.client_urls.is_empty()
     }
 
-    /// Takes what the member says of itself.
+    /// Copies the name and client URLs that the member's gateway reports in `card`. Also copies the
+    /// ID if it isn't final yet.
     pub(crate) fn publish(&mut self, card: &Entry) {
         if !self.has_id() {
             self.id = card.id;
@@ -72,7 +79,7 @@ impl Entry {
     }
 }
 
-/// A change of the list. Members are named by their ids.
+/// A change to the member list. Members are identified by their etcd member IDs.
 #[derive(Clone, Debug)]
 pub enum Change {
     Add {
@@ -85,40 +92,41 @@ pub enum Change {
         id: u64,
         peer_urls: Vec<String>,
     },
-    /// Admits a learner.
+    /// Admits a member that was added with `--learner`.
     Promote(u64),
     /// Admits a member that was added as a voter.
     Admit(u64),
-    /// A member has started, and says this of itself. A sole voter also says where it is.
+    /// Publishes the name, client URLs and limits of a member that has started. A sole voter also
+    /// updates its peer URLs.
     Publish(Entry),
 }
 
 /// The members, in the order of their numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberList {
-    /// The cluster's id for etcd's clients.
+    /// The cluster ID that etcd's clients see.
     pub cluster_id: u64,
     /// The highest number that a member has ever had.
     pub last_number: u16,
     pub members: Vec<Entry>,
 }
 
-/// Why a change isn't confirmed.
+/// The reason why a change of the member list failed, or wasn't confirmed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ChangeError {
     /// The request is malformed.
     #[error("{0}")]
     Invalid(&'static str),
-    /// It names no member.
+    /// The request names a member that doesn't exist.
     #[error("member not found")]
     NotFound,
-    /// It doesn't fit the members.
+    /// The change isn't possible in the current state of the members.
     #[error("{0}")]
     Precondition(String),
-    /// It would leave no working quorum.
+    /// The change would leave no working quorum.
     #[error("unhealthy cluster")]
     Unhealthy,
-    /// It may still take effect.
+    /// The change wasn't confirmed in time, but may still take effect.
     #[error("request timed out")]
     TimedOut,
 }
@@ -131,15 +139,15 @@ fn invalid_urls() -> ChangeError {
     ChangeError::Invalid("given member URLs are invalid")
 }
 
-/// The id of the gateway with this name where no list gives it one; with an empty name, that of
-/// its cluster.
+/// Derives the member ID of the gateway `name`, for use when no member list assigns one. With an
+/// empty name, derives the cluster ID.
 pub fn stable_id(cluster: &Cluster, name: &str) -> u64 {
     xxh3_64(format!("{}/{name}", cluster.name).as_bytes()).max(1)
 }
 
-/// The peer URLs of a call, normalized and sorted as by etcd.
+/// Validates the peer URLs of a request, and normalizes and sorts them as etcd does.
 pub fn checked_urls(urls: &[String]) -> Result<Vec<String>, ChangeError> {
-    // etcd takes no path, not even a last slash.
+    // etcd accepts no path, not even a trailing slash.
     let check =
         |text: &String| url(text).ok().filter(|url| !text.ends_with('/') && port_of(address(url)).is_ok());
     let urls: Option<Vec<String>> = urls.iter().map(check).collect();
@@ -189,7 +197,7 @@ impl MemberList {
         self.members.iter_mut().find(|member| member.number == number)
     }
 
-    /// The members that have the address of one of these URLs.
+    /// The members that have a peer URL with the same host and port as one of `urls`.
     pub(crate) fn at(&self, urls: &[String]) -> impl Iterator<Item = &Entry> {
         let plain = |url: &String| address(url).to_lowercase().replacen("localhost:", "127.0.0.1:", 1);
         let wanted = Vec::from_iter(urls.iter().map(plain));
@@ -202,18 +210,19 @@ impl MemberList {
         self.members.iter().filter(|member| member.is_admitted)
     }
 
-    /// The size quota that the flags of all voters name, if they agree.
+    /// The storage quota that all voters' flags specify, if they agree.
     pub(crate) fn agreed_quota(&self) -> Option<u64> {
         let first = self.voters().next()?.quota_bytes?;
         self.voters().all(|member| member.quota_bytes == Some(first)).then_some(first)
     }
 
-    /// Whether no other member than this one votes.
+    /// Whether no member votes except, possibly, the one with this number.
     pub(crate) fn is_sole_voter(&self, number: u16) -> bool {
         self.voters().all(|member| member.number == number)
     }
 
-    /// Whether this list shows the effect of `change`.
+    /// Whether this list already contains the effect of `change`. Always false for `Update` and
+    /// `Publish`, which can simply be applied again.
     pub(super) fn shows(&self, change: &Change) -> bool {
         match change {
             Change::Add { id, .. } => self.by_id(*id).is_some(),
@@ -225,7 +234,7 @@ impl MemberList {
         }
     }
 
-    /// The list after `change`.
+    /// Returns the list that results from applying `change`.
     pub(super) fn after(&self, change: &Change, max_learners: usize) -> Result<MemberList, ChangeError> {
         let mut next = self.clone();
         let not_found = || ChangeError::NotFound;

@@ -1,8 +1,9 @@
-//! Puts a change of the list in force, as one reconfiguration.
+//! Applies a change of the member list to the cluster, as one reconfiguration.
 //!
-//! It reads the settled roster, works out the next one, asks the leader for it, and begins again,
-//! until the roster shows the change. So it may be cancelled anywhere, and a change that has lost
-//! against another is judged anew on the other's result.
+//! A loop reads the *settled* roster, which a quorum has recorded, computes the next roster, and
+//! requests it from the leader. It repeats this until the roster contains the change. The loop can
+//! therefore be cancelled at any point. If a concurrent change wins, this change is validated again
+//! against the winner's result.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,22 +23,26 @@ use super::list::{Change, ChangeError, Entry, MemberList, precondition};
 use super::registry::{REPLY_TIMEOUT, Registry, is_quorum, pause_since};
 use crate::wait::ACCEPTOR_TIMEOUT;
 
-/// How long a call to the cluster may take. etcd gives up after 7 seconds too.
+/// The timeout of a request to the cluster. etcd's timeout is also 7 seconds.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// The chosen slots that a member may have left to apply, and still count as caught up.
+/// The number of chosen slots that a member may still have to apply, and yet count as caught up.
 const MAX_LAG_SLOTS: u64 = 1_000;
-/// How long the leader may fail to reach a new acceptor. Other changes wait meanwhile.
+/// How long the leader may fail to reach a new acceptor before the change fails. Other changes are
+/// blocked during this time.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a removal waits for a backfill before it fails. etcdctl gives up after 5 seconds.
+/// How long a removal waits for a backfill of the history before it fails. etcdctl gives up after 5
+/// seconds.
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The replies of a quorum that a change waits for, one after the other, with its checks.
+/// The number of sequential replies from a quorum that one change needs, including its checks. The
+/// timeout is extended by the delay of slow disks for each of them.
 const REPLIES_PER_CHANGE: u32 = 8;
 
 fn not_in_sync() -> ChangeError {
     precondition("can only promote a learner member which is in sync with leader")
 }
 
-/// Returns the settled list with this change. After a timeout, the change may still take effect.
+/// Applies `change`, and returns the resulting list once a quorum has recorded it. After a timeout,
+/// the change may still take effect.
 pub async fn change(registry: &Registry, change: &Change) -> Result<MemberList, ChangeError> {
     let mut silent_since = None;
     let work = Box::pin(put_in_force(registry, change, &mut silent_since));
@@ -48,8 +53,8 @@ pub async fn change(registry: &Registry, change: &Change) -> Result<MemberList, 
     }
 }
 
-/// Lets all roles reach the member `id`, if it runs at these URLs and not where the list says. The
-/// quorum that must record its move may need its vote.
+/// Sends all roles the new address of the member `id`, if that member answers at `peer_urls` but
+/// not at its listed URL. The quorum that must record the move may need that member's vote.
 pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
     let list = registry.list();
     let Some(listed) = list.by_id(id) else { return };
@@ -63,6 +68,7 @@ pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
 
     registry.expect_at(&places);
     let places = &places;
+
     let tell = |(node, address): (NodeId, String)| async move {
         registry
             .file()
@@ -72,7 +78,7 @@ pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
             .expect_at(places)
             .await
     };
-    // Those that can't be told learn it from the next roster.
+    // A role that can't be reached learns the address from the next roster.
     join_all(registry.addresses().into_iter().map(tell)).await;
 }
 
@@ -81,7 +87,8 @@ async fn put_in_force(
     change: &Change,
     silent_since: &mut Option<Instant>,
 ) -> Result<MemberList, ChangeError> {
-    // The roles may have found a moved member of which this registry knows nothing.
+    // If no quorum answers, it may need the moved member. The roles may have found that member
+    // already, while this registry doesn't know its new address.
     if let Change::Update { id, peer_urls } = change
         && timeout(REPLY_TIMEOUT, registry.settled()).await.is_err()
     {
@@ -105,13 +112,14 @@ async fn put_in_force(
             return Ok(next);
         }
 
-        // The joint step waits for a quorum, so no member has to answer that is down.
+        // All current acceptors are allowed to lag or be down. The reconfiguration's joint step
+        // waits for a quorum in any case.
         let request = ReconfigRequest {
             heir: next_roster(registry, &rosters, &list, &next).await?,
             without: rosters.acceptors(),
         };
         if !has_asked && matches!(change, Change::Remove(_)) {
-            // After a failure, the remaining members set the quota when they see the new list.
+            // If this fails, the remaining members set the quota when they see the new list.
             let _ = timeout(REPLY_TIMEOUT, raise_quota(registry, &list, &next)).await;
         }
 
@@ -125,8 +133,8 @@ async fn put_in_force(
     }
 }
 
-/// Raises the size quota if only the member that leaves names a lower one. This precedes the
-/// removal, so that no write after it meets the old quota.
+/// Raises the storage quota if only the member that is being removed specifies a lower one. This
+/// happens before the removal, so that no write after the removal is subject to the old quota.
 async fn raise_quota(registry: &Registry, list: &MemberList, next: &MemberList) -> Result<(), CallError> {
     let Some(bytes) = next.agreed_quota() else { return Ok(()) };
     // Zero means no quota.
@@ -152,8 +160,10 @@ async fn settled_from(registry: &Registry, number: u64) -> Rosters {
     }
 }
 
-/// Repeats a request until it fails. The leader drops a change that nobody requests, so this waits
-/// for no acceptor. `silent_since` tells since when the leader hasn't reached a new one.
+/// Sends `request` to the leader repeatedly, and returns only when the request has failed. The
+/// leader abandons a change that is no longer requested, so this loop must not block on an
+/// acceptor. `silent_since` is set to the time since which the leader has been unable to reach a
+/// new acceptor.
 async fn keep_requesting(
     registry: &Registry,
     request: &ReconfigRequest,
@@ -164,7 +174,8 @@ async fn keep_requesting(
         match ask_leader(registry, request).await {
             Some(ReconfigReply::UnderWay(progress)) if !progress.silent.is_empty() => {
                 let silence = silent_since.get_or_insert_with(Instant::now).elapsed();
-                // A new acceptor begins with several syncs, on a disk that may be like the others.
+                // A new acceptor begins with several syncs, and its disk may be as slow as the
+                // other members' disks.
                 if silence > SILENCE_TIMEOUT + 3 * registry.disk_delay().await {
                     return not_in_sync();
                 }
@@ -177,7 +188,8 @@ async fn keep_requesting(
     }
 }
 
-/// Release 0.1.1 knows no member list, and a cluster may go back to it below version 4.
+/// Fails unless the cluster version is known to be at least 4. Below that version, the cluster may
+/// be downgraded to release 0.1.1, which has no member list.
 async fn check_version(registry: &Registry) -> Result<(), ChangeError> {
     let own = AcceptorId(registry.number()).into();
     let report = async { registry.file().connect(own, ACCEPTOR_TIMEOUT).await?.versions().await };
@@ -187,7 +199,8 @@ async fn check_version(registry: &Registry) -> Result<(), ChangeError> {
     Err(precondition("members change from cluster version 4 on: `synod admin upgrade` raises it"))
 }
 
-/// The roster that has the list `next` in place of `list`.
+/// Builds the roster for the member list `next`, which follows `list`. Makes newly admitted
+/// acceptors join, and checks that the change is safe.
 async fn next_roster(
     registry: &Registry,
     rosters: &Rosters,
@@ -236,7 +249,8 @@ async fn next_roster(
     Ok(roster)
 }
 
-/// Lets an announced member's acceptor join, if its learner has caught up. Returns its disk.
+/// Makes an announced member's acceptor join the cluster, if the member's learner has caught up.
+/// Returns the acceptor's disk ID.
 async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<DiskId, ChangeError> {
     let [(acceptor, address), _, (learner, _)] = member.roles();
     let status = registry.file().with_node(learner, &address).status(learner, REPLY_TIMEOUT).await;
@@ -255,13 +269,15 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
         .form(AcceptorId(member.number), step, 2 * ACCEPTOR_TIMEOUT)
         .await
     {
-        // A learner that hears no leader may have missed the roster that its acceptor has just got.
+        // The learner must hear a leader. Otherwise, it may have missed the roster that its
+        // acceptor has just received.
         Ok((Formation::Open { disk, .. }, None)) if !status.leader.is_none() => Ok(disk),
         Ok(_) | Err(_) => Err(not_in_sync()),
     }
 }
 
-/// Refuses to remove the last member with some history while another is fetching it.
+/// Refuses to remove the only member that has some part of the history while another member is
+/// still fetching that part.
 async fn check_history(
     registry: &Registry,
     list: &MemberList,
@@ -284,12 +300,14 @@ async fn check_history(
         "refuses to remove the last member with some history while another is fetching it: try again later"
     );
 
-    // Go's client recognizes the error after which managers retry by its exact text.
+    // Cluster managers retry after this error. Go's client recognizes it by its exact text, so the
+    // details appear only in the log.
     Err(ChangeError::Unhealthy)
 }
 
-/// Refuses a roster of which no quorum answers at its addresses, where the `moved` one may not be
-/// yet.
+/// Fails unless a quorum of the acceptors in `roster` answers at that roster's addresses. The
+/// acceptor `moved` may not be at its new address yet, so it counts only if the cluster answers
+/// there over the network.
 async fn check_quorum(
     registry: &Registry,
     roster: &Roster,
@@ -325,7 +343,8 @@ async fn check_quorum(
     registry.within(ACCEPTOR_TIMEOUT, 1, quorum).await.unwrap_or(Err(ChangeError::Unhealthy))
 }
 
-/// Sends the request to all proposers, so that a dead one costs no time. Returns a leader's reply.
+/// Sends the request to all proposers concurrently, so that a dead proposer causes no delay.
+/// Returns the first reply from a leader.
 async fn ask_leader(registry: &Registry, request: &ReconfigRequest) -> Option<ReconfigReply> {
     let ask = |(node, address): (NodeId, String)| async move {
         let NodeId::Proposer(proposer) = node else { return None };

@@ -1,8 +1,9 @@
-//! What one member knows of the list, and how it learns more.
+//! One member's view of the member list, and the queries that keep it up to date.
 //!
-//! A roster in force is a fact, so a newer one is adopted from whoever reports it. But a change is
-//! confirmed to a caller only once it is *settled*: a quorum of its acceptors has recorded it. Only
-//! then is a removed member's disk not needed (M10), and does every later read find the change.
+//! A roster that has taken effect is final, so the registry adopts a newer roster from any process
+//! of the cluster. But a change is confirmed to a client only once its roster is *settled*, which
+//! means that a quorum of the roster's acceptors has recorded it. From then on, a removed member's
+//! disk isn't needed (M10), and every later read finds the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -29,22 +30,24 @@ use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// How long a proposer or a learner may take to reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long only the own link to a member is tried.
+/// How long a member is queried only directly, before other members are asked to relay the query.
+/// Also the timeout for asking this member's own roles about slow disks.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// The pause before a request is repeated. It grows with the time for which it has been in vain.
+/// The pause before a request is repeated. It grows with the time since the first attempt.
 pub(super) fn pause_since(began: Instant) -> Duration {
     (began.elapsed() / 4).clamp(Duration::from_millis(5), Duration::from_millis(200))
 }
 
-/// What a member keeps of the list across restarts.
+/// A member's knowledge of its cluster and the member list, which it saves across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
-    /// Absent until the cluster is formed.
+    /// The cluster's ID, or `None` until the cluster is formed.
     pub(crate) cluster: Option<ClusterId>,
     /// The number of the newest roster that was seen.
     pub roster: u64,
-    /// Whether the list is that roster's. Below cluster version 4, it is only this member's.
+    /// Whether `list` comes from a roster. Below cluster version 4, the list is only local to this
+    /// member.
     pub is_replicated: bool,
     pub(crate) list: MemberList,
 }
@@ -56,11 +59,11 @@ impl Known {
     }
 }
 
-/// The newest list that other members report.
+/// The newest member list that other members have reported.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) known: Known,
-    /// Whether a quorum has confirmed it.
+    /// Whether a quorum has confirmed the list.
     pub(crate) has_quorum: bool,
     /// Whether another process, with a disk of this cluster, answers at the asking member's URL.
     pub(crate) is_running_elsewhere: bool,
@@ -69,24 +72,27 @@ pub(crate) struct Report {
 /// One member's view of the list. All threads share it.
 #[derive(Debug)]
 pub struct Registry {
-    /// Says how to connect.
+    /// The cluster file, which has the addresses and credentials for connections.
     file: ScopedCluster,
     /// This member's number.
     number: u16,
     max_learners: usize,
     known: watch::Sender<Known>,
-    /// Where the members may be. One that has been moved runs at its former address for a while.
+    /// The addresses at which the members' roles may be. After a change of its URL, a member still
+    /// runs at its former address for a while.
     addresses: Mutex<BTreeSet<(NodeId, String)>>,
     /// Counts the calls of [`Registry::catch_up`].
     requests: AtomicU64,
-    /// How many of them the last read has served. It is locked during a read.
+    /// The number of those calls that the last completed read covered. Locked during a read.
     served: tokio::sync::Mutex<u64>,
     /// The number of the newest roster that was found settled.
     settled: AtomicU64,
+    /// See `Registry::unlisted_urls`.
     unlisted_urls: watch::Sender<Vec<String>>,
-    /// This member's roles, if they run.
+    /// Access to this member's roles, if they are running.
     probes: Option<Probes>,
-    /// A latch without permits. It is closed once this member has applied its storage quota.
+    /// A semaphore without permits that serves as a latch. It is closed once this member has
+    /// applied its storage quota.
     quota_applied: Semaphore,
 }
 
@@ -113,7 +119,7 @@ impl Registry {
         Registry { probes: Some(probes), ..self }
     }
 
-    /// Whether this member has applied the storage quota of its flags, or found that it needn't.
+    /// Whether this member has applied the storage quota in its flags, or found that unnecessary.
     #[doc(hidden)]
     pub fn is_quota_applied(&self) -> bool {
         self.quota_applied.is_closed()
@@ -122,7 +128,7 @@ impl Registry {
     /// Waits until [`Registry::is_quota_applied`] holds.
     #[doc(hidden)]
     pub async fn wait_for_quota(&self) {
-        // The error says that the latch is closed.
+        // The semaphore has no permits, so this returns only with the error that it is closed.
         let _ = self.quota_applied.acquire().await;
     }
 
@@ -130,8 +136,9 @@ impl Registry {
         self.quota_applied.close();
     }
 
-    /// What slow disks add to a quorum's reply. A joiner has no proposer to ask, and a learner may
-    /// be waiting for its own disk.
+    /// The delay that slow disks add to a reply from a quorum. Both the proposer and the learner
+    /// are asked, because a joining member has no proposer, and a learner may be blocked on its own
+    /// disk.
     pub(crate) async fn disk_delay(&self) -> Duration {
         let ask = |node: NodeId| async move {
             let report = timeout(HEAD_START, self.probes.as_ref()?.report_of(node)).await.ok()??;
@@ -142,14 +149,16 @@ impl Registry {
         one.max(other).unwrap_or_default()
     }
 
-    /// Gives `work` this `limit`, and what slow disks add to so many `replies` of a quorum.
+    /// Runs `work` with a timeout, and returns `None` if it expires. The timeout is `limit`, plus
+    /// the delay of slow disks for each of `replies` sequential replies from a quorum.
     pub(crate) async fn within<T>(
         &self,
         limit: Duration,
         replies: u32,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        // Idle disks turn out to be slow only during the work.
+        // The delay is read only after `limit`, because idle disks are found to be slow only once
+        // the work uses them.
         let expiry = async {
             sleep(limit).await;
             sleep(replies * self.disk_delay().await).await;
@@ -190,7 +199,8 @@ impl Registry {
         self.known.borrow().list.by_number(self.number).cloned()
     }
 
-    /// The peer URLs in this member's flags, if the list has another one where it doesn't answer.
+    /// The peer URLs in this member's flags, if the member list has a different URL at which the
+    /// member doesn't answer. Empty otherwise.
     pub fn unlisted_urls(&self) -> Vec<String> {
         self.unlisted_urls.borrow().clone()
     }
@@ -199,7 +209,8 @@ impl Registry {
         self.unlisted_urls.send_replace(urls.into());
     }
 
-    /// Completes a list that isn't replicated with what running gateways say of themselves.
+    /// Fills in the IDs, names and client URLs that running gateways report in their `cards`. Does
+    /// nothing if the list is replicated.
     pub fn learn_from(&self, cards: impl Iterator<Item = Entry>) {
         self.known.send_if_modified(|known| {
             if known.is_replicated {
@@ -219,19 +230,20 @@ impl Registry {
         });
     }
 
-    /// Takes a report of this member's cluster, or of any if it has none yet. Returns whether it is
-    /// one.
+    /// Adopts the reported roster if it is newer than the known one. Returns whether the report is
+    /// usable: it must have a roster, and come from this member's cluster if the member has one.
     pub(crate) fn adopt(&self, reported: &Members) -> bool {
         let roster = &reported.rosters.now;
         let own = self.known.borrow().cluster;
         if !roster.is_known() || reported.cluster.is_none() || own.is_some() && own != reported.cluster {
             return false;
         }
+
         self.known.send_if_modified(|known| {
             if roster.number >= known.roster {
                 let mut addresses = self.lock_addresses();
-                // Whoever has an address answers there, so a former one mustn't be another
-                // member's.
+                // Forget a former address that now belongs to another member, because that member
+                // would answer there.
                 let list = MemberList::of(roster).unwrap_or_default();
                 addresses.retain(|(node, address)| {
                     let is_own = |member: &Entry| member.roles().iter().any(|(role, _)| role == node);
@@ -254,7 +266,7 @@ impl Registry {
         true
     }
 
-    /// The members, each at every address at which it may be.
+    /// Each role of each member, once for every address at which it may be.
     pub(super) fn addresses(&self) -> BTreeSet<(NodeId, String)> {
         self.lock_addresses().clone()
     }
@@ -268,8 +280,8 @@ impl Registry {
         self.lock_addresses().extend(places.iter().cloned());
     }
 
-    /// Whether this cluster answers at `address`. Unlike [`Registry::ask`], it takes no
-    /// shortcut to this process's own roles.
+    /// Whether a member of this cluster answers at `address`. Unlike [`Registry::ask`], this always
+    /// uses the network, even if the role runs in this process.
     pub(super) async fn answers_at(&self, address: &str) -> bool {
         let reply =
             timeout(ACCEPTOR_TIMEOUT, synod_link::members_at(&self.file, address, ClientId(host::random())))
@@ -277,17 +289,20 @@ impl Registry {
         matches!(reply, Ok(Ok(Some(members))) if members.cluster == self.known.borrow().cluster)
     }
 
-    /// The roster that a process of this cluster reports.
+    /// Asks `node` at `address` for its rosters, and adopts them if they are newer. Returns `None`
+    /// if no process of this cluster answers.
     pub(crate) async fn ask(&self, node: NodeId, address: &str) -> Option<Rosters> {
         let cluster = self.file.with_node(node, address);
         let from = ClientId(host::random()).into();
         let reported = synod_link::fetch_members(&cluster, from, node, ACCEPTOR_TIMEOUT).await.ok()?;
-        // The record of a directory of release 0.1.1 may not name its cluster yet.
+        // In a directory from release 0.1.1, the member record may not have the cluster's ID yet.
+        // The reply is therefore also compared with the cluster of the roles' data.
         let is_own = cluster.scope().affiliation().is_none_or(|server| server.id() == reported.cluster);
         (is_own && self.adopt(&reported)).then_some(reported.rosters)
     }
 
-    /// Sends `trailer` to a member's listed address. One of an earlier release tells no facts.
+    /// Sends `trailer` to a member's listed address, and returns the member's public facts. A
+    /// member of an earlier release answers without facts.
     pub(crate) async fn call(
         &self,
         member: &Entry,
@@ -298,8 +313,8 @@ impl Registry {
         with_timeout(limit, facts_at(&self.file, &address, Some(trailer))).await
     }
 
-    /// The number of the roster that an acceptor reports to another member, in case the own link to
-    /// it is cut.
+    /// Asks the other voters to query `acceptor` at `address`, in case this member is partitioned
+    /// from it. Returns the number of the roster that the acceptor reports.
     pub(super) async fn ask_through_others(&self, acceptor: NodeId, address: &str) -> Option<u64> {
         sleep(HEAD_START).await;
         let Known { cluster, list, .. } = self.known();
@@ -318,16 +333,16 @@ impl Registry {
         }
     }
 
-    /// Learns what this member's roles know, and asks the others unless its acceptor votes. Its own
-    /// roles come first, since all others that it knows may have left.
+    /// Updates the list from this member's own roles. Unless its acceptor votes, also asks the
+    /// other members. The own roles are asked first, because all other known members may have left.
     pub(crate) async fn refresh(&self) {
         if !self.ask_own_roles().await {
-            // Without a quorum, the list stays as it is known.
+            // If no quorum answers, the member keeps the newest list that it has seen.
             let _ = timeout(ACCEPTOR_TIMEOUT, self.settled()).await;
         }
     }
 
-    /// Learns what this member's roles know. Returns whether its acceptor votes.
+    /// Updates the list from this member's own roles. Returns whether its acceptor votes.
     pub(crate) async fn ask_own_roles(&self) -> bool {
         let [acceptor, learner] = [AcceptorId(self.number).into(), LearnerId(self.number).into()];
         let address = |node| self.file.address(node).or(self.file.address(learner)).unwrap_or_default();
@@ -340,7 +355,7 @@ impl Registry {
         votes
     }
 
-    /// Whether a proposer says that it leads.
+    /// Whether any proposer reports that it is the leader.
     pub(crate) async fn has_leader(&self) -> bool {
         let leads = |(node, address): (NodeId, String)| async move {
             let status = self.file.with_node(node, &address).status(node, REPLY_TIMEOUT).await;
@@ -353,16 +368,16 @@ impl Registry {
         replies.any(std::future::ready).await
     }
 
-    /// Whether a quorum read finds no change that was confirmed, and that this member lacks. That
-    /// spares [`Registry::catch_up`] with its new connections.
+    /// Checks with a quorum read that this member's list has every confirmed change. If so, the
+    /// caller can skip [`Registry::catch_up`], which opens new connections.
     pub async fn is_current(&self, client: &Client) -> bool {
         let is_replicated = self.known.borrow().is_replicated;
         let is_settled = |number: u64| number.max(self.known.borrow().roster) == self.settled.load(SeqCst);
         is_replicated && client.roster_number().await.is_ok_and(is_settled)
     }
 
-    /// Learns every change that was confirmed before this call. Calls that wait share the next
-    /// read.
+    /// Updates the list with every change that was confirmed before this call. Calls that arrive
+    /// during a read share the next read.
     pub async fn catch_up(&self) {
         let request = self.requests.fetch_add(1, SeqCst);
         let mut served = self.served.lock().await;
@@ -373,7 +388,8 @@ impl Registry {
         }
     }
 
-    /// Waits until a quorum of the newest roster's acceptors reports it.
+    /// Queries the acceptors until a quorum of the newest roster's acceptors reports that roster,
+    /// and returns it. Each acceptor is queried both directly and through other members.
     pub(crate) async fn settled(&self) -> Rosters {
         let began = Instant::now();
         let ask = |(node, address): (NodeId, String), is_relayed: bool, pause: Option<Duration>| async move {
@@ -393,7 +409,7 @@ impl Registry {
         let mut recorded = BTreeMap::new();
         let mut newest: Option<Rosters> = None;
         loop {
-            // Each reply may have taught it further addresses.
+            // Each reply may have added addresses to query.
             for place in self.addresses().into_iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)))
             {
                 if asked.insert(place.clone()) {
@@ -420,7 +436,7 @@ impl Registry {
     }
 }
 
-/// Whether the acceptors that count are a quorum of both phases.
+/// Whether the acceptors for which `counts` returns true form both a Phase-1 and a Phase-2 quorum.
 pub(super) fn is_quorum(roster: &Roster, counts: impl Fn(NodeId) -> bool) -> bool {
     let quorums = &roster.quorums;
     quorums.acceptors().filter(|id| counts((*id).into())).count() >= quorums.phase1().max(quorums.phase2())
