@@ -1,6 +1,6 @@
-//! Example: transfers money between bank accounts. Each transfer writes a receipt, so it takes
-//! effect exactly once, even if it is retried after an unknown outcome or after a restart of this
-//! program.
+//! Example: transfers money between bank accounts. Each transfer also writes a receipt (a key named
+//! after the transfer), and does nothing if that key exists. So a transfer takes effect exactly
+//! once, even if it is retried after an unknown outcome or after a restart of this program.
 //!
 //! `SYNOD_ENDPOINTS=127.0.0.1:7301 cargo run -p synod-client --example bank teller-1 100`
 
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
 
-    // If this fails, the session expires by itself.
+    // Ignore an error, because a session that isn't closed expires by itself.
     let _closed = client.close().await;
     Ok(())
 }

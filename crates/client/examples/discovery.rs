@@ -25,7 +25,8 @@ async fn register(services: &Services, name: &str, address: SocketAddr) -> Resul
         let registered = async {
             let lease = services.client().lease(Duration::from_secs(2)).await?;
             services.put_leased(name, address, lease.id()).await?;
-            // The lease survives an outage of the cluster, but not a long pause of this process.
+            // Register again if the lease ends. The lease survives an outage of the cluster, but
+            // not a long pause of this process.
             lease.ended().await;
             Ok::<_, Error>(())
         };

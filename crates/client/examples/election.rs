@@ -1,6 +1,7 @@
 //! Example of leader election: among all processes that run this program, only the leader
-//! increments a counter. Its writes are fenced, so a deposed leader can't write, even if it hasn't
-//! yet noticed that it was deposed.
+//! increments a counter. Each write is fenced, which means that it commits only if the process is
+//! still the leader. So a deposed leader can't write, even if it hasn't yet noticed that it was
+//! deposed.
 //!
 //! `SYNOD_ENDPOINTS=127.0.0.1:7301 cargo run -p synod-client --example election node-1`
 

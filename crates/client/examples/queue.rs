@@ -12,7 +12,8 @@ use synod_client::{Client, Error, tokio};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::from_env().await?;
     loop {
-        // Any error drops the lease. That also releases a claim whose write had an unknown outcome.
+        // After any error, `work` drops its lease, which releases all of its claims. This includes
+        // a claim that was written although the write's outcome is unknown.
         if let Err(error) = work(&client).await {
             eprintln!("starts over: {error}");
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -39,7 +39,8 @@ impl Client {
         Ok(At { value: value.as_number().unwrap_or(0), slot })
     }
 
-    /// Returns the number of the current roster, using a quorum read. Requires cluster version 4.
+    /// Returns the number of the current roster, which rises with membership changes. This uses a
+    /// quorum read, and requires cluster version 4 or later.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -68,7 +69,8 @@ impl Client {
         match self.driver().query(RangeQuery::raised_value_limit()).await {
             Ok(Response::Part(page)) => Ok(configured.max(page.count)),
             Ok(_) => Err(Failure::Closed.into()),
-            // Only a release that can't raise the limit refuses this query during a restore.
+            // Only older releases refuse this query during a restore. They can't raise the limit,
+            // so the configured limit applies.
             Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(configured),
             Err(error) => Err(error),
         }
@@ -89,8 +91,8 @@ impl Client {
     }
 
     /// Sets the storage quota, which limits the total size of all keys and values in bytes. A quota
-    /// of 0 means no limit. Puts that exceed the quota fail with [`Refusal::FULL`]. Returns once
-    /// the cluster has counted the sizes of all existing keys.
+    /// of 0 means no limit. Puts that exceed the quota fail with [`Refusal::FULL`]. This method
+    /// returns once the cluster has added up the sizes of all existing keys.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

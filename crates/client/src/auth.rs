@@ -45,9 +45,10 @@ impl Password {
 /// when they are freed.
 const MAPPED_BYTES: usize = 32 << 20;
 
-/// An Argon2 hasher that returns its working memory to the operating system. The default hasher
-/// allocates its 19 MiB on the heap, where the block's alignment prevents the next hash from
-/// reusing it.
+/// An Argon2 hasher that returns its working memory to the operating system after each hash.
+///
+/// The default hasher would waste memory. It allocates its 19 MiB on the heap, and the alignment of
+/// that block prevents the next hash from reusing the block.
 struct Hasher;
 
 impl CustomizedPasswordHasher<PasswordHash> for Hasher {
@@ -64,8 +65,8 @@ impl CustomizedPasswordHasher<PasswordHash> for Hasher {
         let algorithm = algorithm.map(Algorithm::try_from).transpose()?.unwrap_or_default();
         let version = version.map(Version::try_from).transpose()?.unwrap_or_default();
 
-        // Reserve more than `MAPPED_BYTES`. The spare capacity is never touched, so it uses no
-        // physical memory.
+        // Reserve more than `MAPPED_BYTES`, so that freeing the vector returns its memory to the
+        // kernel. The spare capacity is never touched, so it uses no physical memory.
         let mut memory: Vec<Block> = Vec::new();
         let capacity = params.block_count().max(MAPPED_BYTES / Block::SIZE + 1);
         memory.try_reserve_exact(capacity).map_err(|_| argon2::Error::OutOfMemory)?;
@@ -145,8 +146,8 @@ impl Client {
         }
     }
 
-    /// Reads all users and roles, with their permissions. A client that acts for a user sees only
-    /// that user.
+    /// Reads all users and roles, with their permissions. A client that acts on behalf of a user
+    /// sees only that user.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -187,8 +188,8 @@ impl Client {
         self.query_rights(RangeQuery::user(user, consistency)).await
     }
 
-    /// Reads one user, or all users if `user` is `None`. From cluster version 5 on, each user in
-    /// the result has the bcrypt hash of its password.
+    /// Reads one user, or all users if `user` is `None`. The result has the passwords as bcrypt
+    /// hashes, which is etcd's format. Below cluster version 5, it has Synod's own hashes instead.
     ///
     /// ```no_run
     /// # use synod_client::{CallError, Client, Consistency};

@@ -1,10 +1,13 @@
-//! The background state that all clones of a client share: lease renewal, the cleanups that release
-//! locks, and the queues of counter additions and transactions that contend for a key.
+//! The background state that all clones of a client share: lease renewal, cleanups, and the queues
+//! in which counter additions and transactions wait for a contended key. This module also spawns
+//! the *driver*, the task that sends the client's requests to the cluster.
 //!
-//! A *cleanup* is an idempotent write that revokes a lease or removes a ticket from a lock's wait
+//! A *cleanup* is an idempotent write that revokes a lease, or removes a waiter from a lock's
 //! queue. It is retried until the cluster replies, and [`Client::close`](crate::Client::close)
-//! waits for it. A program that returns from `main` stops the runtime before any task can send a
-//! cleanup, so the remaining cleanups are then sent from a separate thread.
+//! waits for it.
+//!
+//! If a program returns from `main`, its tokio runtime stops before any task can send the remaining
+//! cleanups. They are then sent from a separate thread.
 
 mod additions;
 mod lease_renewal;
@@ -38,7 +41,8 @@ use retry_queues::RetryQueues;
 
 /// The pause before a failed request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long all cleanups together may block after the client's runtime has stopped.
+/// The total time for which sending cleanups may block the program after the client's runtime has
+/// stopped.
 const MAX_BLOCKING_CLEANUP: Duration = Duration::from_secs(2);
 
 /// The background state that all clones of a client share.
@@ -48,10 +52,12 @@ pub(crate) struct Background {
     leases: LeaseRenewer,
     additions: Additions,
     retry_queues: RetryQueues,
-    /// Whether `close` has begun. `close` then waits until all receivers are dropped.
+    /// Whether `close` has begun. `close` waits until all receivers of this channel are dropped, so
+    /// a task can delay `close` by holding a receiver.
     closing: fifo_watch::Sender<bool>,
     cleanups: Mutex<Cleanups>,
-    /// The cluster and the actor with which to connect again after the runtime has stopped.
+    /// The settings for connecting again after the runtime has stopped: the cluster, and the user
+    /// on whose behalf the client acts.
     cluster: Cluster,
     actor: Option<Actor>,
     affiliation: Arc<Affiliation>,
@@ -70,21 +76,23 @@ impl fmt::Debug for Background {
 enum Cleanups {
     /// The runtime is running, and its tasks send the cleanups.
     Running {
-        /// The cleanups without a reply, by their ids.
+        /// The cleanups that have had no reply yet, by their IDs.
         pending: BTreeMap<u64, Operation<Bytes>>,
         last_id: u64,
-        /// The leases that `close` is revoking. Their handles report them as ended once `close` has
-        /// stopped waiting for the cleanups.
+        /// The leases that `close` is revoking. Dropping a `TrackedLease` reports to its holder
+        /// that the lease has ended, so they are kept here until `close` stops waiting for the
+        /// cleanups.
         revoking: Vec<TrackedLease>,
     },
-    /// The runtime has stopped. Cleanups may block for this much longer.
+    /// The runtime has stopped, so sending a cleanup blocks the thread. The duration is the unused
+    /// part of `MAX_BLOCKING_CLEANUP`.
     Stopped(Duration),
     /// `close` has stopped waiting for cleanups, and no more are sent.
     Closed,
 }
 
-/// Stops lease renewal and sends the remaining cleanups when it is dropped. The driver's task owns
-/// this guard, so that happens when the driver ends or its runtime stops.
+/// A guard whose `drop` stops lease renewal and sends the remaining cleanups. The driver's task
+/// owns the guard, so the guard is dropped when the driver ends or the runtime stops.
 struct ShutdownGuard {
     background: Arc<Background>,
     _renewal_task: JoinSet<()>,
@@ -168,7 +176,7 @@ impl Background {
         self.cleanups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a cleanup waits for its reply.
+    /// Whether any cleanup is waiting for its reply.
     pub(crate) fn has_cleanups(&self) -> bool {
         matches!(&*self.cleanups(), Cleanups::Running { pending, .. } if !pending.is_empty())
     }
@@ -203,7 +211,8 @@ impl Background {
         self.runtime.spawn(async move {
             loop {
                 match async { attempt?.await.unwrap_or(Err(CallError::Unknown)) }.await {
-                    // The cleanup stays pending, in case the runtime is stopping.
+                    // Leave the cleanup in `pending`. If the runtime is stopping, `ShutdownGuard`
+                    // will send it.
                     Err(CallError::Failed(Failure::Closed)) => return,
                     Err(error) if error.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,
                     Ok(_) | Err(_) => break,
@@ -220,7 +229,7 @@ impl Background {
     /// Sends cleanups through a new driver on a new thread, and blocks for up to `time`. Returns
     /// the unused part of `time`.
     fn send_blocking(&self, operations: Vec<Operation<Bytes>>, time: Duration) -> Duration {
-        // The simulated network of a virtual host can't be reached from another thread.
+        // Send nothing in a simulated cluster, whose network another thread can't reach.
         if operations.is_empty() || time.is_zero() || self.runtime.is_virtual() {
             return time;
         }
@@ -252,8 +261,8 @@ impl Background {
         Some(self.closing.subscribe()).filter(|is_closing| !*is_closing.borrow())
     }
 
-    /// Makes every `lost()` return, and then begins to revoke the leases that this client renews.
-    /// Returns false if the client was closed before, or its runtime has stopped.
+    /// Reports all leases that this client renews as lost to their holders, and then begins to
+    /// revoke them. Returns false if the client was closed before, or its runtime has stopped.
     pub(crate) fn begin_close(self: &Arc<Self>, driver: &DriverHandle) -> bool {
         let is_running = matches!(*self.cleanups(), Cleanups::Running { .. });
         if !is_running || self.closing.send_replace(true) {

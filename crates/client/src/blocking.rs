@@ -91,7 +91,8 @@ impl RuntimeThread {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             });
-            // Shutting down sends the remaining cleanups, but doesn't wait for slow DNS lookups.
+            // Shutting down sends the remaining cleanups (the writes that release locks and
+            // leases), but doesn't wait for slow DNS lookups.
             synod_link::host::shut_down(runtime);
         });
         Arc::new(RuntimeThread { handle, running: Some((stop, thread.expect("a thread starts"))) })
@@ -119,8 +120,8 @@ impl Wake for Unpark {
 /// nested.
 fn block_on<F: Future>(future: F) -> F::Output {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    // If this is called inside a tokio task, that task's cooperative budget would run out, because
-    // the budget is only replenished when the task yields.
+    // Disable tokio's cooperative budget. If this function is called inside a tokio task, that task
+    // never yields to replenish the budget, so the future would stop making progress.
     let mut future = pin!(tokio::task::unconstrained(future));
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -131,7 +132,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 impl<T> Blocking<T> {
-    /// Blocks until any future of this crate completes, as in
+    /// Blocks until `future` completes. It may be any future of this crate, as in
     /// `client.wait(client.limit_total_bytes(0))`.
     pub fn wait<F: Future>(&self, future: F) -> F::Output {
         let _entered = self.runtime.handle.enter();
@@ -167,8 +168,8 @@ impl<T: AsRef<Ticket>> AsRef<Ticket> for Blocking<T> {
     }
 }
 
-/// Defines methods of `Blocking<$handle>` that block on the asynchronous methods of `$handle` with
-/// the same names.
+/// Defines a method of `Blocking<$handle>` for each signature. The method calls the asynchronous
+/// method of the same name on `$handle`, and blocks until it completes.
 macro_rules! blocking {
     ($handle:ident: $(fn $name:ident(&self $(, $argument:ident: $type:ty)*) $(-> $output:ty)?;)+) => {$(
         #[doc = concat!("See [`", stringify!($handle), "::", stringify!($name), "`].")]
@@ -250,8 +251,8 @@ impl Blocking<Client> {
         self.iter(self.inner.observe(name).into_stream())
     }
 
-    /// Turns any stream of this crate into an iterator, such as a list or a watch with options:
-    /// `client.iter(Client::watch(&client, keys).after(revision).into_stream())`.
+    /// Turns any stream of this crate into an iterator. Use this for a list or a watch that needs
+    /// options, as in `client.iter(Client::watch(&client, keys).after(revision).into_stream())`.
     pub fn iter<T>(&self, stream: BoxStream<'static, T>) -> Blocking<BoxStream<'static, T>> {
         self.wrap(stream)
     }

@@ -1,9 +1,9 @@
 //! `Cache`, a local copy of a namespace that updates itself, like a reflector in Kubernetes'
 //! clients.
 //!
-//! A task lists the keys, and then watches from the list's revision. It lists them again if the
-//! watch falls so far behind that the changes are no longer in the history. The task publishes only
-//! complete revisions.
+//! A task lists the keys, and then watches them from the list's revision. It lists them again if
+//! the watch falls so far behind that the changes have left the history. All changes of one
+//! revision become visible together.
 //!
 //! A silent watch doesn't prove that nothing has changed. So once per second, the task *confirms*
 //! the copy with a linearizable read of the cluster's revision. Once the watch has reached that
@@ -54,7 +54,7 @@ const STALE_AFTER: Duration = Duration::from_secs(3);
 pub struct Cache<C = Raw> {
     namespace: Namespace<C>,
     copy: fifo_watch::Receiver<Contents>,
-    /// The number of updates that [`Cache::changed`] has reported.
+    /// The value of `Contents::updates` when [`Cache::changed`] last returned on this handle.
     seen_updates: u64,
     /// Used by `sync` to request an immediate confirmation of the copy.
     confirm: Arc<Confirmations>,
@@ -77,8 +77,9 @@ type Values = OrdMap<Bytes, (Bytes, Revision)>;
 #[derive(Default)]
 struct Confirmations {
     wanted: Notify,
-    /// The number of requests so far. It shows whether a read began after a request, which the
-    /// clock can't, because both may have the same timestamp.
+    /// The number of requests so far. `sync` uses this count to tell whether a confirming read
+    /// began after its request. Timestamps can't tell that, because the read and the request may
+    /// have the same timestamp.
     count: AtomicU64,
 }
 
@@ -102,8 +103,8 @@ struct Contents {
     updates: u64,
     /// The copy has every write that was acknowledged before this time.
     confirmed_at: Moment,
-    /// The latest error with which the cluster rejected the task's requests since the keys were
-    /// last listed, and when the error arrived.
+    /// The cluster's latest refusal of the task's requests, and when it arrived. Listing the keys
+    /// successfully clears this field.
     refusal: Option<(CallError, Moment)>,
 }
 
@@ -167,10 +168,12 @@ impl<C: Codec> Cache<C> {
         self.copy.borrow().revision
     }
 
-    /// Returns an upper bound on the cache's lag: the cache contains every write that was
-    /// acknowledged longer ago than this. In a healthy cluster, the bound is at most about a
-    /// second, although changes arrive immediately. It grows during an outage, while the client's
-    /// runtime is blocked, and if the user loses permission to read the keys.
+    /// Returns an upper bound on the cache's lag. For example, 2 s means that the cache contains
+    /// every write that was acknowledged more than 2 s ago.
+    ///
+    /// In a healthy cluster, changes arrive immediately, but the bound may still reach about a
+    /// second. It grows beyond that during an outage, while the client's runtime is blocked, and if
+    /// the user loses permission to read the keys.
     pub fn staleness(&self) -> Duration {
         self.copy.borrow().confirmed_at.time.elapsed()
     }
@@ -196,8 +199,8 @@ impl<C: Codec> Cache<C> {
         let earlier = self.confirm.count.fetch_add(1, SeqCst);
         self.confirm.wanted.notify_one();
 
-        // Only a confirmation that began after this request counts, and only a refusal that arrived
-        // after it.
+        // Succeed on a confirmation that began after this request. Fail on a permanent refusal that
+        // arrived after this request.
         let result = |copy: &Contents| match &copy.refusal {
             _ if copy.confirmed_at.requests > earlier => Some(Ok(())),
             Some((error, at)) if at.requests > earlier && !error.is_transient() => Some(Err(error.clone())),
@@ -209,7 +212,8 @@ impl<C: Codec> Cache<C> {
             return Ok(ended.ok_or(Failure::Closed)??);
         }
 
-        // The deadline has passed. A recent refusal is the best explanation.
+        // The deadline has passed. If the cluster has refused the task since this request, report
+        // that refusal as the cause.
         let refusal = self.copy.borrow().refusal.clone();
         match refusal {
             Some((error, at)) if at.requests > earlier => Err(error.into()),
@@ -363,14 +367,15 @@ impl Reflector {
         }
     }
 
-    /// Waits until a confirmation is due. Returns the cluster's revision, and when its read began.
+    /// Waits until a confirmation is due, and then reads the cluster's revision. Returns the moment
+    /// at which the read began, and the revision.
     async fn read_revision(&self) -> (Moment, Revision) {
         let _is_due = tokio::time::timeout(CONFIRM_INTERVAL, self.confirm.wanted.notified()).await;
         loop {
             let began_at = self.confirm.now();
             match self.client.driver().query(RangeQuery::read_barrier(0)).await {
                 Ok(Response::Part(page)) => return (began_at, page.revision),
-                // If the failure persists, the watch reports it too.
+                // Just retry. A failure that persists also fails the watch, and is handled there.
                 Ok(_) | Err(_) => self.client.background().pause_before_retry().await,
             }
         }

@@ -1,8 +1,8 @@
 //! Deadlines and timers for client operations that take several round trips, such as transactions.
 //!
 //! The timers run on a separate thread, which starts when the first timer is set. So they fire
-//! under any executor, even while the client's runtime is blocked. On a virtual host in a simulated
-//! cluster, they use the current runtime's clock instead.
+//! under any executor, even while the client's runtime is blocked. In a simulated cluster, they use
+//! the current runtime's clock instead.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -68,9 +68,11 @@ impl Deadline {
 }
 
 /// Returns a random pause before the next attempt. `conflicts` is the number of conflicts so far,
-/// and `attempt` is the duration of the last attempt. The backoff is only linear. Every conflict
-/// has a winner, so a pause reduces load but isn't needed for progress, and a long pause would
-/// starve the losers.
+/// and `attempt` is the duration of the last attempt.
+///
+/// The backoff is linear instead of exponential, because long pauses would starve the operations
+/// that keep losing. Short pauses are enough for progress, since one writer wins every conflict.
+/// They only serve to reduce the load.
 pub(crate) fn conflict_pause(attempt: Duration, conflicts: u32) -> Duration {
     attempt.saturating_mul(conflicts.min(8)).min(MAX_CONFLICT_PAUSE).mul_f64(host::random())
 }

@@ -81,11 +81,11 @@ impl<T: Serialize + DeserializeOwned + 'static> Encode<&[T]> for Json<Vec<T>> {
     }
 }
 
-/// Encodes a value that readers decode as a `T`.
+/// Encodes `value` as JSON. `T` is the type that readers will decode it as.
 fn to_json<T: DeserializeOwned>(value: &impl Serialize) -> Result<Bytes, BoxError> {
     let bytes = serde_json::to_vec(value)?;
-    // An infinite or NaN float is encoded as `null`, which readers couldn't decode. So check that
-    // any output with `null` can be read back.
+    // An infinite or NaN float is encoded as `null`, which readers couldn't decode. So if the
+    // output contains `null`, decode it once, and fail the write if that doesn't work.
     if bytes.windows(4).any(|word| word == b"null") {
         serde_json::from_slice::<T>(&bytes)?;
     }

@@ -1,8 +1,9 @@
-//! Connects a client using the addresses of some members instead of a cluster file, or using
-//! environment variables.
+//! Connects a client without a cluster file, from the addresses of some members. Also connects a
+//! client from environment variables.
 //!
-//! The addresses are *seeds*. A member that responds describes the cluster. From then on, the
-//! client follows reconfigurations as it does with a cluster file.
+//! The addresses are called *seeds*. The client queries all seeds, and a member that responds
+//! describes its cluster. From then on, the client follows membership changes as it does with a
+//! cluster file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -70,8 +71,8 @@ impl Endpoints {
     /// Fetches the parts of the cluster file that a client needs: the cluster's members, name and
     /// limits.
     ///
-    /// A client that is created from the result is bound to the cluster that responded. If several
-    /// clusters respond, it is bound to the cluster that has most of these addresses.
+    /// A client that is created from the result uses only the cluster that responded. If members of
+    /// several clusters respond, it uses the cluster to which most of these addresses belong.
     ///
     /// This needs a tokio runtime, and is cancel-safe.
     pub async fn discover(&self) -> Result<Cluster, ConnectError> {
@@ -117,7 +118,8 @@ impl Endpoints {
                 Some((address, sockets)) = lookups.next() => seen.record_sockets(&address, sockets),
                 Some((index, reply)) = pending_seeds.next() => {
                     if let Some((cluster, id)) = seeds[index].record(&self.addresses[index], reply, &mut seen)? {
-                        // The roster may spell the endpoints in another way.
+                        // Resolve the roster's addresses too. The roster may name a seed
+                        // differently, for example by a host name instead of an IP address.
                         let listed = cluster.addresses().into_iter().map(String::from);
                         lookups.extend(listed.filter(|it| looked_up.insert(it.clone())).map(sockets_of));
                         found.insert(id, cluster);
@@ -128,15 +130,15 @@ impl Endpoints {
                 () = sleep_until(end) => break,
             }
 
-            // IP addresses resolve without DNS, so this records all of them before a cluster is
-            // chosen.
+            // Record all lookups that have finished before choosing a cluster. This always includes
+            // the IP addresses, which resolve without DNS.
             while let Some(Some((address, sockets))) = lookups.next().now_or_never() {
                 seen.record_sockets(&address, sockets);
             }
             let verdict = judge(Caller::Client(&known), &seen);
 
-            // A cluster that was passed over may turn out to be the right one once its lineage is
-            // known.
+            // Fetch the lineage of each cluster that `judge` has rejected. `judge` may accept such
+            // a cluster once it knows from which source the cluster was restored or recovered.
             for other in verdict.lacking_sources().into_iter().filter(|it| lineage_requested.insert(it.id)) {
                 lineages.push(with_lineage(found[&other.id].clone(), other, self.timeout));
             }
@@ -171,8 +173,8 @@ impl Endpoints {
         }
     }
 
-    /// Builds the error message when no cluster was found. The advice depends on the seed whose
-    /// connection attempt got furthest.
+    /// Builds the error message for the case that no cluster was found. The seeds may have failed
+    /// at different stages, and the advice is for the seed that got furthest.
     fn explain(&self, seeds: &[Seed], roster: Option<&(Cluster, usize)>) -> String {
         let all = self.addresses.iter().zip(seeds).map(|(address, seed)| format!("{address}: {seed}"));
         let all = Vec::from_iter(all).join("; ");
@@ -192,8 +194,8 @@ impl Endpoints {
                 seeds[*index]
             )
         } else if seeds.iter().any(|seed| matches!(seed, Seed::Unformed)) {
-            // An unformed member doesn't report its cluster's name, so the kind of deployment is
-            // unknown.
+            // The advice depends on the kind of deployment, which is derived from the cluster's
+            // name. An unformed member reports no name, so use the default.
             let remedy = Remedy::Form.worded(Deployment::default());
             format!(
                 "the members that answer know no cluster yet ({all}); {remedy}; otherwise see whether its acceptors are up"

@@ -14,8 +14,9 @@ pub enum ConnectError {
     /// The cluster file can't be read, or is invalid.
     #[error(transparent)]
     File(#[from] ReadError),
-    /// Every address rejected the client's TLS setup or limits, or is on another host although
-    /// connections are unencrypted.
+    /// No address is usable with these settings. For example, the member rejected the client's TLS
+    /// setup or limits, or the address is on another host and the client allows only local
+    /// connections.
     #[error("{0}")]
     Mismatch(String),
     /// No cluster was reached in time. The message gives the reason: no address responded, the
@@ -24,7 +25,8 @@ pub enum ConnectError {
     Unreachable(String),
 }
 
-/// Shows the message too, since `unwrap` and a `main` that returns the error print this form.
+/// Includes the error message, because `unwrap` and a `main` that returns an error print the
+/// `Debug` form.
 impl fmt::Debug for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

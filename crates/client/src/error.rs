@@ -84,7 +84,8 @@ fn time_spent(conflicts: u32) -> String {
     }
 }
 
-/// Shows the message too, since `unwrap` and a `main` that returns the error print this form.
+/// Includes the error message, because `unwrap` and a `main` that returns an error print the
+/// `Debug` form.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -153,7 +154,7 @@ impl From<ReadError> for Error {
 
 /// Whether this error, or one of its sources, is an unknown outcome.
 fn wraps_unknown(error: &(dyn std::error::Error + 'static)) -> bool {
-    // The `source` of an I/O error skips the error that it wraps.
+    // For an I/O error, `source` skips the wrapped error, so get the wrapped error with `get_ref`.
     let wrapped = error.downcast_ref().and_then(std::io::Error::get_ref);
     error.downcast_ref().is_some_and(Error::is_unknown)
         || matches!(error.downcast_ref(), Some(CallError::Unknown))
@@ -161,9 +162,11 @@ fn wraps_unknown(error: &(dyn std::error::Error + 'static)) -> bool {
         || wrapped.map(|wrapped| wrapped as _).or(error.source()).is_some_and(wraps_unknown)
 }
 
-/// Unboxes an error of this crate to its usual variant, and converts any other error to `Aborted`.
-/// An unknown outcome stays unknown even if it is the `source` of another error. If a wrapper hides
-/// it, as a boxed `anyhow::Error` may, the result is `Aborted`.
+/// Converts a boxed error. An error of this crate becomes its usual variant, and any other error
+/// becomes `Aborted`.
+///
+/// As an exception, the result is an unknown outcome if any error in the chain of `source`s is one.
+/// A wrapper that hides its cause, as a boxed `anyhow::Error` may, still becomes `Aborted`.
 impl From<BoxError> for Error {
     fn from(error: BoxError) -> Error {
         fn unbox<E: std::error::Error + Into<Error> + 'static>(error: BoxError) -> Result<Error, BoxError> {
@@ -183,7 +186,7 @@ impl From<BoxError> for Error {
     }
 }
 
-/// Lets `?` convert these types as it does a [`BoxError`].
+/// Lets `?` convert each of these types to `Error`, by way of a [`BoxError`].
 macro_rules! aborts {
     ($($reason:ty),+) => {$(
         impl From<$reason> for Error {

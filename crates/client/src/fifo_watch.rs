@@ -1,8 +1,8 @@
 //! A `watch` channel that wakes its receivers in the order in which they began to wait.
 //!
-//! tokio's `watch` channel wakes its receivers in random order. Application tasks wait on this
-//! channel for a cache or a lease, and tests in virtual time require that the same seed produces
-//! the same run.
+//! tokio's `watch` channel wakes its receivers in random order. That would break the simulation
+//! tests, in which the same seed must produce the same run. So application tasks that wait for a
+//! cache or a lease use this channel instead.
 
 use std::sync::Arc;
 

@@ -4,7 +4,8 @@ use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, 
 
 /// A range of keys in a [`Namespace`](crate::Namespace), such as `"a".."m"`, `&first..` or `..`. To
 /// begin after a key, write `(Bound::Excluded(key), Bound::Unbounded)`.
-// With `RangeBounds<K>`, the compiler couldn't infer `K` from `..` or from references.
+// This trait exists because with `RangeBounds<K>`, the compiler couldn't infer `K` from `..` or
+// from a range of references.
 pub trait KeyBounds {
     /// The start and the end, without the namespace's prefix.
     fn key_bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>);

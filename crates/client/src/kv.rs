@@ -30,7 +30,8 @@ impl Client {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<At<Revision>, CallError> {
-        // Submitted before the first `await`, so that the future holds only the reply's receiver.
+        // Submit the write before the first `await`. This keeps the future small, because it has to
+        // store only the reply's receiver.
         let reply = self.driver().submit_write(Operation::Put { key: key.into(), value: value.into() })?;
         let At { value: Response::Outcome(Outcome::Put { revision }), slot } =
             reply.await.unwrap_or(Err(CallError::Unknown))?
@@ -138,8 +139,9 @@ impl Client {
     }
 
     /// Extends the deadline of transactions that delete very many keys. Such a transaction commits
-    /// immediately, but learners need time to count the deleted keys. After this call, this client
-    /// and all its clones wait for that count for up to `longer` beyond their deadline.
+    /// immediately, but its results include the number of deleted keys, which learners need time to
+    /// count. After this call, this client and all its clones wait for the results for up to
+    /// `longer` beyond their deadline.
     ///
     /// ```no_run
     /// # fn example(client: synod_client::Client) {
@@ -165,9 +167,11 @@ impl Client {
         self.driver().write(Operation::Compact { revision }).await.map(|_| ())
     }
 
-    /// Sends a write that is neither a put nor a transaction. A client that has an actor also gets
-    /// the write's receipt, which holds extra details for etcd responses. There is no receipt if
-    /// the learner runs release 0.1.1, or has skipped the write's slot.
+    /// Sends a write that is neither a put nor a transaction. Returns its outcome, and its
+    /// *receipt*: the extra details that a gateway needs for an etcd response.
+    ///
+    /// Only a client that acts on behalf of a user (even an anonymous one) gets receipts. There is
+    /// also no receipt if the learner runs release 0.1.1, or has skipped the write's slot.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

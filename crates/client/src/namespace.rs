@@ -105,8 +105,8 @@ impl<C: Codec> Namespace<C> {
         value.map(|value| self.decode(&key, value)).transpose()
     }
 
-    /// Returns the [counter](Client::counter) in this key. Its value is a decimal number, whatever
-    /// the codec is.
+    /// Returns the [counter](Client::counter) that is stored at this key. Its value is a decimal
+    /// number, whatever the codec is.
     ///
     /// ```no_run
     /// use synod_client::{Client, Error};
@@ -198,8 +198,8 @@ impl<C: Codec> Namespace<C> {
         Ok(self.watch_after(self.client.watch(self.keys()).begin().await?))
     }
 
-    /// Like [`Namespace::watch`], but delivers the changes after `revision`, which may come from a
-    /// put or a cache, for example. All changes of one transaction have the same revision.
+    /// Like [`Namespace::watch`], but delivers the changes after `revision`. For example, pass the
+    /// revision of a put or of a cache. All changes of one transaction have the same revision.
     pub fn watch_after(&self, revision: Revision) -> Changes<C::Value> {
         let (namespace, events) =
             (self.clone(), self.client.watch(self.keys()).without_old_values().after(revision).into_stream());

@@ -11,7 +11,8 @@ pub enum RecipeError {
     #[error(transparent)]
     Call(#[from] CallError),
     /// The client lost its place in the wait queue before it acquired the lock or leadership. Its
-    /// ticket was deleted, or its lease has ended or may have ended.
+    /// ticket (its key in the queue) was deleted, or the ticket's lease has ended or may have
+    /// ended.
     #[error(
         "the ticket in the wait queue was lost while waiting, because its key or lease was removed or the lease couldn't be \
          renewed in time: nothing is held; see with `synod status` whether the cluster is well, then try again"
@@ -24,7 +25,8 @@ pub enum RecipeError {
     NotANumber,
 }
 
-/// Shows the message too, since `unwrap` and a `main` that returns the error print this form.
+/// Includes the error message, because `unwrap` and a `main` that returns an error print the
+/// `Debug` form.
 impl fmt::Debug for RecipeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,7 +1,8 @@
 //! Turns a type with an `async fn next` into a [`Stream`](futures::Stream).
 //!
-//! Lists, watches and observers don't implement `Stream` themselves, because `StreamExt::count`
-//! would then shadow `List::count` wherever `StreamExt` is in scope.
+//! Lists, watches and election observers use this instead of implementing `Stream` themselves. If
+//! they implemented it, `StreamExt::count` would shadow `List::count` wherever `StreamExt` is in
+//! scope.
 
 use std::time::Duration;
 
@@ -11,12 +12,14 @@ use tokio::time::Instant;
 use crate::clock::sleep_until;
 use crate::outcome::CallError;
 
-/// The time between two errors of a stream while a backup is being restored.
+/// How long a stream pauses before it yields an error that was caused by a restore in progress.
 const LOADING_PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns a stream of the items that `next` reads from `source`. The stream ends after the last
-/// item, or after an error for which `should_continue` returns false. The stream owns the request
-/// in flight, so its `next` is cancel-safe.
+/// item, or after an error for which `should_continue` returns false.
+///
+/// `StreamExt::next` on the result is cancel-safe, because the request in flight is stored in the
+/// stream.
 pub(crate) fn until_error<S, T, F>(
     source: S,
     should_continue: fn(&CallError) -> bool,

@@ -1,10 +1,11 @@
 //! Transactions written as closures. They use optimistic concurrency control (Kung and Robinson,
 //! 1981), like FoundationDB's bindings and etcd's STM.
 //!
-//! Each attempt reads from one snapshot and buffers its writes. Its commit is a single [`Txn`]
-//! whose conditions are true only if every read would still return the same result. So a
-//! transaction that writes is serialized at its commit, and a read-only transaction at its
-//! snapshot. The closure runs again only if the previous attempt is certain to have had no effect.
+//! Each attempt reads all keys at one revision, its *snapshot*, and buffers its writes. It commits
+//! with a single [`Txn`], whose conditions are true only if every read would still return the same
+//! result. So a transaction that writes takes effect atomically at its commit, and a read-only
+//! transaction at its snapshot. The closure runs again only if the previous attempt is certain to
+//! have had no effect.
 
 mod write_set;
 
@@ -45,8 +46,8 @@ pub struct Transaction {
     attempt: Arc<Mutex<Attempt>>,
 }
 
-/// A guard that marks an attempt as ended when it is dropped, which also happens if the transaction
-/// is cancelled.
+/// A guard that marks an attempt as ended when the guard is dropped. So the attempt also ends if
+/// the transaction's future is cancelled.
 #[derive(Default)]
 struct AttemptGuard(Arc<Mutex<Attempt>>);
 
@@ -64,14 +65,15 @@ impl Drop for AttemptGuard {
 
 #[derive(Debug, Default)]
 struct Attempt {
-    /// The revision of the snapshot, which the first read sets, and the cluster generation at that
-    /// time.
+    /// The revision of the snapshot, which the first read sets. The second number is the client's
+    /// cluster generation at that time, which changes if a different cluster replaces this one.
     snapshot: Option<(Revision, u64)>,
     /// The keys that were read, each with its modification revision, or 0 if the key was absent.
     read: BTreeMap<Bytes, Revision>,
     /// The leases of the keys that were read.
     leases: BTreeMap<Bytes, LeaseId>,
-    /// The conditions on ranges and on locks.
+    /// The commit's conditions for the ranges that were read, and for the locks that must still be
+    /// held.
     conditions: Vec<Condition<Bytes>>,
     written: WriteSet,
     /// The error of the first read that failed. An attempt with a failed read never commits,
@@ -83,7 +85,8 @@ struct Attempt {
 #[derive(Clone, Debug)]
 enum ReadFailure {
     Cluster(CallError),
-    /// The closure, or earlier attempts, had left too little time for the read.
+    /// The read timed out because the closure, or earlier attempts, had left too little time for
+    /// it.
     TooLate,
 }
 
@@ -113,9 +116,9 @@ impl Attempt {
             otherwise: Vec::new(),
         };
 
-        // A `has_lease` condition lets a put keep the key's lease without permission for the
-        // lease's other keys. But these conditions count towards the transaction's limits, so they
-        // are added only after the commit was denied without them.
+        // A put that keeps a key's lease normally needs permission for the lease's other keys too.
+        // A `has_lease` condition lifts that requirement, but counts towards the transaction's size
+        // limits. So try without these conditions first, and add them only if the commit is denied.
         if !kept_leases.is_empty() {
             match client.with_deadline(until(deadline.end)).txn(txn.clone()).await {
                 Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => {}
@@ -165,9 +168,9 @@ impl Client {
     /// # Captured values
     ///
     /// The closure may run several times, so it should only borrow: write `async |tx|` without
-    /// `move`. To give a spawned task ownership of values, move them into a block around the call.
-    /// To collect values, return them from the closure, because a captured list would also keep the
-    /// values of attempts that didn't commit.
+    /// `move`. If a spawned task must own values, move them into an `async move` block around the
+    /// call of `transact`. To collect values, return them from the closure. A captured list would
+    /// also keep the values of attempts that didn't commit.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -188,9 +191,9 @@ impl Client {
     /// # }
     /// ```
     ///
-    /// To modify a captured value in every attempt, do so before an `async move` block, and give
-    /// that block references or clones. To modify a value inside the block, use a `Mutex` or an
-    /// atomic.
+    /// A closure can also modify a captured value, such as a counter of attempts. Write an ordinary
+    /// closure that modifies the value and then returns an `async move` block. Give that block
+    /// references or clones. To modify a value inside the block, use a `Mutex` or an atomic.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -209,7 +212,8 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    // With the bound `AsyncFnMut`, the compiler couldn't prove that this future is `Send`.
+    // The closure's bound isn't `AsyncFnMut`, because the compiler then couldn't prove that this
+    // future is `Send`.
     pub async fn transact<T, F>(&self, closure: impl FnMut(Transaction) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -253,8 +257,8 @@ impl Client {
             let output = closure(tx).await;
             let mut attempt = guard.end();
 
-            // If a different cluster has replaced the snapshot's cluster, the revisions that were
-            // read are meaningless.
+            // Fail the attempt if a different cluster has replaced the cluster that it read from,
+            // because the revisions that it read are then meaningless.
             let generation = self.driver().cluster_generation();
             if attempt.snapshot.is_some_and(|(_, then)| then != generation) {
                 attempt.failure.get_or_insert(ReadFailure::Cluster(Failure::OTHER_HISTORY.into()));
@@ -269,8 +273,9 @@ impl Client {
                 None => {
                     let mut updated = attempt.read.keys().filter(|key| attempt.written.get(key).is_some());
                     contended = updated.next().filter(|_| queue_head.is_none()).cloned();
-                    // If other transactions of this client are queued for the key after a conflict,
-                    // join their queue instead of overtaking them.
+                    // Commit, unless other transactions of this client have conflicted on the
+                    // contended key and are queued for it. In that case, join their queue below
+                    // instead of overtaking them.
                     if !contended.as_ref().is_some_and(|key| queues.is_in_use(key))
                         && attempt.commit(self, deadline).await.map_err(Error::Call)?
                     {
@@ -279,9 +284,9 @@ impl Client {
                 }
             }
 
-            // Before the next attempt, wait in the queue of the first key that was both read and
-            // written. Back off instead if there is no such key, or if this transaction has already
-            // had its turn.
+            // Before the next attempt, wait in the queue of the contended key, which is the first
+            // key that the attempt both read and wrote. If there is no such key, or this
+            // transaction has already had its turn in a queue, pause for a random time instead.
             conflicts += 1;
             if let Some(key) = contended {
                 let turn = queues.turn(key, self.background().runtime());
@@ -356,8 +361,9 @@ impl Transaction {
     /// causes a conflict, and so does any new key in the namespace. An entry that this transaction
     /// has written has the revision 0.
     ///
-    /// Each key becomes a condition of the commit. With the default limit on a transaction's size,
-    /// that allows about 10,000 short keys. A transaction that writes nothing has no such limit.
+    /// Each key that is read becomes a condition of the commit, and so counts towards the limit on
+    /// a transaction's size. The default limit allows about 10,000 short keys. A transaction that
+    /// writes nothing has no such limit.
     pub async fn list<C: Codec>(&self, namespace: &Namespace<C>) -> Result<Vec<Entry<C::Value>>, Error> {
         self.range(namespace, .., usize::MAX).await
     }
@@ -461,10 +467,11 @@ impl Transaction {
         Ok(())
     }
 
-    /// Deletes all keys that are in a range when the transaction commits, except those that the
-    /// transaction puts after this call. The range `..` is the whole namespace. This reads nothing,
-    /// so it causes no conflict. It fails only if the closure has already returned.
-    /// [`Transaction::range`] has an example.
+    /// Deletes a range of keys when the transaction commits. Keys that the transaction puts after
+    /// this call are kept. The range `..` is the whole namespace.
+    ///
+    /// This method reads nothing, so it causes no conflict. It fails only if the closure has
+    /// already returned. [`Transaction::range`] has an example.
     pub fn delete_range<C: Codec>(
         &self,
         namespace: &Namespace<C>,
@@ -524,8 +531,8 @@ impl Transaction {
         self.attempt().snapshot.get_or_insert((revision, self.client.driver().cluster_generation())).0
     }
 
-    /// Reads a full key as this attempt sees it, and adds the key to the read set unless the
-    /// attempt has written it.
+    /// Reads a key (including its namespace prefix) as this attempt sees it. If the attempt has
+    /// written the key, returns the buffered write. Otherwise, adds the key to the read set.
     async fn read(&self, key: Bytes) -> Result<KeyState, Error> {
         if let Some(written) = self.attempt().written.get(&key) {
             return Ok(written);
@@ -536,8 +543,8 @@ impl Transaction {
         Ok(record.map(|record| (record.value, record.lease)))
     }
 
-    /// Reads a key's record at the snapshot. It tries the current record first, which usually is
-    /// the same and is cheaper to read than the history.
+    /// Reads a key's record at the snapshot. The current record is read first, because that is
+    /// cheaper and the key usually hasn't changed. The history is read only if the two may differ.
     async fn record(&self, key: &Bytes) -> Result<Option<Record>, CallError> {
         let current_read = self.reader().record(key.clone(), Consistency::Linearizable).await?.value;
         let snapshot = self.snapshot_or(current_read.revision);
@@ -591,7 +598,8 @@ impl Transaction {
         };
         let Some(last_index) = limit.checked_sub(1) else { return Ok(BTreeMap::new()) };
 
-        // Each buffered write may hide one stored key, so read that many extra keys.
+        // Each buffered write may delete one of the stored keys, so read that many extra keys to
+        // still reach `limit`.
         let wanted = limit.saturating_add(written.len());
         let mut stored = BTreeMap::new();
         let mut snapshot = Revision::ZERO;
@@ -615,7 +623,8 @@ impl Transaction {
             };
         }
 
-        // If the limit was reached, keys after the last returned key can't cause a conflict.
+        // If the limit was reached, cut the range off after the last returned key, so that later
+        // keys can't cause a conflict.
         let keys =
             before(&keys, merged.keys().nth(last_index).and_then(|last| KeyRange::one(last.clone()).end));
 

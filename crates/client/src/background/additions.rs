@@ -2,9 +2,11 @@
 //! of the client's waiting additions with a single compare-and-swap.
 //!
 //! An addition is either waiting, or part of the one write in flight. It moves between these states
-//! only while the mutex is held. This has two consequences. A caller that finds its addition
-//! waiting can withdraw it, and knows that it had no effect. And if a caller gives up on an
-//! addition in flight and calls `settle`, the write is already queued, so `settle` covers it.
+//! only while the mutex is held. This has two consequences for a caller that gives up:
+//!
+//! - If its addition is still waiting, the caller can withdraw it, and knows that it had no effect.
+//! - Otherwise, the write has already been submitted. A later `Client::settle`, which waits until
+//!   no earlier write can take effect any more, therefore covers that write too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,7 +43,8 @@ type Combined = (u64, Addition, Option<i64>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The waiting additions by their ids, for each key that has a task.
+    /// The waiting additions of each key, by their IDs. A key has an entry while its `Combiner`
+    /// task is running.
     waiting: BTreeMap<Bytes, BTreeMap<u64, Addition>>,
     next_id: u64,
 }
@@ -85,7 +88,7 @@ impl Additions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds `delta` to the counter in `key`, within the deadline of `driver`.
+    /// Adds `delta` to the counter that is stored at `key`, within the deadline of `driver`.
     pub(crate) async fn add(&self, driver: &DriverHandle, runtime: &Spawner, key: &Bytes, delta: i64) -> Sum {
         let (deadline, (reply_to, reply)) = (Deadline::after(driver.deadline()), oneshot::channel());
         let (id, has_task) = {
@@ -143,15 +146,16 @@ impl Combiner {
                 other => {
                     let error = other.err().unwrap_or(Failure::Closed.into());
                     let error = if error == Failure::OUT_OF_TIME.into() { timeout_error } else { error };
-                    // During a restore or recovery, the cluster refuses immediately, so retries
-                    // would spin.
+                    // Don't retry while the cluster is loading (during a restore or recovery). It
+                    // refuses immediately, so retries would form a busy loop.
                     let is_final = !error.is_transient() || error.is_loading();
                     self.fail(before_id, &error, |late| is_final || !late.allows_commit());
                     continue;
                 }
             };
 
-            // Write the total of the additions that still have time for a commit.
+            // Fail the additions that are too close to their deadline for a commit, and write the
+            // total of the others.
             self.fail(before_id, &timeout_error, |late| !late.allows_commit());
             let lease =
                 record.as_ref().and_then(|record| record.lease).filter(|lease| Some(*lease) != denied_lease);
@@ -164,8 +168,8 @@ impl Combiner {
                 None => Ok(true),
             };
 
-            // If the write was denied, find out whether keeping the lease was the cause. In that
-            // case, retry without the lease.
+            // The put keeps the counter attached to its lease, which the user may not be allowed to
+            // do. If that is why the write was denied, retry without the lease.
             if succeeded == Err(DENIED)
                 && let Some(lease) = lease
             {
@@ -198,9 +202,12 @@ impl Combiner {
         }
     }
 
-    /// Starts a round. Returns the ID below which additions take part, and the latest of their
-    /// deadlines. Later additions wait for the next round, since this round's read may begin before
-    /// they are requested. Returns `None`, which ends the task, if no addition is waiting.
+    /// Starts a round, in which all waiting additions take part. Returns an ID that is above all of
+    /// their IDs, and the latest of their deadlines. Returns `None`, which ends the task, if no
+    /// addition is waiting.
+    ///
+    /// Later additions must wait for the next round, because this round's read may be older than
+    /// their requests.
     fn next_round(&mut self) -> Option<(u64, Deadline)> {
         let mut state = self.additions.state();
         let deadline = state.waiting.get(&self.key)?.values().map(|addition| addition.deadline).max();
@@ -211,7 +218,8 @@ impl Combiner {
         Some((state.next_id, deadline?))
     }
 
-    /// Fails each waiting addition of this round whose deadline satisfies `is_over`.
+    /// Fails each waiting addition of this round (with an ID below `before_id`) whose deadline
+    /// satisfies `is_over`.
     fn fail(&self, before_id: u64, error: &CallError, is_over: impl Fn(Deadline) -> bool) {
         let mut state = self.additions.state();
         let Some(waiting) = state.waiting.get_mut(&self.key) else { return };
@@ -264,9 +272,9 @@ impl Combiner {
         self.driver.with_deadline(until(deadline.end)).submit_write(Operation::Txn { body: txn.encode() })
     }
 
-    /// Checks whether the user may write the key and keep its lease. Below cluster version 5, that
-    /// requires permission for all keys of the lease. Fails if the user may not write the key at
-    /// all.
+    /// Checks whether the user may write the key so that it stays attached to `lease`. Below
+    /// cluster version 5, that requires permission for all keys of the lease. Fails if the user may
+    /// not write the key at all.
     async fn may_keep(&self, lease: LeaseId, deadline: Deadline) -> Result<bool, CallError> {
         let dry_run = |lease| {
             let write =
@@ -274,9 +282,11 @@ impl Combiner {
             async { write?.await.map_err(closed)? }
         };
 
-        // Both writes have a condition that is never true, so they only test permissions. Test
-        // without the lease first. In the opposite order, a permission granted between the two
-        // tests would make the counter lose its lease.
+        // Both writes have a condition that is never true, so they only test permissions.
+        //
+        // Test without the lease first. Otherwise, a user who is granted write permission between
+        // the two tests would be denied with the lease and allowed without it. The counter would
+        // then lose its lease needlessly.
         dry_run(None).await?;
         match dry_run(Some(lease)).await {
             Err(error) if error == DENIED => Ok(false),
@@ -284,8 +294,8 @@ impl Combiner {
         }
     }
 
-    /// Returns the additions of a write that had no effect to the waiting list, unless their
-    /// callers have given up.
+    /// Puts additions back on the waiting list after their write has had no effect. Drops the
+    /// additions whose callers have given up.
     fn requeue(&self, combined: Vec<Combined>) {
         let mut state = self.additions.state();
         let wanted = combined.into_iter().filter(|(_, addition, _)| !addition.reply_to.is_closed());

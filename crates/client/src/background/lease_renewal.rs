@@ -1,15 +1,18 @@
 //! Lease renewal: one task per client renews all of the client's leases, and batches many renewals
 //! into one write.
 //!
-//! The holder's view of a lease is conservative, so that no lease expires before its holder could
-//! know (I21). The client counts the time to live (TTL) from when it *sent* the last acknowledged
-//! renewal, which is before the cluster starts counting. For example, if the renewal of a 10 s
-//! lease is sent at second 3 and acknowledged at second 4, the lease counts as lost from second 13.
+//! A lease counts as *lost* as soon as it may have expired, so a holder never relies on an expired
+//! lease (rule I21). The client counts the time to live (TTL) from when it *sent* the last
+//! acknowledged renewal, which is before the cluster starts counting. For example, if the renewal
+//! of a 10 s lease is sent at second 3 and acknowledged at second 4, the lease counts as lost from
+//! second 13.
 //!
-//! A lease survives an outage of any length, so renewals continue until the cluster reports that
-//! the lease has ended, unless the policy is `LossPolicy::GiveUp`. The task runs in the client's
-//! runtime. The deadline of a renewal is derived from the TTL, and not from the deadline of any
-//! client handle.
+//! A lost lease may still exist, because leases survive a cluster outage of any length. So renewals
+//! continue until the cluster reports that the lease has *ended*, unless the lease's policy is
+//! `LossPolicy::GiveUp`.
+//!
+//! The task runs in the client's runtime. The deadline of a renewal is derived from the TTL, and
+//! not from the deadline that the application has set for its requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -59,10 +62,11 @@ impl LeaseStatus {
     }
 
     pub(crate) async fn lost(&self) {
-        // The timer fires even if the renewal task doesn't run.
+        // Wait for the expiry time as well as for a report from the renewal task, because that task
+        // may not be running.
         while !self.is_lost() {
             let expires_at = *self.expires_at.borrow();
-            // An error means that the lease isn't tracked any more.
+            // `wait_for` fails if the lease isn't tracked any more, which also counts as a loss.
             let reported = async { self.is_lost.wait_for(|is_lost| *is_lost).await.is_ok() };
             if timeout_at(expires_at, reported).await.is_some() {
                 return;
@@ -109,8 +113,8 @@ impl TrackedLease {
         self.is_lost.send_replace(true);
     }
 
-    /// Whether renewals have stopped for this lease. It is then tracked only so that `close`
-    /// revokes it.
+    /// Whether renewals have stopped for this lease. Such a lease is tracked only so that
+    /// `Client::close` revokes it.
     fn is_given_up(&self) -> bool {
         self.policy == LossPolicy::GiveUp && *self.is_lost.borrow()
     }
@@ -118,7 +122,7 @@ impl TrackedLease {
 
 type Leases = BTreeMap<LeaseId, TrackedLease>;
 
-/// The leases of a client, shared by its handles and the renewal task.
+/// The leases of a client. The renewal task shares this state with the application's handles.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseRenewer {
     state: Mutex<State>,
@@ -150,7 +154,7 @@ impl LeaseRenewer {
     }
 
     /// Starts to renew a lease whose grant was sent at `sent_at`. Returns the lease's status, and
-    /// whether the lease will be renewed, which is false after `stop`.
+    /// whether the lease will be renewed. No lease is renewed after `stop` was called.
     pub(crate) fn track(
         &self,
         id: LeaseId,
@@ -184,8 +188,8 @@ impl LeaseRenewer {
         self.state().leases.remove(&id).inspect(TrackedLease::mark_lost);
     }
 
-    /// Stops all renewals, marks all leases as lost, and returns them. Their handles report them as
-    /// ended once the returned values are dropped.
+    /// Stops all renewals, marks all leases as lost, and returns them. When a returned lease is
+    /// dropped, its holder is notified that the lease has ended.
     pub(super) fn stop(&self) -> Vec<TrackedLease> {
         let mut state = self.state();
         state.is_stopped = true;
@@ -197,8 +201,8 @@ impl LeaseRenewer {
     pub(super) async fn run(&self, driver: WeakDriverHandle) {
         let mut in_flight: JoinSet<Result<Renewed, (Vec<LeaseId>, CallError)>> = JoinSet::new();
         let renew = |ids: Vec<LeaseId>, leases: &Leases| {
-            // Use the shortest TTL as the deadline. A later acknowledgement would be useless for
-            // that lease.
+            // Use the shortest TTL in the batch as the deadline. An acknowledgement that took
+            // longer would be useless for the lease with that TTL.
             let deadline = ids.iter().filter_map(|id| Some(leases.get(id)?.ttl)).min();
             let (driver, sent_at) = (deadline.and_then(|deadline| driver.upgrade(deadline)), Instant::now());
             async move {
@@ -222,8 +226,8 @@ impl LeaseRenewer {
             let (State { leases, wake_at, .. }, now) = (&mut *self.state(), Instant::now());
             match reply {
                 Some(Ok(renewed)) => on_renewed(leases, renewed, now),
-                // The user may have lost permission to renew one of the leases. Bisect the batch,
-                // so that the other leases don't expire.
+                // The whole batch is denied if the user has lost permission to renew one of its
+                // leases. Retry each half separately, so that the other leases don't expire.
                 Some(Err((ids, CallError::Failed(Failure::Refused(Refusal::Denied))))) if ids.len() > 1 => {
                     for half in ids.chunks(ids.len().div_ceil(2)) {
                         in_flight.spawn(renew(half.to_vec(), leases));
@@ -263,8 +267,10 @@ fn next_wake(leases: &Leases) -> Option<Instant> {
     leases.values().filter(|lease| !lease.is_given_up()).map(wake).min()
 }
 
-/// If any renewal is due, returns all leases whose renewal is due within a twelfth of their TTL, so
-/// that they share a batch from then on. Schedules their next renewal.
+/// Returns the leases to renew at this time, and schedules their next renewal.
+///
+/// If any renewal is due, the result also includes each lease that will be due within a twelfth of
+/// its TTL. Renewing those leases early lets them share a batch from then on.
 fn take_due(leases: &mut Leases, now: Instant) -> Vec<LeaseId> {
     if leases.values().all(|lease| lease.renew_at > now || lease.is_given_up()) {
         return Vec::new();
@@ -294,8 +300,9 @@ fn on_renewed(leases: &mut Leases, Renewed { sent_at, ids, ended }: Renewed, now
 
     for id in ids {
         if let Some(lease) = leases.get_mut(&id) {
-            // The holder may have seen the expiry before this task did, and a lost lock must stay
-            // lost.
+            // If a lock's lease had passed its expiry time, mark it as lost despite this renewal.
+            // The holder checks the clock itself, so it may have seen the loss already, and a lost
+            // lock must stay lost.
             if lease.policy == LossPolicy::GiveUp && lease.expires_at() <= now {
                 lease.mark_lost();
             }
@@ -320,7 +327,7 @@ pub(crate) async fn renew_leases(driver: &DriverHandle, ids: &[LeaseId]) -> Resu
             }
             Ok(Outcome::LeasesRenewed { .. }) => ended.extend(find_ended(driver, batch).await?),
             Ok(_) => return Err(CallError::Unknown),
-            // A cluster with a small limit on values needs smaller batches.
+            // The list of lease IDs exceeds the cluster's maximum value size, so split the batch.
             Err(CallError::Failed(Failure::Refused(Refusal::ValueTooLong { .. }))) if batch.len() > 1 => {
                 batches.extend(batch.chunks(batch.len().div_ceil(2)));
             }
@@ -331,7 +338,8 @@ pub(crate) async fn renew_leases(driver: &DriverHandle, ids: &[LeaseId]) -> Resu
 }
 
 /// Finds out which of these leases have ended, with one round of queries. The reply to a renewal
-/// contains only the number of ended leases, because every learner stores that reply in its state.
+/// has only the number of ended leases. It omits their IDs because every learner must store that
+/// reply in its state.
 async fn find_ended(driver: &DriverHandle, ids: &[LeaseId]) -> Result<Vec<LeaseId>, CallError> {
     let queries: Vec<_> =
         ids.iter().map(|id| driver.query_leases(KeyRange::one(lease_key(id.0.get())))).collect();

@@ -1,18 +1,19 @@
-//! Credit-based backpressure between a client's handles and its driver task. When there is no
-//! credit, a handle refuses a write without queuing it.
+//! Credit-based backpressure between a client's handles, which submit requests, and its driver
+//! task, which sends them to the cluster. When there is no credit, a handle refuses a write without
+//! queuing it.
 //!
-//! If the driver had to receive every write only to refuse it, it would have no time to process
-//! replies, and its queue would be unbounded (I14: queues stay within their limits).
+//! Refusing writes in the driver would be too late. Under overload, the driver would have no time
+//! left to process replies, and its queue would grow without bound (rule I14 forbids that).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Shared by a client's handles and its driver. No other memory depends on these numbers, so
-/// relaxed ordering is enough.
+/// The credit for writes, shared by a client's handles and its driver. The atomics don't guard any
+/// other data, so relaxed ordering is enough.
 #[derive(Debug)]
 pub(super) struct WriteCredit {
     /// How many writes the handles have submitted so far.
     submitted: AtomicU64,
-    /// The maximum value of `submitted`. The driver sets it.
+    /// The highest value that `submitted` may reach. The driver sets it.
     limit: AtomicU64,
 }
 

@@ -1,5 +1,5 @@
 //! The task that runs one connection of a client. It dials the peer, reads frames, and forwards
-//! them as events to the client's driver.
+//! them as events to the driver, which is the client's main task.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use super::crowd::Crowd;
 use crate::session::DownReason;
 
 /// After reading this many bytes of replies, the task yields so that the application can consume
-/// them. The event queue limits only the number of replies, so large replies could otherwise pile
-/// up (I14: memory stays bounded).
+/// them. The event queue limits only the number of replies, so large replies could otherwise use
+/// too much memory.
 const YIELD_AFTER_BYTES: usize = 512 << 10;
 
 /// An event that a connection's task reports to the driver.
@@ -34,26 +34,28 @@ pub(super) enum Event {
     Up(Outbox, u32),
     Message(ToClient),
     KeepaliveReply,
-    /// A frame is arriving slowly.
+    /// A large frame from the peer is arriving slowly, but its bytes keep coming.
     Progress,
-    /// The peer is in the middle of reading what this client has sent.
+    /// The peer reports that it is still receiving a large frame from this client.
     PeerProgress,
-    /// The peer waits for a transfer between servers.
+    /// The peer's replies may be late, because a large message between two servers is arriving
+    /// slowly.
     Delayed,
     /// The latency that slow disks add to a write, in milliseconds.
     DiskDelay(u64),
-    /// The receipt of a write, with extra details for a gateway's etcd response. The write's reply
-    /// follows.
+    /// A write's receipt: the extra details that a gateway needs for its etcd response, such as the
+    /// revision after the write. The write's reply follows.
     Receipt(Box<Receipt>),
     /// The history before this revision is compacted at every learner.
     Compacted(Revision),
-    /// A request waits for older history, which another learner may have.
+    /// A request is waiting while the learner fetches older history. Another learner may be able to
+    /// serve the request immediately.
     TryPeer,
-    /// These range queries wait for their turn at the learner.
+    /// The range queries with these IDs are waiting in the learner's queue.
     Queued(Vec<u64>),
     /// The socket is writable again after its buffer was full.
     Writable,
-    /// The cluster file or the certificate doesn't match the peer's. `Down` follows.
+    /// The client's cluster file or certificate doesn't match the peer's. `Down` follows.
     Mismatch(String),
     Down(DownReason),
     /// The client's roster may be stale: the peer knows a newer one, or can't be reached.
@@ -62,11 +64,12 @@ pub(super) enum Event {
     Members(Box<Members>),
 }
 
-/// Sends each event with its peer and the id of its connection.
+/// The channel to the driver. Each event is sent together with the peer and the connection's ID.
 pub(super) type EventSender = mpsc::Sender<(NodeId, u64, Event)>;
 
 /// Dials `node`, then reads until the connection ends. Sends `Up` at most once, then `Down` once.
-/// If a `crowd` is given, the dial first waits for a permit from it.
+/// If a `crowd` (a limit on concurrent dials that many clients share) is given, the dial first
+/// waits for a permit.
 pub(super) async fn connect(
     affiliation: Arc<Affiliation>,
     [configured, cluster]: [Arc<Cluster>; 2],
@@ -84,8 +87,8 @@ pub(super) async fn connect(
         }
     }
 
-    // Each connection has its own client id, because the peer may not have noticed yet that the
-    // previous connection has ended.
+    // Use a new client ID for each connection. The peer may not have noticed yet that the previous
+    // connection has ended, and must not confuse the two.
     let own_id = ClientId(host::random());
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let scope = Scope::Own(Arc::clone(&affiliation));
@@ -100,8 +103,9 @@ pub(super) async fn connect(
         }
         Ok((link, address)) => {
             let peer_cluster = link.profile().map(|profile| profile.id);
-            // Compare the member lists if possible. The roster number in the cluster file may date
-            // from before a disaster recovery.
+            // Detect a stale roster by comparing the member lists, if the peer has sent its list.
+            // Comparing roster numbers is only the fallback, because the number in the cluster file
+            // may date from before a disaster recovery.
             let is_stale = link
                 .reader
                 .introduction()
@@ -189,7 +193,8 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
                 Control::Members(members) => Event::Members(members),
                 _ => continue,
             },
-            // Servers send no keepalives to clients, and this client requests no trace events.
+            // Ignore other frames. They would be keepalives, which servers don't send to clients,
+            // or trace events, which this client doesn't request.
             Ok(_) => continue,
             Err(error) => return error.to_string(),
         };

@@ -1,8 +1,9 @@
-//! Limits the total number of concurrent handshakes of the frugal clients in one process. Frugal
-//! clients use one connection each, and a process may have thousands of them.
+//! Limits the concurrent handshakes of the *frugal* clients in one process. A frugal client
+//! normally keeps only one connection, because a process may have thousands of such clients.
 //!
-//! When their learner stalls, all of them dial other members, and each failed dial starts a member
-//! discovery. Thousands of TLS handshakes would then prolong the overload that caused them.
+//! When their learner stops replying, all of them dial other members. Each failed dial also starts
+//! a *member discovery*, which asks the cluster for its current roster. Without limits, thousands
+//! of TLS handshakes would then prolong the overload that caused them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,14 +16,16 @@ use tokio::time::{sleep, timeout};
 /// The maximum number of concurrent dials to one node. The limit is per node, so an unreachable
 /// node doesn't delay dials to other nodes.
 const MAX_DIALS: usize = 2;
-/// How long a dial waits for a permit. After that, its client may not need the connection any more.
+/// How long a dial waits for a permit. The dial then fails, since its client may not need the
+/// connection any more.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The rate limit of member discovery: the shortest time between two attempts.
+/// The shortest time between two member discoveries.
 pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limits on dials and member discoveries that [frugal](crate::Client::frugal) clients share.
-/// These clients must also share one `Affiliation`, so that all of them see the result of a
-/// discovery.
+///
+/// These clients must also share one `Affiliation`, which records their cluster and its roster.
+/// Only one client runs a discovery, and the others get its result from there.
 #[derive(Debug, Default)]
 pub struct Crowd {
     dials: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,

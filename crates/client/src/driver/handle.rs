@@ -1,7 +1,8 @@
-//! `DriverHandle`, the sending end of the request queue of a client's driver task. Every request of
-//! the library passes through it.
+//! `DriverHandle`, through which every part of the library submits its requests. The requests are
+//! queued for the *driver*, the task that owns the client's connections and its `Session` (the
+//! protocol state machine).
 //!
-//! A handle applies backpressure to writes, so that the queue stays bounded (I14).
+//! A handle refuses a write if too many writes are waiting, so that the queue stays bounded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,8 +24,8 @@ use crate::session::{QueryOptions, QueryRequest};
 
 /// The default deadline of a request. The client's background requests also use it.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(5);
-/// How long to wait for the driver's diagnosis. If the driver takes longer, its runtime is assumed
-/// to be blocked.
+/// How long `diagnose` waits for the driver. If the driver takes longer, its runtime is assumed to
+/// be blocked.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The channel on which the driver sends the result of a request.
@@ -38,11 +39,13 @@ pub(crate) type ReplyReceiver = oneshot::Receiver<CallResult>;
 #[derive(Debug)]
 pub(super) enum Request {
     Write(ReplySender, Operation<Bytes>, Duration),
-    /// A write, with a channel for its receipt in case the learner sends one.
+    /// A write, with a channel for its receipt (extra details for a gateway's etcd response). Not
+    /// every write gets a receipt.
     WriteWithReceipt(ReplySender, Box<(Operation<Bytes>, oneshot::Sender<Receipt>)>, Duration),
     Read(ReplySender, Bytes, Consistency, Duration),
     Query(ReplySender, Box<(QueryRequest, QueryOptions)>, Duration),
-    /// Find the revision after which a watch of these keys starts, before any later write.
+    /// Read the current revision, as the starting point for a watch of these keys. Later writes are
+    /// held back until then, so that the watch can't miss them.
     StartWatch(ReplySender, KeyRange),
     Settle(ReplySender, Duration),
     /// Reply with the error that a request would get if no node accepted it before its deadline.
@@ -60,12 +63,13 @@ pub(super) enum Request {
     Close(ReplySender, Duration),
 }
 
-/// The counters that the driver publishes to its handles. No other memory depends on these numbers,
+/// The counters that the driver publishes to its handles. The atomics don't guard any other data,
 /// so relaxed ordering is enough.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) write_credit: WriteCredit,
-    /// How many times a different cluster has replaced the cluster that the driver was using.
+    /// How many times the client has switched to a different cluster, for example to a successor
+    /// after a disaster recovery.
     pub(super) cluster_generation: AtomicU64,
 }
 
@@ -86,7 +90,7 @@ pub(crate) struct WeakDriverHandle {
 }
 
 impl WeakDriverHandle {
-    /// A handle with this deadline, unless all handles were dropped.
+    /// Returns a strong handle with this deadline, or `None` if all strong handles were dropped.
     pub(crate) fn upgrade(&self, deadline: Duration) -> Option<DriverHandle> {
         Some(DriverHandle::new(self.requests.upgrade()?, Arc::clone(&self.shared), deadline))
     }
@@ -156,19 +160,20 @@ impl DriverHandle {
         self.submit(|reply_to| Request::Query(reply_to, Box::new((request, options)), self.deadline))
     }
 
-    /// Queues the query for the start of a watch.
+    /// Queues a read of the revision after which a watch of these keys will start.
     pub(crate) fn submit_watch_start(&self, keys: KeyRange) -> Result<ReplyReceiver, CallError> {
         self.submit(|reply_to| Request::StartWatch(reply_to, keys))
     }
 
-    /// Waits until no write that was queued before can take effect any more.
+    /// Waits until every write that was queued earlier has either taken effect, or never will.
     pub(crate) async fn settle(&self) -> Result<(), CallError> {
         let receiver = self.submit(|reply_to| Request::Settle(reply_to, self.deadline))?;
         receiver.await.unwrap_or(Err(Failure::Closed.into())).map(drop)
     }
 
-    /// Returns the error for an operation that reached its deadline outside the session, without
-    /// any effect. The error describes the faults that the session has observed.
+    /// Returns the error for an operation that has timed out without any effect. The session
+    /// provides such an error for single requests, and this method provides it for operations with
+    /// their own timer. The error describes the faults that the session has observed.
     pub(crate) async fn diagnose(&self) -> CallError {
         let Ok(reply) = self.submit(Request::Diagnose) else { return Failure::Closed.into() };
         match timeout_at(Instant::now() + DIAGNOSIS_TIMEOUT, reply).await {
@@ -178,7 +183,7 @@ impl DriverHandle {
         }
     }
 
-    /// Makes a write that isn't a transaction, and waits for its outcome.
+    /// Sends a write that isn't a transaction, and waits for its outcome.
     pub(crate) async fn write(&self, operation: Operation<Bytes>) -> Result<At<Outcome>, CallError> {
         match self.submit_write(operation)?.await.unwrap_or(Err(CallError::Unknown))? {
             At { value: Response::Outcome(value), slot } => Ok(At { value, slot }),
@@ -252,12 +257,12 @@ impl DriverHandle {
     }
 
     pub(crate) fn wait_for_disks(&self) {
-        // A closed client has no writes.
+        // The send fails only if the client is closed, and then the setting doesn't matter.
         let _ = self.requests.send(Request::WaitForDisks);
     }
 
     pub(crate) fn make_frugal(&self, crowd: Arc<Crowd>) {
-        // A closed client has no connections.
+        // The send fails only if the client is closed, and then the setting doesn't matter.
         let _ = self.requests.send(Request::MakeFrugal(crowd));
     }
 
@@ -284,7 +289,8 @@ impl DriverHandle {
     }
 }
 
-/// Encodes a lease id as a key in the range of a query for leases.
+/// Encodes a lease ID as a key. A query for leases specifies its range of IDs as a range of such
+/// keys.
 pub(crate) fn lease_key(id: u64) -> Bytes {
     Bytes::copy_from_slice(&id.to_be_bytes())
 }

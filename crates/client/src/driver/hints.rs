@@ -10,8 +10,8 @@ use crate::session::Session;
 /// The first protocol version with hints.
 const MIN_PROTOCOL: u32 = 19;
 
-/// The hint state of one connection: whether the peer supports hints, and the last `OldValues`
-/// setting that was sent to it.
+/// The hint state of one connection: whether the peer supports hints, and the setting that was last
+/// sent to it for watches (whether their events include the keys' previous values).
 #[derive(Debug, Default)]
 pub(super) struct Hints {
     is_supported: bool,
@@ -23,7 +23,8 @@ impl Hints {
         Hints { is_supported: peer_protocol >= MIN_PROTOCOL, old_values: OldValues::Included }
     }
 
-    /// Whether the peer understands hints, and reports of slow writes.
+    /// Whether the peer's protocol version supports hints. Such a peer also accepts reports of slow
+    /// writes.
     pub(super) fn is_supported(&self) -> bool {
         self.is_supported
     }

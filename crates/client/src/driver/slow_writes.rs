@@ -1,6 +1,6 @@
-//! Reports slow writes to the attached learner, for its slow request log. A learner sees a write
-//! only once it is committed, so only the client knows whether a write had to wait for a leader, or
-//! failed.
+//! Reports slow writes to the attached learner, which records them in its log of slow requests. A
+//! learner sees a write only once it is committed, so only the client knows whether a write had to
+//! wait for a leader, or failed.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,10 +10,11 @@ use synod_protocol::request_log::{REPORTED_AFTER, SlowWrite};
 
 use crate::session::Session;
 
-/// Writes that begin within this time share one timestamp, which keeps quick writes cheap.
+/// Writes that begin within this time share one start timestamp. This keeps the bookkeeping cheap
+/// for the many writes that never become slow.
 const RESOLUTION: Duration = Duration::from_millis(10);
-/// The maximum number of slow writes that are tracked at a time. Further slow writes aren't
-/// reported, which bounds memory use (I14).
+/// The maximum number of slow writes that are tracked at a time. To bound memory use, further slow
+/// writes aren't reported.
 const MAX_WRITES: usize = 256;
 
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ pub(super) struct SlowWrites {
     /// The IDs of recent writes, in groups that share a start time.
     recent: VecDeque<(Range<u64>, Duration)>,
     overdue: Vec<Overdue>,
-    /// The reports that wait for a connection to a learner.
+    /// The reports of slow writes that have ended. They wait here until a learner is connected.
     ended: Vec<SlowWrite>,
 }
 
@@ -41,8 +42,9 @@ impl SlowWrites {
         }
     }
 
-    /// Starts a report for each pending write that has become slow. Call this before anything that
-    /// can complete a write, because the session then discards the write's operation.
+    /// Starts a report for each pending write that has become slow. Call this before any step that
+    /// can complete a write. A report describes the write's operation, which the session discards
+    /// on completion.
     #[inline]
     pub(super) fn find_overdue<T>(&mut self, session: &Session<T>, now: Duration) {
         while let Some((numbers, began)) = self.recent.front().filter(|it| it.1 + REPORTED_AFTER <= now) {

@@ -7,11 +7,12 @@
 //! the preceding ticket, so a release wakes only one waiter.
 //!
 //! All requests with the same lease share one ticket, even in different processes. One request
-//! creates the ticket, and the others *adopt* it. Two rules prevent a request that gives up from
-//! removing a ticket with which another request has acquired the lock:
+//! creates the ticket, and the others *adopt* it. A request that gives up must not remove a ticket
+//! with which another request has acquired the lock. Two rules ensure this:
 //!
-//! 1. Only the request that created a ticket removes it, and only if it hasn't been rewritten.
-//! 2. A request that adopted a ticket rewrites it before it reports the lock as acquired.
+//! 1. Only the request that created a ticket removes it, and only if the key is still unmodified.
+//! 2. A request that adopted a ticket *rewrites* it (puts the key again) before it reports the lock
+//!    as acquired.
 //!
 //! The adopting request rewrites the ticket as late as possible. Until then, the creator can still
 //! remove the ticket, so no ticket is left behind if both requests give up.
@@ -57,16 +58,16 @@ pub struct WaitQueue {
     prefix: Bytes,
 }
 
-/// A place in a wait queue. A ticket is a key that is attached to a lease, so it is deleted when
-/// the lease ends at the latest.
+/// A place in a wait queue. A ticket is a key that is attached to a lease, so it never outlives
+/// that lease.
 #[derive(Clone, Debug)]
 pub struct Ticket {
     queue: WaitQueue,
     lease: LeaseId,
     /// Whether another request created the key, and can still remove it.
     is_adopted: Arc<AtomicBool>,
-    /// The client's cluster generation when the ticket was obtained. The ticket is invalid in any
-    /// cluster that later replaces that cluster (S13: only the intended cluster answers).
+    /// Identifies the cluster that the client was using when it obtained the ticket. If a different
+    /// cluster replaces that one, the client's generation changes and the ticket becomes invalid.
     cluster_generation: u64,
     /// The ticket's key.
     pub key: Bytes,
@@ -85,8 +86,8 @@ pub(super) struct Holder {
     _watcher: JoinSet<()>,
 }
 
-/// A guard that removes a ticket on drop, unless the request that created the ticket has reported
-/// the lock as acquired.
+/// A guard that removes a ticket when it is dropped. The ticket is kept if the request that created
+/// it has reported on the `reported` channel that it acquired the lock.
 struct RemovalGuard {
     cleaner: Client,
     operation: Option<Operation<Bytes>>,
@@ -137,8 +138,8 @@ impl WaitQueue {
         key.strip_prefix(&self.prefix[..]).is_some_and(|suffix| is_ticket(suffix, record))
     }
 
-    /// Reads a list of this queue's keys. Returns the tickets in queue order, and the list's
-    /// revision.
+    /// Reads `list`, which must cover this queue's keys. Returns the tickets in queue order, and
+    /// the list's revision.
     async fn tickets(&self, mut list: List) -> Result<(Vec<KeyValue>, Revision), CallError> {
         let mut tickets = Vec::new();
         while let Some(found) = list.next().await? {
@@ -171,9 +172,9 @@ impl WaitQueue {
 
     /// Joins the queue with a new lease, and keeps the ticket only if it is first immediately.
     pub(super) async fn try_hold(self, ttl: Duration) -> Result<Option<Holder>, RecipeError> {
-        // If the lock is taken, this read avoids any writes. Skip it while cleanups are pending,
-        // because a read could overtake the release of a lock that this client has just dropped.
-        // The writes below are ordered after that release.
+        // Read the queue first, to avoid any writes if the lock is taken. But skip the read while
+        // this client is releasing any lock or lease in the background. The read could overtake
+        // that release and find the lock taken, whereas the writes below are ordered after it.
         if !self.client.background().has_cleanups() && self.leader().await?.0.is_some() {
             return Ok(None);
         }
@@ -182,7 +183,7 @@ impl WaitQueue {
         match self.enter_with_new_lease(Bytes::new(), ttl, first).await? {
             (Some(ticket), lease) => Ok(Some(Holder::new(ticket, lease))),
             (None, lease) => {
-                // After an error the lease is revoked in the background.
+                // Ignore an error, because the revocation is then retried in the background.
                 let _revoked = lease.revoke().await;
                 Ok(None)
             }
@@ -206,8 +207,9 @@ impl WaitQueue {
         Ok((output.map_err(|error| self.closed_or(error))?, lease))
     }
 
-    /// Converts an unknown outcome into a definite failure. This is correct for a write with a new
-    /// lease, because no lock stays held: the lease is either revoked, or has no keys and expires.
+    /// Converts an unknown outcome into a definite failure. Use this only for writes with a new
+    /// lease, which can't leave a lock held even if they took effect: the lease is either revoked,
+    /// or has no keys and expires.
     async fn resolve_unknown<T>(&self, written: Result<T, CallError>) -> Result<T, CallError> {
         match written {
             Err(CallError::Unknown) => Err(self.client.driver().diagnose().await),
@@ -216,7 +218,7 @@ impl WaitQueue {
     }
 
     /// Replaces the error with `Closed` if the client is closing. Closing removes the client's
-    /// tickets, and its waiters must not report that as `Lost`.
+    /// tickets, so its waiters would otherwise report `Lost`.
     fn closed_or(&self, error: RecipeError) -> RecipeError {
         if self.client.background().is_closing() { RecipeError::Call(Failure::Closed.into()) } else { error }
     }
@@ -242,13 +244,13 @@ impl WaitQueue {
     /// acquires the lock. Returns the ticket and a revision at which it was first. If `value` is
     /// `None`, an existing ticket keeps its value.
     ///
-    /// If this call fails, its future is dropped, or the client is closed, a ticket that this call
-    /// created is removed in the background. The removal is retried through outages. The ticket
-    /// remains in two cases:
+    /// If this call creates a ticket but doesn't acquire the lock, the ticket is removed in the
+    /// background. That happens when the call fails, its future is dropped, or the client is
+    /// closed. The removal is retried through outages. The ticket remains in two cases:
     ///
-    /// - Any call with the same lease has reported the lock as acquired.
+    /// - Another call with the same lease has acquired the lock with this ticket.
     /// - The write that creates the ticket had an unknown outcome, for example because the session
-    ///   expired. The ticket then can't be distinguished from one that another call created.
+    ///   expired. This call then can't tell whether it or another call created the ticket.
     pub async fn acquire(
         &self,
         lease: LeaseId,
@@ -317,9 +319,11 @@ impl WaitQueue {
         Ok(made.map(|made| self.new_ticket(lease, made, false)))
     }
 
-    /// Like [`WaitQueue::create`], but removes the ticket again if `reported` closes without a
-    /// message. A separate task waits for the write's reply even if this future is dropped, because
-    /// only that reply shows whether this request created the ticket.
+    /// Like [`WaitQueue::create`], but removes the ticket again unless the caller sends a message
+    /// to `reported`, which means that it has acquired the lock.
+    ///
+    /// A separate task waits for the write's reply, even if this future is dropped. Only that reply
+    /// shows whether this request created the ticket, and so must remove it.
     async fn create_guarded(
         &self,
         reported: oneshot::Receiver<()>,
@@ -406,10 +410,13 @@ fn is_ticket(suffix: &[u8], record: &Record) -> bool {
     let signed = || i64::from_str_radix(suffix, 16).map(i64::cast_unsigned);
     let Ok(named_lease) = u64::from_str_radix(suffix, 16).or_else(|_| signed()) else { return false };
 
-    // A ticket is normally attached to the lease in its name. But etcd's `ResumeElection` with a
-    // new session attaches the leader's key to a different lease, and a Proclaim without a lease at
-    // a gateway of release 0.1.0 detaches it. The key's owner is still the leader, so a rewritten
-    // key with a generated name also counts.
+    // A ticket is normally attached to the lease whose ID is in its name. But in two cases a
+    // leader's key is rewritten without that lease, and its owner is still the leader:
+    //
+    // - etcd's `ResumeElection` with a new etcd session attaches the key to a different lease.
+    // - At a gateway of release 0.1.0, a Proclaim request without a lease detaches the key.
+    //
+    // So a key also counts if it was rewritten, and its name looks like a generated lease ID.
     record.lease.is_some_and(|LeaseId(lease)| lease.get() == named_lease)
         || (record.stamp.version > 1
             && GENERATED_IDS.contains(&named_lease)
@@ -418,8 +425,8 @@ fn is_ticket(suffix: &[u8], record: &Record) -> bool {
 
 impl Holder {
     fn new(ticket: Ticket, lease: Lease) -> Holder {
-        // The watcher belongs to the client, so it doesn't inherit the deadline of the user's
-        // handle.
+        // The watcher is a background task, so it uses the default deadline instead of the deadline
+        // that the application chose for its request.
         let client = ticket.queue.client.with_deadline(DEFAULT_DEADLINE);
         let (runtime, mut watched, mut watcher) =
             (client.background().runtime().clone(), ticket.clone(), JoinSet::new());
@@ -506,8 +513,8 @@ impl Ticket {
     /// removal any more, because the client was closed or has lost permission to read the key. This
     /// is cancel-safe.
     pub async fn lost(&self) {
-        // Retry while the cluster rejects the client's certificate. The lease can't be renewed
-        // during that time either, so the holder still notices the loss through the lease.
+        // Retry while the cluster rejects the client's certificate. Retrying can't hide the loss of
+        // the lock: the lease can't be renewed either, so the holder is notified through the lease.
         while let Err(CallError::Failed(Failure::Mismatch { .. })) = self.gone().await {
             self.queue.client.background().pause_before_retry().await;
         }
@@ -529,9 +536,9 @@ impl Ticket {
         self.queue.tickets(self.queue.client.list(self.queue.keys()).keys_only()).await
     }
 
-    /// Waits until this ticket is first, and then calls `check`. Returns the error of `check`, or a
-    /// revision at which the ticket was first. If the check passes, an adopted ticket is rewritten,
-    /// with `value` if that is given.
+    /// Waits until this ticket is first, and then calls `check`. If the check fails, returns its
+    /// error. Otherwise returns a revision at which the ticket was first. In that case an adopted
+    /// ticket is also rewritten, with `value` if that is given.
     async fn wait<E, F: Future<Output = Result<(), E>>>(
         &self,
         value: Option<&Bytes>,

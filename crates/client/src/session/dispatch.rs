@@ -1,9 +1,8 @@
-//! The event handlers of the client's `Session`. They pass connection events and server messages on
-//! to the session's components, and are arranged in protocol order.
+//! The event handlers of `Session`, the client's protocol state machine. They pass connection
+//! events and server messages on to the session's components, and are arranged in protocol order.
 //!
-//! Any message may arrive late, twice, or from a node that the client has left. Even then, no
-//! request may be completed twice or with another request's reply (S9: a command takes effect at
-//! most once).
+//! Any message may arrive late, twice, or from a node that the client has stopped using. Even then,
+//! no request may be completed twice, or with another request's reply.
 
 use std::time::Duration;
 
@@ -44,12 +43,15 @@ impl<T> Session<T> {
         self.disk_delay_at = now;
     }
 
-    /// Reports that a [transfer](synod_protocol::transport#transfers) to or from `node` has made
-    /// progress. Other messages on that connection are delayed but not lost, so their retries are
-    /// postponed.
+    /// Reports progress of a [transfer](synod_protocol::transport#transfers) (a large message that
+    /// is arriving slowly) to or from `node`. Other messages on that connection are delayed but not
+    /// lost, so their retries are postponed.
     pub fn on_transfer(&mut self, node: NodeId, now: Duration) {
         self.router.on_transfer(node, now);
         let (until, is_attached) = (now + LINGER, self.router.is_attached_learner(node));
+
+        // This connection only serves to measure another learner's latency, and carries no
+        // requests.
         if self.router.is_rival(node) {
             return;
         }
@@ -59,15 +61,17 @@ impl<T> Session<T> {
             self.postpone_reads(until);
         }
 
-        // The learner can't reply to a write that is still on its way to the leader.
+        // Don't fail over if the transfer explains the learner's silence. It does if it is on the
+        // learner's own connection. It also does if the client waits only for writes, because the
+        // learner can't reply to a write that is still on its way to the leader.
         if is_attached || !self.is_reading() {
             self.router.postpone_learner_timeout(until);
         }
     }
 
-    /// Reports that `node` is waiting for a transfer between servers. Large proposals aren't
-    /// retried in the meantime. The attached learner can still time out, because another learner
-    /// may be unaffected.
+    /// Reports that the replies of `node` are delayed by a transfer between servers. Large
+    /// proposals aren't retried in the meantime. The client may still fail over from its attached
+    /// learner, because another learner may be unaffected.
     pub fn on_delayed(&mut self, node: NodeId, now: Duration) {
         let until = now + LINGER;
         if self.router.is_rival(node) {
@@ -87,8 +91,9 @@ impl<T> Session<T> {
         }
     }
 
-    /// Reports that these range queries are queued at `learner`. The learner is busy but alive, and
-    /// resending the queries, to it or to another learner, would only spread the overload.
+    /// Reports that these range queries are queued at `learner`, and restarts their timeouts. The
+    /// learner is busy but alive. Resending the queries, to it or to another learner, would only
+    /// spread the overload.
     pub(crate) fn on_queued(&mut self, learner: NodeId, ids: &[u64], now: Duration) {
         if !self.router.is_attached_learner(learner) {
             return;
@@ -108,14 +113,14 @@ impl<T> Session<T> {
         self.queries.postpone_retries(until);
     }
 
-    /// Records whether all peers that have responded are still without a cluster ID. This is used
-    /// in error messages.
+    /// Records whether the cluster is unknown, which means that peers have responded but none has a
+    /// cluster ID yet. This is used in error messages.
     pub(crate) fn set_cluster_unknown(&mut self, is_unknown: bool) {
         self.router.set_cluster_unknown(is_unknown);
     }
 
-    /// Records why this client rejects the clusters that respond at its addresses, or clears that
-    /// reason. This is used in error messages.
+    /// Records why this client refuses to use the clusters that respond at its configured
+    /// addresses. `None` clears the reason. This is used in error messages.
     pub(crate) fn set_refusal(&mut self, why: Option<String>) {
         self.router.set_refusal(why);
     }
@@ -167,8 +172,8 @@ impl<T> Session<T> {
         self.queries.fail_watches(&Failure::OTHER_HISTORY, &mut self.effects);
     }
 
-    /// Reports that a request is waiting while `learner` backfills its history. Another learner may
-    /// be able to serve the request immediately.
+    /// Reports that a request is waiting while `learner` fetches older history. The client fails
+    /// over, because another learner may be able to serve the request immediately.
     pub(crate) fn on_try_peer(&mut self, learner: NodeId) {
         if self.router.is_attached_learner(learner) && self.router.learner_count() > 1 {
             self.queries.request_failover();
@@ -233,7 +238,8 @@ impl<T> Session<T> {
         match state {
             AttachState::Ended if is_current => self.on_session_ended(now),
             AttachState::Open if is_current => self.lifecycle.confirm_open(now),
-            // If the learner is behind, the client waits: the learner catches up, or times out.
+            // `Behind` means that the learner hasn't yet applied the slot that opened the session.
+            // The client just waits until the learner catches up or times out.
             AttachState::Open | AttachState::Behind | AttachState::Ended => {
                 trace!(?session, ?state, "attached")
             }
@@ -253,11 +259,13 @@ impl<T> Session<T> {
         }
     }
 
-    /// The proposal `tag` was refused, so this copy of its commands will never be chosen.
+    /// Handles the refusal of the proposal with this `tag`. The copies of the commands in that
+    /// proposal will never be chosen.
     fn on_refused(&mut self, from: NodeId, tag: u64, reason: ProposeRefusal, now: Duration) {
         let was_open = self.lifecycle.on_open_refused(tag, from, now);
         let Some(sent_at) = was_open.then_some(now).or_else(|| self.writes.on_refused(tag, reason)) else {
-            // The proposal's calls have ended, or their session has.
+            // The client has stopped tracking the proposal, because its writes have completed or
+            // their session has ended.
             return trace!(%from, tag, "ignores a stale refusal of a proposal");
         };
 
@@ -277,7 +285,7 @@ impl<T> Session<T> {
         }
     }
 
-    /// The write that waits for the reply to `sequence`, if `session` is the current session.
+    /// Returns the pending write with this sequence number, if `session` is the current session.
     pub(crate) fn awaiting_call(&self, session: SessionId, sequence: u64) -> Option<CallId> {
         if self.lifecycle.session() == Some(session) { self.writes.call_of(sequence) } else { None }
     }
@@ -309,7 +317,7 @@ impl<T> Session<T> {
                 FollowUp::Fence => self.lifecycle.fence_unknown_writes(now),
                 FollowUp::SessionClosed => self.on_session_ended(now),
                 // Process the remaining replies before ending the session. Each may prove that its
-                // write had no effect.
+                // write had no effect, so that the write can be retried in a new session.
                 FollowUp::SessionGone => is_session_gone = true,
             }
         }
@@ -319,8 +327,9 @@ impl<T> Session<T> {
         }
     }
 
-    /// Handles a transaction that has committed while learners are still counting the keys that it
-    /// deleted. From here on, the session tracks the transaction as a query instead of a write.
+    /// Handles a transaction that has committed, but whose results aren't ready because learners
+    /// are still counting the keys that it deleted. From here on, the session tracks the
+    /// transaction as a query for those results instead of as a write.
     fn on_counting(&mut self, &Reply { session, sequence, slot, outcome }: &Reply, now: Duration) {
         let Outcome::Txn { held, revision } = outcome else { return };
         let Some(id) = self.awaiting_call(session, sequence) else { return };
@@ -336,14 +345,15 @@ impl<T> Session<T> {
             return;
         }
 
-        // A Busy reply doesn't count as progress: a learner without a quorum replies Busy
-        // indefinitely once its reads have piled up.
+        // A Busy reply must not restart the learner's timeout. A learner without a quorum replies
+        // Busy indefinitely once its reads have piled up, so the client would never fail over.
         if reply.sight.is_progress() {
             self.router.on_read_reply(from, now);
         }
 
-        // If this reply completes a lookup of the value limit, the paused write is refused or
-        // released.
+        // A write that exceeds the known maximum value size is paused while a query reads the
+        // current limit. If this is the reply to that query, either refuse the write or let it
+        // proceed.
         if let Some(write) = self.limits.on_reply(&reply) {
             self.writes.refuse_if_too_long(write, &self.limits.get(), &mut self.effects);
             self.pause_writes();

@@ -1,5 +1,6 @@
-//! The output of the client's `Session`, which does no I/O itself. The driver carries out these
-//! effects in the order in which they were created.
+//! The output of `Session`, the client's protocol state machine, which does no I/O itself. The
+//! driver (the task that owns the sockets) carries out these effects in the order in which they
+//! were created.
 
 use synod_protocol::command::Outcome;
 use synod_protocol::message::{Message, ToLearner};
@@ -13,14 +14,14 @@ pub enum Effect<T> {
     /// Connect to the node. Then call [`on_link_up`](super::Session::on_link_up) or
     /// [`on_link_down`](super::Session::on_link_down).
     Dial(NodeId),
-    /// Close the connection, without calling the session back.
+    /// Close the connection. Don't call `on_link_down` for it.
     HangUp(NodeId),
     /// Send the message over an established connection.
     Send(NodeId, Message),
     /// Send a keepalive over an established connection. When the peer replies, call
     /// [`on_keepalive_reply`](super::Session::on_keepalive_reply).
     Ask(NodeId),
-    /// Deliver the result of a call.
+    /// Deliver the result of a request. `T` is the `reply_to` with which the request was submitted.
     Ended(T, CallResult),
 }
 
@@ -64,7 +65,8 @@ impl<T> Effects<T> {
         self.complete(reply_to, Err(failure.into()));
     }
 
-    /// Completes a `close` successfully without a reply, because the cluster has no session to end.
+    /// Completes a `close` successfully without waiting for a reply from the cluster. Use this if
+    /// the cluster has no session to end.
     pub(super) fn complete_close(&mut self, reply_to: T, slot: Slot) {
         self.complete(reply_to, Ok(At { value: Response::Outcome(Outcome::Closed), slot }));
     }

@@ -1,7 +1,8 @@
 //! Estimates the latency of replies and derives a timeout from it, as TCP does with its round-trip
 //! time (RFC 6298).
 //!
-//! A busy cluster replies late. If clients retried too early, its queue would grow even longer.
+//! A fixed timeout wouldn't work, because a busy cluster replies late. Clients would retry too
+//! early, and make the cluster's queue even longer.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ impl LatencyEstimator {
     }
 
     /// How long the next reply may take before it counts as late. This is at least twice the
-    /// average, because retry delays are jittered around it.
+    /// average latency, which leaves a margin for the jitter that callers add to the timeout.
     pub(super) fn timeout(&self) -> Duration {
         Duration::from_nanos(self.smoothed_ns * 2 + self.deviation_ns * 4)
     }

@@ -6,7 +6,13 @@
 //!
 //! Reads need no session. A nonce makes the `Open` command idempotent: however often the command is
 //! proposed, the cluster opens one session for that nonce. Each new session uses a new nonce, so
-//! the sequence numbers of two sessions never mix (S9: a command takes effect at most once).
+//! the sequence numbers of two sessions never mix. Deduplication relies on that (rule S9: a command
+//! takes effect at most once).
+//!
+//! A *renewal* is an empty write that keeps an idle session from expiring. Like every write, it
+//! carries the session's *low-water mark*, and the cluster won't apply any later command with a
+//! sequence number below that mark. So a renewal can also *fence* a write whose outcome is unknown:
+//! if the write hasn't taken effect before the renewal, it never will.
 
 use std::time::Duration;
 
@@ -33,7 +39,8 @@ enum State {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Opening {
     nonce: u128,
-    /// The tag and the receiver of the proposal that carries the request, while one is in flight.
+    /// While a proposal with the request is in flight, the proposal's tag (its ID) and the node to
+    /// which it was sent.
     in_flight: Option<(u64, NodeId)>,
     /// When to send the request or, if it is in flight, when it times out.
     due: Duration,
@@ -41,8 +48,8 @@ struct Opening {
     timeouts: u32,
 }
 
-/// The progress of the application's `close`. This is independent of [`State`], because the writes
-/// that `close` waits for may still have to open a session.
+/// The progress of the application's `close`. This is independent of [`State`], because `close`
+/// waits for pending writes, and those may still have to open a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Shutdown<T> {
     /// `close` wasn't called.
@@ -68,23 +75,23 @@ pub(super) struct Lifecycle<T> {
     renew_at: Duration,
     /// The time between two renewals of an idle session: a third of its time to live.
     renew_interval: Duration,
-    /// How long a renewal is retried. This equals the default deadline of a request, because a
-    /// renewal that stayed pending for longer would hold back the low-water mark.
+    /// How long a renewal is retried. This equals the default deadline of a request. It isn't
+    /// longer because the low-water mark can't advance past a pending renewal.
     renew_timeout: Duration,
     /// Whether the cluster refused the latest request for a session because it is at its session
     /// limit.
     is_at_session_limit: bool,
     /// Whether the client abandons an idle session to let it expire, instead of renewing it.
     leaves_idle_sessions: bool,
-    /// Whether the client has ever abandoned an idle session. If so, the renewal timer also runs
-    /// without a session, and triggers a read that keeps the client's member list up to date.
+    /// Whether the client has ever abandoned an idle session. If so, the renewal timer keeps
+    /// running without a session. It then triggers a read instead of a renewal, so that an idle
+    /// client still notices membership changes.
     has_left_idle_session: bool,
-    /// The session in which a write has ended with an unknown outcome and hasn't been fenced yet.
-    /// The client must not abandon this session, because only its own low-water mark can prevent
-    /// that write from taking effect later.
+    /// The session that has a write with an unknown outcome, until that write is fenced. The client
+    /// must not abandon this session, because a write can be fenced only in its own session.
     unfenced_session: Option<SessionId>,
-    /// The ID of a renewal whose low-water mark is above all writes with an unknown outcome. A
-    /// successful reply to this renewal clears `unfenced_session`.
+    /// The ID of a renewal that fences all writes with an unknown outcome. A successful reply to
+    /// this renewal clears `unfenced_session`.
     fence: Option<u64>,
 }
 
@@ -173,8 +180,8 @@ impl<T> Lifecycle<T> {
         Some((to, opening.timeouts))
     }
 
-    /// Schedules the request for a session to be resent immediately if it was sent to `node`, which
-    /// won't reply.
+    /// If the request for a session was sent to `node`, makes it due again immediately. Call this
+    /// when `node` won't reply.
     pub(super) fn resend_open_to(&mut self, node: NodeId, now: Duration) {
         if let State::Opening(opening) = &mut self.state
             && opening.in_flight.take_if(|(_, to)| *to == node).is_some()
@@ -187,8 +194,9 @@ impl<T> Lifecycle<T> {
     /// request for a session.
     pub(super) fn on_open_refused(&mut self, tag: u64, from: NodeId, now: Duration) -> bool {
         match &mut self.state {
-            // A refusal is no timeout, so the proposer isn't suspected. The router sets the pause
-            // before the next attempt.
+            // Reset the count of timeouts, because the proposer has responded and mustn't be
+            // suspected of being down. The request can be due immediately, because the router
+            // already pauses all proposals after a refusal when that is needed.
             State::Opening(opening) if opening.in_flight == Some((tag, from)) => {
                 (opening.in_flight, opening.due, opening.timeouts) = (None, now, 0);
                 true
@@ -216,7 +224,8 @@ impl<T> Lifecycle<T> {
         true
     }
 
-    /// The failure of writes that couldn't be sent because the cluster refused to open a session.
+    /// Returns `TooManySessions` if the cluster has refused to open a session. This is the error
+    /// for the writes that couldn't be sent as a result.
     pub(super) fn open_failure(&self) -> Option<Failure> {
         self.is_at_session_limit.then_some(Failure::TooManySessions)
     }
@@ -226,9 +235,9 @@ impl<T> Lifecycle<T> {
         self.confirmed_at = now;
     }
 
-    /// Whether the session has been unconfirmed for so long that it may have expired. In that case
-    /// the client checks with a learner before it sends writes, which could otherwise end with an
-    /// unknown outcome.
+    /// Whether the session has been unconfirmed for so long that it may have expired. If so, the
+    /// client first asks a learner whether the session is open. Writes that are sent in an expired
+    /// session could end with an unknown outcome.
     pub(super) fn may_have_expired(&self, now: Duration) -> bool {
         self.session().is_some() && now > self.trusted_until()
     }
@@ -261,8 +270,8 @@ impl<T> Lifecycle<T> {
         self.fence = None;
     }
 
-    /// Records that the renewal `id` begins while no other write is pending, so that its low-water
-    /// mark fences all earlier writes.
+    /// Records that the renewal `id` begins while no other write is pending. Its low-water mark is
+    /// therefore above all earlier writes, and it fences them.
     pub(super) fn on_lone_renewal(&mut self, id: u64) {
         self.fence = Some(id);
     }
@@ -280,7 +289,7 @@ impl<T> Lifecycle<T> {
     }
 
     /// Decides whether to abandon an idle session instead of renewing it, and records the decision.
-    /// A session is kept while it has a write to fence.
+    /// A session is never abandoned while one of its writes still has to be fenced.
     pub(super) fn leave(&mut self) -> bool {
         let leaves = self.leaves_idle_sessions && self.unfenced_session != self.session();
         self.has_left_idle_session |= leaves;
@@ -299,8 +308,8 @@ impl<T> Lifecycle<T> {
         Some(now.saturating_add(self.renew_timeout))
     }
 
-    /// When the next renewal, or the request for a session, is due. That request counts only while
-    /// a write is waiting for the session, which `needs_leader` indicates.
+    /// When the next renewal or the request for a session is due. The request for a session is
+    /// ignored unless `needs_leader` is true, which means that a write is waiting for the session.
     pub(super) fn next_send(&self, needs_leader: bool) -> Option<Duration> {
         match &self.state {
             State::Absent if self.has_left_idle_session => Some(self.renew_at),

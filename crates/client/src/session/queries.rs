@@ -2,19 +2,22 @@
 //! them after a failover. Unlike reads of single keys, they are few and have large replies.
 //!
 //! A watch is a long poll: the learner replies only when a key has changed. So while there are
-//! watches, the client sends a *progress probe* every second, which is a range query for no keys.
-//! Probes correspond to etcd's progress notifications, and have three uses:
+//! watches, the client sends a *progress probe* every second, which is a linearizable range query
+//! for an empty range. These probes correspond to etcd's progress notifications, and have three
+//! uses:
 //!
 //! 1. A partitioned learner doesn't reply to a probe, so the client fails over.
 //! 2. The reply gives a revision up to which the watches have missed nothing. After a failover,
-//!    they resume from that revision, and so deliver each change once and in order (D17, D18, D21).
-//! 3. The reply shows that all watches sent before the probe have arrived. The client limits the
-//!    number of unconfirmed watches, so it never floods a learner (I14: queues are bounded).
+//!    they resume from that revision, and so deliver each change once and in order (rules D17, D18
+//!    and D21).
+//! 3. The reply confirms that the learner has received all watches that were sent before the probe.
+//!    The client limits the number of unconfirmed watches, so it never floods a learner.
 //!
 //! A watch without a start revision first needs a *start query*, which reads the current revision.
 //! The session holds back later writes until that query is answered, so the watch can't miss them.
 //!
-//! This relies on connections that deliver in order and lose nothing before they end, as TCP does.
+//! This module relies on connections that deliver in order and lose nothing before they end, as TCP
+//! does.
 
 mod delete_counts;
 
@@ -38,8 +41,8 @@ use delete_counts::{DeleteCounts, WriteId};
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two progress probes, and the deadline of each.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The probe interval of a client that shares its learner with thousands of other clients. It is
-/// longer because each probe is a quorum read.
+/// The probe interval of a client that may share its learner with thousands of other clients. It is
+/// longer than `PROBE_INTERVAL`, because each probe costs the learner a quorum read.
 const RARE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum time between two failovers that look for a learner with a longer history, or with a
 /// quorum.
@@ -50,9 +53,11 @@ const WATCH_WINDOW: Cap<usize> = Cap::size(4_096, 2..=8);
 
 /// The due time of a request that is sent as soon as possible.
 const IMMEDIATELY: Duration = Duration::ZERO;
-/// The due time of a request for a revision that the attached learner's history lacks.
+/// The due time of a request that waits for a failover, because the attached learner's history
+/// lacks the revision that the request needs.
 const AFTER_FAILOVER: Duration = Duration::from_secs(u64::MAX);
-/// The deadline of a watch, and its due time once it is sent.
+/// A time that is never reached. It is the deadline of every watch, and the due time of a watch
+/// that has been sent.
 const NEVER: Duration = Duration::MAX;
 
 /// A request to a learner about many keys.
@@ -64,8 +69,8 @@ pub enum QueryRequest {
     Watch(WatchRequest),
 }
 
-/// Additional options of a request. They are separate because [`QueryRequest`] is a released type
-/// that can't be extended.
+/// Additional options of a request. They are separate because [`QueryRequest`] is public, and
+/// extending it would break compatibility.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueryOptions {
     /// Whether the request is for a later page of a list. The learner that served the earlier pages
@@ -77,15 +82,16 @@ pub(crate) struct QueryOptions {
     pub(crate) old_values: OldValues,
 }
 
-/// The confirmed progress of the watches: no watch that was sent with an ID below `below_id` has
-/// missed a change up to `revision`.
+/// The confirmed progress of the watches. It covers the watches that were sent with an ID below
+/// `below_id`, and states that they have missed no change up to `revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Progress {
     below_id: u64,
     revision: Revision,
 }
 
-/// The replies of learners whose history lacks the revision that a request needs.
+/// A request's *misses*: the replies in which a learner reported that its history lacks the
+/// revision that the request needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct HistoryMisses {
     count: usize,
@@ -128,24 +134,27 @@ impl<T> Pending<T> {
     fn is_compacted(&self, compacted: Revision) -> bool {
         match &self.request {
             QueryRequest::Look(query) => {
-                // A query for the keys of a lease always reads the current state, whichever
-                // revision it names.
+                // A query for the keys of a lease (`Attached`) always reads the current state, even
+                // if it names an older revision.
                 let reads_history = query.want.reads_keys() && !matches!(query.want, QueryKind::Attached(_));
                 let needed = query.revision.filter(|_| reads_history && !self.options.continues_list);
                 needed.is_some_and(|revision| revision < compacted)
             }
-            // The changes at the revision of a compaction can still be watched.
+            // A compaction at revision 10 keeps the changes of revision 10, so a watch for the
+            // changes after revision 9 still works.
             QueryRequest::Watch(watch) => watch.after.revision.next() < compacted,
         }
     }
 
-    /// If this is a watch that has been sent, advances its cursor to the confirmed progress.
+    /// If this is a watch that has been sent, advances its cursor (the position from which it would
+    /// resume) to the confirmed progress.
     fn advance_cursor(&mut self, id: u64, progress: Progress) {
         if let (QueryRequest::Watch(watch), NEVER) = (&mut self.request, self.due)
             && id < progress.below_id
         {
             watch.after = watch.after.max(WatchCursor { revision: progress.revision, more: 0 });
-            // A learner whose history didn't reach back to the old cursor may have the new cursor.
+            // Try all learners again. A history that didn't reach back to the old cursor may reach
+            // back to the new one.
             self.misses = HistoryMisses::default();
         }
     }
@@ -165,7 +174,8 @@ pub(super) struct Queries<T> {
     pending: BTreeMap<u64, Pending<T>>,
     /// The due time and the deadline of each request, with its id.
     timers: BTreeSet<(Duration, u64)>,
-    /// The watches that are due immediately. They have no timers, and wait for [`WATCH_WINDOW`].
+    /// The watches that are ready to be sent. They have no timers. They wait here while the number
+    /// of unconfirmed watches is at [`WATCH_WINDOW`].
     unsent_watches: BTreeSet<u64>,
     next_id: u64,
     /// How many of the pending requests are watches.
@@ -174,18 +184,19 @@ pub(super) struct Queries<T> {
     last_probe_at: Duration,
     last_probe_id: u64,
     probe_interval: Duration,
-    /// The IDs of the watches that aren't known to have arrived, in ascending order. They were sent
-    /// after the latest range query that has been answered.
+    /// The IDs of the watches that aren't known to have arrived, in ascending order. The reply to a
+    /// range query confirms all watches that were sent before that query.
     unconfirmed_watches: VecDeque<u64>,
     progress: Progress,
     starvation: Starvation,
-    /// Whether a request waits for a learner with a longer history, or with a quorum.
+    /// Whether the client should switch learners, because a request needs a learner with a longer
+    /// history or with a quorum.
     wants_failover: bool,
     /// When the client last failed over because of `wants_failover`.
     last_failover_at: Option<Duration>,
     delete_counts: DeleteCounts<T>,
-    /// Maps the ID of each start query to the ID of the first write that began after it. Some of
-    /// these queries may have completed.
+    /// Maps the ID of each start query to the ID of the first write that began after it. That write
+    /// and all later ones wait for the query. The map may still list queries that have completed.
     starts: BTreeMap<u64, u64>,
     /// How many times a different cluster has replaced the cluster that the client was using.
     cluster_generation: u64,
@@ -260,9 +271,11 @@ impl<T> Queries<T> {
         self.pending.get(&id).map(|pending| &pending.options)
     }
 
-    /// Queues a start query, which has no deadline. The query returns no keys, but needs permission
-    /// to read `keys`. The `count` field of its result carries the `cluster_generation` at the time
-    /// of the reply.
+    /// Queues a start query, which has no deadline. The query returns no keys, but the user needs
+    /// permission to read `keys`.
+    ///
+    /// The `count` field of the result is reused: it holds the `cluster_generation` at the time of
+    /// the reply.
     pub(super) fn begin_start(&mut self, reply_to: T, keys: KeyRange, next_write: u64) {
         let query = RangeQuery { keys, want: QueryKind::Keys, ..RangeQuery::read_barrier(0) };
         let id = self.begin(Some(reply_to), QueryRequest::Look(query), NEVER);
@@ -341,7 +354,7 @@ impl<T> Queries<T> {
     }
 
     /// The time of the next deadline, retry, probe or failover. Requests that are already due are
-    /// waiting for a connection, and need no timer.
+    /// ignored, because they are waiting for a connection and not for a timer.
     pub(super) fn next_wake(&self, now: Duration) -> Option<Duration> {
         // Fast path for a client that only uses puts and gets. This function runs after every step.
         if self.is_empty() && !self.wants_failover {
@@ -380,9 +393,9 @@ impl<T> Queries<T> {
                 (pending.due, pending.is_unanswered) = (now + MIN_TIMEOUT.max(reply_timeout), true);
                 (id, ToLearner::Look(query.clone()))
             }
-            // A watch gets a new ID each time it is sent, which is higher than the IDs of all range
-            // queries sent before it. `record_progress` relies on this order. Range queries keep
-            // their IDs.
+            // Give a watch a new ID each time it is sent, so that its ID is higher than the IDs of
+            // all range queries sent before it. `record_progress` relies on this to tell which
+            // watches a reply confirms. Range queries keep their IDs.
             QueryRequest::Watch(watch) => {
                 (watch.id, pending.due) = (self.next_id, NEVER);
                 self.next_id += 1;
@@ -395,8 +408,8 @@ impl<T> Queries<T> {
         Some(message)
     }
 
-    /// The next watch to send. If the window is full, begins a progress probe instead, whose reply
-    /// shows that the earlier watches have arrived.
+    /// Returns the ID of the next watch to send. If too many watches are unconfirmed, begins a
+    /// progress probe and returns its ID instead. The probe's reply will confirm those watches.
     fn next_watch_or_probe(&mut self, now: Duration) -> Option<u64> {
         let first = *self.unsent_watches.first()?;
         if self.unconfirmed_watches.len() < WATCH_WINDOW.get() {
@@ -463,8 +476,9 @@ impl<T> Queries<T> {
 
         let is_compacted = || self.pending.get(&id).is_some_and(|pending| pending.is_compacted(compacted));
         let response = match result {
-            // The learner mistook the first page of this list for a later page of another list, and
-            // served a compacted revision (D9: discarded revisions are refused).
+            // A learner serves a compacted revision only so that a list can be continued. Here it
+            // has mistaken the first page of this list for a later page of another list. Fail the
+            // query, because compacted revisions must be refused (rule D9).
             QueryResult::Part(_) if is_compacted() => Err(Failure::Compacted { oldest: compacted }),
             QueryResult::Part(mut page) => {
                 if self.starts.contains_key(&id) {
@@ -496,12 +510,13 @@ impl<T> Queries<T> {
         self.complete(id, response.map(|value| At { value, slot }).map_err(Into::into), effects);
     }
 
-    /// Records that the attached learner has answered the range query `id` at `revision`. The
-    /// watches with lower IDs were sent earlier on the same connection. None of their keys has
-    /// changed up to this revision, or the learner would have reported the change first.
+    /// Records that the attached learner has answered the range query `id` at `revision`. This
+    /// confirms the pending watches with lower IDs, which were sent earlier on the same connection.
+    /// None of their keys has changed up to `revision`, or the learner would have reported the
+    /// change before this reply.
     fn record_progress(&mut self, id: u64, revision: Revision) {
         self.unconfirmed_watches.drain(..self.unconfirmed_watches.partition_point(|watch| *watch < id));
-        // The query may have been for an old revision.
+        // Never move the progress backwards, which a query for an old revision would do.
         if id > self.progress.below_id && revision >= self.progress.revision {
             self.progress = Progress { below_id: id, revision };
         }
@@ -522,10 +537,12 @@ impl<T> Queries<T> {
         }
     }
 
-    /// Handles a learner whose history begins at `oldest`, which is after the revision that the
-    /// request needs. Discarded revisions are never skipped (D9), so the request waits for a
-    /// failover, and this returns `None`. After `learner_count` such misses, it returns the oldest
-    /// revision that any of those learners has.
+    /// Handles a miss: the learner's history begins at `oldest`, which is after the revision that
+    /// the request needs. The missing revisions must not be skipped (rule D9), so the request waits
+    /// for a failover to the next learner, and this returns `None`.
+    ///
+    /// After `learner_count` misses, the request should fail. This then returns the oldest revision
+    /// that any of those learners has.
     fn on_history_miss(&mut self, id: u64, oldest: Revision, learner_count: usize) -> Option<Revision> {
         let pending = self.pending.get_mut(&id)?;
         let misses = &mut pending.misses;
@@ -540,8 +557,9 @@ impl<T> Queries<T> {
         None
     }
 
-    /// Requests a failover to find a longer history. This doesn't count as a miss, because the
-    /// attached learner may still backfill its history.
+    /// Requests a failover to find a learner with a longer history. This doesn't count as a miss,
+    /// because the attached learner is still fetching older history and may serve the request
+    /// later.
     pub(super) fn request_failover(&mut self) {
         self.wants_failover = true;
     }
@@ -587,8 +605,9 @@ impl<T> Queries<T> {
         }
     }
 
-    /// Makes the watches of these keys return even if nothing has changed. Those that were sent are
-    /// sent again under new ids. Returns their old ids, which the learner must cancel.
+    /// Makes the watches of these keys return even if nothing has changed. A watch that was already
+    /// sent is sent again under a new ID. Returns the old IDs of such watches, which the learner
+    /// must cancel.
     pub(super) fn request_progress(&mut self, keys: &BTreeSet<KeyRange>) -> Vec<u64> {
         let mut replaced = Vec::new();
         for (id, pending) in &mut self.pending {
@@ -617,8 +636,8 @@ impl<T> Queries<T> {
     fn complete(&mut self, id: u64, result: CallResult, effects: &mut Effects<T>) {
         match self.remove(id).map(|pending| pending.reply_to) {
             Some(Some(reply_to)) => effects.complete(reply_to, result),
-            // If this internal query was for a transaction's results, complete the transaction
-            // without them.
+            // This is an internal query. If it was fetching a committed transaction's results,
+            // complete the transaction without them.
             Some(None) => self.delete_counts.complete(id, None, effects),
             None => {}
         }
@@ -668,7 +687,8 @@ impl<T> Queries<T> {
         self.delete_counts.set_grace(grace);
     }
 
-    /// Takes over a committed transaction whose deleted keys are still being counted.
+    /// Starts to track a transaction that has committed, but whose deleted keys are still being
+    /// counted. Queues a query for its results.
     pub(super) fn await_delete_count(
         &mut self,
         write: WriteId,

@@ -1,10 +1,17 @@
 //! The router of a client's session chooses the peer for each message, and fails over when a peer
 //! is lost.
 //!
-//! Proposals go to the presumed leader (`leader`), or through a learner if the leader can't be
-//! reached. Reads and queries go to the attached learner (`attached_learner`), which also sends the
-//! replies to writes. `links` tracks the connections to both, and `latency_probe` looks for a
-//! faster learner. `frugality` restricts a *frugal* client to a single connection where possible.
+//! Proposals go to the presumed leader, or through a learner if the leader can't be reached. Reads
+//! and queries go to the attached learner, which also sends the replies to writes. The client
+//! subscribes to those replies with an `Attach` message. The submodules are:
+//!
+//! - `leader` and `attached_learner` choose those two peers.
+//! - `links` tracks the connections.
+//! - `latency_probe` occasionally times the same read at several learners, to find a faster one.
+//! - `frugality` handles *frugal* clients, which normally keep only one connection because their
+//!   process may have thousands of clients. A learner in the same process is such a client's
+//!   *home*.
+//! - `diagnosis` builds error messages.
 //!
 //! Safety doesn't depend on the router: a proposer that doesn't lead refuses proposals, and all
 //! learners give the same reply to a write. The router doesn't track requests. When it changes
@@ -37,8 +44,8 @@ use latency_probe::{Action, LatencyProbe};
 use leader::{LeaderTracker, Route};
 use links::{Availability, Links};
 
-/// The maximum number of sequence numbers in one `Attach`, so that the message fits in a frame. The
-/// remaining writes get their replies when they are retried.
+/// The maximum number of sequence numbers in one `Attach`, so that the message fits in a frame. If
+/// more writes are pending, the others get their replies when they are retried.
 const MAX_ATTACH_SEQUENCES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 16, 1..=4);
 
 /// Specifies which requests must be resent after the router has lost or left a peer.
@@ -74,7 +81,7 @@ fn proposers_of(cluster: &Cluster) -> Vec<ProposerId> {
     cluster.proposers.keys().copied().collect()
 }
 
-/// Connections.
+/// Methods that manage the connections.
 impl Router {
     /// `start` selects the first proposer and learner to try. It is random, so that clients spread
     /// across the members.
@@ -101,7 +108,7 @@ impl Router {
         self.frugality.as_ref().is_some_and(|it| it.forwards(now))
     }
 
-    /// Lets a frugal client connect directly to the leader if it has a backlog of writes.
+    /// Lets a frugal client connect directly to the leader, if the client has a backlog of writes.
     #[inline]
     pub(super) fn adapt_to_load(&mut self, has_backlog: impl FnOnce() -> bool, now: Duration) {
         if let Some(frugality) = &mut self.frugality
@@ -182,8 +189,8 @@ impl Router {
         Failover { disconnected: Some(node), resend_reads: was_attached, resend_queries: was_attached }
     }
 
-    /// Sends the keepalives that are due, and hangs up on peers that haven't replied to theirs: a
-    /// broken network may lose every message without an error.
+    /// Sends the keepalives that are due, and hangs up on peers that haven't replied to an earlier
+    /// keepalive. This detects a broken network that loses every message without an error.
     pub(super) fn check_keepalives<T>(
         &mut self,
         now: Duration,
@@ -214,7 +221,7 @@ impl Router {
         self.links.on_keepalive_reply(node, now);
     }
 
-    /// A transfer to or from `node` has made progress.
+    /// Records progress of a transfer (a large message that is arriving slowly) to or from `node`.
     pub(super) fn on_transfer(&mut self, node: NodeId, now: Duration) {
         let round_trip = self.links.on_transfer(node, now);
         if self.learner.is(node) {
@@ -222,12 +229,12 @@ impl Router {
         }
     }
 
-    /// When [`Router::check_keepalives`] has work next.
+    /// When [`Router::check_keepalives`] must run next.
     pub(super) fn next_keepalive(&self) -> Option<Duration> {
         self.links.next_keepalive()
     }
 
-    /// When a dial becomes slow, or a node may be dialed again.
+    /// The next time at which a dial starts to count as slow, or a node's reconnect backoff ends.
     pub(super) fn next_link_change(&self, now: Duration) -> Option<Duration> {
         self.links.next_change(now)
     }
@@ -266,8 +273,8 @@ impl Router {
         self.links.mismatch(self.learner.all()).is_some()
     }
 
-    /// Makes the next request try the learners again, since they may have restarted with a
-    /// different cluster file.
+    /// Forgets which learners have rejected this client, so that the next request tries them again.
+    /// They may have restarted with a different cluster file.
     pub(super) fn clear_mismatches(&mut self) {
         self.links.clear_mismatches();
     }
@@ -291,7 +298,7 @@ impl Router {
     }
 }
 
-/// The route of proposals.
+/// Methods that route proposals.
 impl Router {
     /// Returns the node to which proposals should be sent, or `None` if they must wait. Dials
     /// proposers as necessary.
@@ -338,7 +345,8 @@ impl Router {
         self.leader.on_busy(retry_after, now, random);
     }
 
-    /// A proposal to `to` got no reply in time. Its commands have timed out up to `timeouts` times.
+    /// Handles a proposal to `to` that got no reply in time. `timeouts` is the highest number of
+    /// timeouts among its commands.
     pub(super) fn on_proposal_timeout(&mut self, to: NodeId, timeouts: u32, now: Duration) {
         self.frugality.iter_mut().for_each(|it| it.on_failure(now));
         if timeouts > 1 {
@@ -348,7 +356,7 @@ impl Router {
         self.invalidate_attachment();
     }
 
-    /// `from` has reported that a command was applied, so the whole route works.
+    /// Records that `from` has replied to a write. This proves that the route of proposals works.
     pub(super) fn on_write_reply(&mut self, from: NodeId, now: Duration) {
         self.frugality.iter_mut().for_each(Frugality::on_progress);
         self.leader.on_progress();
@@ -356,7 +364,7 @@ impl Router {
     }
 }
 
-/// The attached learner.
+/// Methods that manage the attached learner.
 impl Router {
     pub(super) fn attached_learner(&self) -> Option<LearnerId> {
         self.learner.current()
@@ -375,26 +383,28 @@ impl Router {
         self.learner.all().len()
     }
 
-    /// Dials a learner, unless the attached one is connected or is about to be.
+    /// Dials a learner, unless the attached learner is connected or its dial is still worth waiting
+    /// for.
     pub(super) fn dial_learner<T>(&mut self, now: Duration, effects: &mut Effects<T>) {
         if let Some(learner) = self.learner.next_to_dial(&self.links, now) {
             self.dial(learner.into(), now, effects);
         }
     }
 
-    /// Leaves the attached learner for the next one.
+    /// Fails over from the attached learner to the next learner.
     pub(super) fn switch_learner<T>(&mut self, now: Duration, effects: &mut Effects<T>) -> Failover {
         let previous = self.learner.abandon(&self.links, now);
         let disconnected = previous.map(NodeId::from).filter(|node| self.links.is_up(*node));
         if let Some(node) = disconnected {
             self.hang_up(node, effects);
         }
-        // The only learner of a cluster stays attached, and still has all queries.
+        // If the cluster has only one learner, `previous` is `None`. That learner stays attached
+        // and still has the queries, so they aren't resent.
         Failover { disconnected, resend_reads: true, resend_queries: previous.is_some() }
     }
 
-    /// Leaves the attached learner for `learner`. Does nothing if `learner` is already attached, or
-    /// isn't a member.
+    /// Switches from the attached learner to `learner`. Does nothing if `learner` is already
+    /// attached, or isn't a member.
     pub(super) fn move_to<T>(
         &mut self,
         learner: LearnerId,
@@ -427,7 +437,8 @@ impl Router {
         })
     }
 
-    /// Replies are delayed, so the timeout of the attached learner begins only at `until`.
+    /// Starts the attached learner's timeout no earlier than `until`. Call this if its replies are
+    /// known to be delayed.
     pub(super) fn postpone_learner_timeout(&mut self, until: Duration) {
         self.learner.postpone_timeout(until);
     }
@@ -448,7 +459,8 @@ impl Router {
     }
 
     /// Records that this client's queries are queued at the attached learner. They would be delayed
-    /// at any other learner too, so their latency is no reason to switch learners.
+    /// at any other learner too, so neither the timeout nor a latency probe should switch learners
+    /// because of that delay.
     pub(super) fn on_queued(&mut self, now: Duration) {
         self.learner.on_progress(now);
         self.latency_probe.on_transfer(Duration::ZERO);
@@ -458,8 +470,8 @@ impl Router {
     pub(super) fn on_opened(&mut self, from: NodeId, session: Option<SessionId>, now: Duration) {
         self.on_write_reply(from, now);
         match session {
-            // A learner that reports a new session also attaches that session, so no `Attach` is
-            // needed.
+            // A learner that reports a new session also subscribes the client to that session's
+            // replies, so no `Attach` is needed.
             Some(session) if self.learner.is(from) => _ = self.learner.attach(Attachment::Session(session)),
             Some(_) => {}
             None => self.invalidate_attachment(),
@@ -490,7 +502,8 @@ impl Router {
     }
 
     fn send_attach<T>(&self, attach: Attach, effects: &mut Effects<T>) {
-        // Without a connection the message would be lost, and no reply would ever come.
+        // Callers must check for a connection first. Otherwise the message would be lost, and the
+        // client would wait for its replies forever.
         let Some(learner) = self.connected_learner() else {
             panic!("I15: {attach:?} needs a connected learner, but there is {:?}", self.learner);
         };
@@ -509,7 +522,7 @@ impl Router {
     }
 }
 
-/// Latency probes, which look for a faster learner.
+/// Methods that run latency probes.
 impl Router {
     #[inline]
     pub(super) fn is_latency_probe_due(&self, now: Duration) -> bool {
@@ -529,8 +542,9 @@ impl Router {
             && self.connected_learner().is_some_and(|attached| NodeId::from(attached) != node)
     }
 
-    /// Takes the next step of a latency probe, or begins a probe if the client `is_active`. Returns
-    /// a `Failover` if the client has switched to another learner.
+    /// Takes the next step of a latency probe. A new probe begins only if the client `is_active`,
+    /// which means that it has requests pending. Returns a `Failover` if the client has switched to
+    /// another learner.
     pub(super) fn latency_probe<T>(
         &mut self,
         is_active: bool,
@@ -595,8 +609,8 @@ impl Router {
         failover
     }
 
-    /// Returns whether `reply` answers a read barrier of a latency probe, and if so, passes it to
-    /// the probe.
+    /// Returns whether `reply` answers one of the reads that a latency probe is timing. If so,
+    /// passes the reply to the probe.
     pub(super) fn on_latency_probe_reply(&mut self, from: NodeId, reply: &QueryReply, now: Duration) -> bool {
         let is_barrier = LatencyProbe::is_barrier(reply.id);
         if let (true, NodeId::Learner(from), QueryResult::Part(_)) = (is_barrier, from, &reply.sight) {

@@ -1,9 +1,9 @@
-//! Detects an attached learner that serves no linearizable reads, so that the client can fail over
-//! (I26: clients are served despite partial partitions).
+//! Detects an attached learner that serves no linearizable reads, so that the client can fail over.
 //!
-//! A learner that reaches the leader but not a quorum of acceptors still replies to writes and
-//! stale reads. Those replies restart the learner's timeout, so the timeout alone would never make
-//! a busy client fail over.
+//! In a partial partition, a learner may reach the leader but not a quorum of acceptors. It then
+//! can't serve linearizable reads, but still replies to writes and stale reads. Each such reply
+//! restarts the client's timeout for that learner, so the timeout alone would never make a busy
+//! client fail over.
 
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use synod_protocol::message::Consistency;
 /// than a leader election takes.
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The time of the first retry of a linearizable read since such a read last succeeded.
+/// When the client began to retry linearizable reads, or `None` if it hasn't retried any since one
+/// last succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Starvation(Option<Duration>);
 
 impl Starvation {
-    /// Records the retry of a read. Returns whether the client should leave its learner.
+    /// Records the retry of a read. Returns whether the client should fail over to another learner.
     pub(super) fn on_retry(&mut self, consistency: Consistency, now: Duration) -> bool {
         consistency == Consistency::Linearizable && now >= *self.0.get_or_insert(now) + STARVATION_TIMEOUT
     }

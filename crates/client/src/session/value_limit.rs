@@ -1,9 +1,10 @@
 //! The session's view of the maximum size of a value, which an operator may raise at any time.
 //!
-//! A write that exceeds the known limit is neither refused immediately, nor sent through the log
-//! only to be refused there. Instead, it waits for a *lookup*: a linearizable read of the current
-//! limit. The lookup sees every increase that was acknowledged before the write began (S10). Later
-//! writes wait behind that write, so that they stay in order.
+//! A write that exceeds the known limit can't be refused immediately, because the limit may have
+//! been raised. Sending it through the log only to be refused there would be wasteful. So the write
+//! waits for a *lookup*: a linearizable read of the current limit. The lookup sees every increase
+//! that was acknowledged before the write began. Later writes wait behind that write, so that they
+//! stay in order.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,9 @@ use synod_protocol::message::{QueryReply, QueryResult};
 pub(super) struct KnownLimits {
     /// The limits in the cluster file.
     configured: Limits,
-    /// The raised limit that the latest lookup returned, or 0. If the cluster has since been
-    /// replaced by one with a lower limit, the new cluster refuses an oversized write itself.
+    /// The raised limit that the latest lookup returned, or 0. It may be too high if a different
+    /// cluster has since replaced this one. That is harmless, because the new cluster refuses an
+    /// oversized write itself.
     raised_value_bytes: u64,
     /// Maps the query ID of each unanswered lookup to the ID of its write. The write may already
     /// have completed.
@@ -57,8 +59,8 @@ impl KnownLimits {
     pub(super) fn on_reply(&mut self, reply: &QueryReply) -> Option<u64> {
         let raised_value_bytes = match &reply.sight {
             QueryResult::Part(page) => page.count,
-            // Only a release that can't raise the limit refuses this query, which it does during a
-            // restore or recovery.
+            // Only older releases refuse this query, during a restore or recovery. They can't raise
+            // the limit, so the configured limit applies.
             QueryResult::Refused(_) => 0,
             _ => return None,
         };

@@ -1,11 +1,17 @@
 //! The writes of a client's session: batching them into proposals, retrying them, and reporting
 //! whether each succeeded, failed for certain, or has an unknown outcome.
 //!
-//! Retries are idempotent (S9): a write keeps its sequence number, which the cluster uses to
-//! deduplicate its copies (`calls`). All writes that are ready share one proposal. A proposal is
-//! retried after a timeout with exponential backoff, and immediately if it is refused or its
-//! connection is lost (`in_flight`). While the cluster is busy, `congestion` limits the bytes in
-//! flight.
+//! All writes that are ready share one proposal. A proposal is retried after a timeout with
+//! exponential backoff, and without waiting for the timeout if it is refused or its connection is
+//! lost. Each retry sends another *copy* of a write under the same sequence number. The cluster
+//! deduplicates the copies, so the write takes effect at most once (rule S9).
+//!
+//! A write with an unknown outcome is *fenced*, so that it can't take effect later. To do that, the
+//! session sends a *renewal* (an empty write), which reports that all lower sequence numbers are
+//! finished.
+//!
+//! `calls` holds the pending writes, and `in_flight` the proposals. While the cluster is busy,
+//! `congestion` limits the bytes in flight.
 
 mod calls;
 mod congestion;
@@ -31,15 +37,17 @@ use calls::{Call, Calls};
 use congestion::Congestion;
 use in_flight::{InFlight, Proposal};
 
-/// This many unsent writes may wait even while the cluster is busy.
+/// The maximum number of unsent writes while the cluster is busy. At other times, the limit may be
+/// higher.
 pub(super) const MIN_UNSENT_LIMIT: u64 = 1_024;
 /// A proposal is sent once its commands have this many bytes. The last command may exceed it.
 const PROPOSAL_BYTES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 4, 1..=200);
-/// A proposal of at least this size isn't retried while any transfer may be delaying the proposal
-/// or its replies.
+/// A proposal of at least this size counts as large. A large proposal isn't retried while a peer
+/// reports a *transfer* (a large message that is arriving slowly), which may be delaying the
+/// proposal or its replies.
 const LARGE_PROPOSAL_BYTES: usize = 16 << 10;
-/// The session has a backlog if its pending writes exceed this count, or exceed `BACKLOG_BYTES` in
-/// size.
+/// The session has a backlog if it has more pending writes than this, or if their total size
+/// exceeds `BACKLOG_BYTES`.
 const BACKLOG_CALLS: usize = 16;
 const BACKLOG_BYTES: u64 = 64 << 10;
 /// The shortest timeout of a proposal. The timeout is longer while replies are slow.
@@ -47,7 +55,8 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// The timeout of a proposal doubles until it reaches this value plus four round trips.
 const MAX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest timeout. It must not grow for ever if replies are lost again and again.
+/// The upper limit of a timeout. Without a limit, the timeout would grow forever if replies kept
+/// getting lost.
 fn max_timeout(max_round_trip: Duration) -> Duration {
     MAX_TIMEOUT + max_round_trip * 4
 }
@@ -82,9 +91,8 @@ pub(super) enum FollowUp {
     SessionGone,
 }
 
-/// A pending `Client::settle` request. It waits until all earlier writes have completed. It is then
-/// sent as a renewal of the session, whose low-water mark prevents those writes from taking effect
-/// later.
+/// A pending `Client::settle` request, which fences all earlier writes. It waits until those writes
+/// have completed, successfully or not, and is then sent as a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Fence<T> {
     /// The ID of the first write that began after this fence.
@@ -100,14 +108,16 @@ pub(super) struct Writes<T> {
     in_flight: InFlight,
     congestion: Congestion,
     latency: LatencyEstimator,
-    /// The tag of the latest proposal. A refusal names its proposal by the tag, counted from 1.
+    /// The tag of the latest proposal. Tags number the proposals from 1, and a refusal identifies
+    /// its proposal by the tag.
     last_tag: u64,
     /// When the latest reply to a pending write arrived.
     last_reply_at: Option<Duration>,
 }
 
 impl<T> Writes<T> {
-    /// `window` is the most sequence numbers that the cluster deduplicates for one session.
+    /// `window` is the size of the *session window*: how many consecutive sequence numbers the
+    /// cluster can deduplicate for one session. Further writes must wait.
     pub(super) fn new(window: u64) -> Writes<T> {
         Writes {
             calls: Calls::new(window),
@@ -120,7 +130,7 @@ impl<T> Writes<T> {
         }
     }
 
-    /// Queues a write. The session's own renewals have no `reply_to`.
+    /// Queues a write. `reply_to` is `None` for the session's automatic renewals.
     #[inline]
     pub(super) fn begin(&mut self, operation: Operation<Bytes>, reply_to: Option<T>, deadline: Duration) {
         self.calls.begin(operation, reply_to, deadline);
@@ -146,7 +156,7 @@ impl<T> Writes<T> {
         self.calls.get(id).map(|call| call.operation.borrowed())
     }
 
-    /// Ends a paused write if it exceeds these limits.
+    /// Fails a write that was held back if it exceeds these limits.
     pub(super) fn refuse_if_too_long(&mut self, id: CallId, limits: &Limits, effects: &mut Effects<T>) {
         if let Some(Err(refusal)) = self.calls.get(id).map(|call| call.operation.borrowed().check(limits))
             && let Some(reply_to) = self.calls.remove(id).and_then(|call| call.reply_to)
@@ -164,8 +174,8 @@ impl<T> Writes<T> {
         !self.fences.is_empty()
     }
 
-    /// Fails each fence whose deadline is at or before `until`, with the error `cause`. Queues a
-    /// renewal for each other fence whose earlier writes have all completed.
+    /// Fails each fence whose deadline is at or before `until`, with the error `cause`. For each
+    /// remaining fence, queues the renewal once all writes before the fence have completed.
     pub(super) fn advance_fences(&mut self, until: Duration, cause: &Failure, effects: &mut Effects<T>) {
         for fence in std::mem::take(&mut self.fences) {
             if fence.deadline <= until {
@@ -178,7 +188,7 @@ impl<T> Writes<T> {
         }
     }
 
-    /// How many more writes may wait to be sent.
+    /// How many more writes the application may queue before it gets backpressure.
     pub(super) fn credit(&self) -> u64 {
         let window = self.calls.window_size();
         let limit = if self.congestion.is_busy() { MIN_UNSENT_LIMIT } else { window.max(MIN_UNSENT_LIMIT) };
@@ -204,7 +214,7 @@ impl<T> Writes<T> {
         self.calls.iter().any(Call::is_from_user)
     }
 
-    /// Whether a write waits to be sent, and fits the session window.
+    /// Whether a write is *ready*: it is waiting to be sent, and fits in the session window.
     pub(super) fn has_ready(&mut self) -> bool {
         self.calls.has_ready()
     }
@@ -214,12 +224,12 @@ impl<T> Writes<T> {
         self.congestion.allows(self.calls.in_flight_bytes()) && self.calls.has_ready()
     }
 
-    /// Whether any write that was sent waits for its reply.
+    /// Whether any write that was sent is waiting for its reply.
     pub(super) fn awaits_replies(&self) -> bool {
         self.calls.awaits_replies()
     }
 
-    /// The sequence numbers that wait for their replies, in order.
+    /// The sequence numbers of the writes that are waiting for their replies, in order.
     pub(super) fn awaited_sequences(&self) -> impl Iterator<Item = u64> + '_ {
         self.calls.awaited().map(|(sequence, _)| sequence)
     }
@@ -255,8 +265,8 @@ impl<T> Writes<T> {
         self.in_flight.check_invariants(self.last_tag);
     }
 
-    /// Proposes to open a session, after `timeouts` attempts without a reply. Returns the tag and
-    /// the timeout of the proposal.
+    /// Sends a proposal that opens a session. `timeouts` is the number of earlier attempts that got
+    /// no reply. Returns the tag and the timeout of the proposal.
     pub(super) fn propose_open(
         &mut self,
         nonce: u128,
@@ -289,8 +299,8 @@ impl<T> Writes<T> {
         let mut propose = |writes: &mut Self, batch: &mut BatchBuilder, calls: Vec<CallId>, timeouts: u32| {
             let timeout = writes.backoff(timeouts, to, random);
             let is_large = batch.len() >= LARGE_PROPOSAL_BYTES;
-            // Extend the timeout of a large proposal by one microsecond per byte. Otherwise it
-            // could be resent before the first progress report of its transfer arrives.
+            // Extend the timeout of a large proposal by one microsecond per byte. On a slow link,
+            // it could otherwise be resent before the peer first reports that it is arriving.
             let due = now + timeout + Duration::from_micros(if is_large { batch.len() as u64 } else { 0 });
             let tag = writes.send(to.node, batch.finish().0, effects);
             let proposal = Proposal { to: to.node, sent_at: now, timeout, due, is_large, calls };
@@ -332,14 +342,15 @@ impl<T> Writes<T> {
         self.last_tag
     }
 
-    /// The timeout of a proposal after `timeouts` earlier ones: exponential backoff with jitter.
+    /// The timeout of a proposal whose writes have already timed out `timeouts` times. It grows
+    /// exponentially, with jitter.
     fn backoff(&self, timeouts: u32, to: Destination, random: &mut Random) -> Duration {
         let min = MIN_TIMEOUT.max(self.latency.timeout());
         Backoff::new(min, max_timeout(to.max_round_trip)).jittered(timeouts, random) + to.disk_delay
     }
 
-    /// Finds the next proposal that has timed out, and queues its writes for a retry. Returns its
-    /// receiver, and the highest number of timeouts among those writes.
+    /// Finds the next proposal that has timed out, and queues its writes for a retry. Returns the
+    /// node to which it was sent, and the highest number of timeouts among those writes.
     pub(super) fn take_timeout(
         &mut self,
         now: Duration,
@@ -352,7 +363,8 @@ impl<T> Writes<T> {
             }
 
             let Proposal { to, sent_at, timeout, .. } = proposal;
-            // If other writes get replies, the leader is only slow. Retries would make it slower.
+            // If other writes get replies, the leader is only slow, and retries would make it
+            // slower. So keep waiting, unless the proposal is older than `MAX_TIMEOUT`.
             let has_progress = self.last_reply_at.is_some_and(|at| at > sent_at && now < at + timeout);
             if has_progress && is_leader(to) && now < sent_at + MAX_TIMEOUT {
                 self.in_flight.insert(tag, Proposal { due: now + timeout, ..proposal });
@@ -360,7 +372,8 @@ impl<T> Writes<T> {
             }
 
             let timeouts = proposal.calls.iter().filter_map(|id| self.calls.on_timeout(*id, tag)).max();
-            // The proposal is remembered while its writes wait, because a refusal may still come.
+            // Keep tracking the proposal. A refusal may still arrive, and would prove that these
+            // copies had no effect.
             self.in_flight.insert(tag, Proposal { due: now + MAX_TIMEOUT, ..proposal });
             return Some((to, timeouts.unwrap_or(0)));
         }
@@ -403,7 +416,7 @@ impl<T> Writes<T> {
         self.congestion.on_busy(sent_at, self.calls.in_flight_bytes(), paused_until, now);
     }
 
-    /// Lifts the congestion window if the last Busy was long ago.
+    /// Stops applying the congestion window if the last Busy refusal was long ago.
     pub(super) fn expire_congestion(&mut self, now: Duration) {
         self.congestion.expire(now);
     }
@@ -464,8 +477,9 @@ impl<T> Writes<T> {
     /// Ends a write that the state machine has refused.
     fn complete_refused(&mut self, id: CallId, refusal: Refusal, effects: &mut Effects<T>) -> FollowUp {
         let Some(call) = self.calls.remove(id) else { return FollowUp::None };
-        // A refusal that the cluster doesn't cache for deduplication applies to one copy only.
-        // Another copy of the write may have taken effect, or may still do so.
+        // The cluster caches most refusals, and then refuses every copy of the write alike. An
+        // uncached refusal applies to one copy only. If there are other copies, one of them may
+        // take effect or have done so, and the outcome is unknown.
         if !refusal.is_cached() && call.unresolved_copies > 1 {
             let needs_fence = self.abandon(call, || refusal.into(), effects);
             return if needs_fence { FollowUp::Fence } else { FollowUp::None };
@@ -476,8 +490,8 @@ impl<T> Writes<T> {
         FollowUp::None
     }
 
-    /// Removes a write that has been applied, but whose result another component delivers. Returns
-    /// its `reply_to` and its deadline.
+    /// Removes a write that has been applied, without completing it. The caller takes over
+    /// delivering the result. Returns the write's `reply_to` and its deadline.
     pub(super) fn hand_over(&mut self, id: CallId) -> Option<(T, Duration)> {
         let call = self.calls.remove(id)?;
         self.congestion.on_reply(call.bytes());
@@ -501,8 +515,8 @@ impl<T> Writes<T> {
         needs_fence
     }
 
-    /// Ends the writes that may have taken effect in `session`, and queues the others for the next
-    /// session. `cause` and the result are as for [`Writes::expire`].
+    /// Completes the writes that may have taken effect in `session`, and queues the others for the
+    /// next session. `cause` and the return value have the same meaning as in [`Writes::expire`].
     #[must_use]
     pub(super) fn on_session_ended(
         &mut self,
@@ -545,8 +559,8 @@ impl<T> Writes<T> {
     }
 }
 
-/// Adds a command to a proposal. The first command names the actor, so that the leader's fair
-/// scheduling can charge the proposal to the right user.
+/// Adds a command to a proposal. The first command names the `actor` (the user on whose behalf the
+/// client acts), so that the leader's fair scheduling can charge the proposal to that user.
 #[inline]
 fn push_command(batch: &mut BatchBuilder, command: &Command<'_>, actor: Option<&Actor>) {
     match actor {
@@ -556,7 +570,7 @@ fn push_command(batch: &mut BatchBuilder, command: &Command<'_>, actor: Option<&
 }
 
 /// Logs a reply that doesn't match the operation of its write. This should never happen, because a
-/// sequence number always identifies the same write (S9).
+/// sequence number always identifies the same write.
 fn ignore_mismatched_reply(reply: &Reply) {
     warn!(session = %reply.session, sequence = reply.sequence, outcome = ?reply.outcome, "S9: ignores a reply to another kind of call");
 }

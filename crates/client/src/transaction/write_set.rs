@@ -1,9 +1,9 @@
 //! The buffered writes of a transaction attempt. They consist of deleted ranges, and of writes to
 //! single keys, which override those ranges.
 //!
-//! A commit may change each key only once (D4), so the ranges are split around the written keys.
-//! For example, deleting `a..z` and then putting `m` commits as two deletes, one on each side of
-//! `m`, and one put.
+//! The cluster requires that a commit changes each key only once (rule D4), so the ranges are split
+//! around the written keys. For example, deleting `a..z` and then putting `m` commits as two
+//! deletes, one on each side of `m`, and one put.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl WriteSet {
         within.map(|(key, state)| (key.clone(), state.clone())).collect()
     }
 
-    /// The parts of a range that are in no deleted range, in order.
+    /// The parts of `range` that don't overlap any deleted range, in order.
     pub(super) fn undeleted(&self, range: &KeyRange) -> Vec<KeyRange> {
         subtract(range, self.deleted.iter().cloned())
     }

@@ -54,8 +54,9 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns how many sessions to open. The default is small, so that the requests of many
-    /// clients share messages, but greater than one, so that the sessions use different learners.
+    /// Returns how many sessions to open. The default is one session per 64 clients, so that the
+    /// requests of many clients share messages. But the default is at least four, so that the
+    /// sessions use different learners. There are never more sessions than clients.
     pub(super) fn session_count(&self) -> usize {
         let wanted = if self.sessions == 0 { self.clients.div_ceil(64).max(4) } else { self.sessions };
         wanted.min(self.clients).max(1)

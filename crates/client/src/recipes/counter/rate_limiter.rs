@@ -5,7 +5,8 @@ use std::time::Duration;
 use synod_client::txn::{Action, Comparison, Predicate, Txn};
 use synod_client::{CallError, Client, Consistency, KeyRange};
 
-/// Admits two requests in each window of ten seconds.
+/// Admits two requests in each window of ten seconds. The key's version counts the requests, and
+/// the key's lease ends the window by deleting the key.
 pub(crate) async fn admit(client: &Client, key: &'static str) -> Result<bool, CallError> {
     loop {
         let found = client.record(key, Consistency::Linearizable).await?.value.record;

@@ -1,10 +1,10 @@
-//! Tracks transactions that have deleted very many keys, while learners are still counting those
-//! keys.
+//! Tracks transactions that have deleted very many keys. The results of such a transaction include
+//! the number of deleted keys, so they aren't ready until the learners have counted those keys.
 //!
-//! Such a transaction has already committed, so it leaves the session's window of sequence numbers
-//! and doesn't delay other writes. The client then queries for the transaction's results, which any
-//! learner can provide. If the deadline passes first, or no learner has the results, the
-//! transaction completes successfully without them.
+//! The transaction has already committed, so the session stops treating it as a pending write, and
+//! it doesn't delay other writes. The client instead queries for the results, which any learner can
+//! provide. If the deadline passes first, or no learner has the results, the transaction completes
+//! successfully without them.
 
 use std::time::Duration;
 
@@ -61,7 +61,8 @@ impl<T> DeleteCounts<T> {
         self.waiting.iter().map(|waiting| waiting.query)
     }
 
-    /// Ends the transaction that waits for `query`, if there is one.
+    /// Completes the transaction that is waiting for the query with the ID `query`, if there is
+    /// one.
     pub(super) fn complete(&mut self, query: u64, results: Option<Results>, effects: &mut Effects<T>) {
         if let Some(index) = self.waiting.iter().position(|waiting| waiting.query == query) {
             let Waiting { reply_to, committed: At { value, slot }, .. } = self.waiting.remove(index);

@@ -1,5 +1,5 @@
-//! Builds the error message for a request that no node has accepted, from the faults that the
-//! router has observed since the last reply.
+//! Builds the error message for a request that no node has accepted. The message describes the
+//! faults that the client's router has observed since the last reply.
 //!
 //! This runs only when a request fails, and doesn't affect routing. If the router has observed no
 //! fault, there is no diagnosis, since the request's deadline may just have been too short.
@@ -61,8 +61,9 @@ pub(super) fn diagnose(
         return None;
     }
 
-    // Refusals alone don't prove that there is no leader: standby proposers always refuse, and the
-    // leader's replies arrive through a learner.
+    // Report that there is no leader only if all proposers have refused, and none was silent.
+    // Standby proposers always refuse. A silent proposer may be the leader, because the replies to
+    // its writes arrive through a learner.
     let seen = if !leader.have_all_refused() || leader.may_have_accepted() {
         "the learners don't serve it, and may be cut off from the leader"
     } else if proposers().all(|node| links.is_up(node)) {

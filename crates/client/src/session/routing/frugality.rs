@@ -2,19 +2,23 @@
 //! have thousands of clients.
 //!
 //! A frugal client sends its proposals through its learner. The proposals still name their user, so
-//! the leader's fair scheduling applies to them as usual (A8). The client temporarily connects to
-//! the proposers in two cases: if the route through the learner keeps failing, so that writes still
-//! make progress (I15), and if it has a backlog, which would delay other clients on the learner's
-//! connection to the leader.
+//! the leader's fair scheduling applies to them as usual. The client temporarily connects directly
+//! to the proposers in two cases:
+//!
+//! - Proposals through the learner keep failing. A direct connection lets writes still make
+//!   progress.
+//! - The client has a backlog of writes. The backlog would delay the other clients that share the
+//!   learner's connection to the leader.
 //!
 //! A learner in the client's own process is the client's *home*, and is reached without a socket.
-//! The client waits longer before it fails over from its home, since thousands of handshakes would
-//! only add to an overload. It returns to its home when it can.
+//! The client waits longer than usual before it fails over from its home, because thousands of
+//! clients that connect elsewhere would only add to an overload. It returns to its home when it
+//! can.
 
 use std::time::Duration;
 
-/// How long a frugal client waits for its home learner before it fails over, and how long its
-/// proposals through a learner may fail before it connects to the proposers.
+/// How long a frugal client tolerates a failure before it opens another connection. This applies to
+/// a home learner that doesn't reply, and to proposals that keep failing through a learner.
 pub(super) const DETOUR_DELAY: Duration = Duration::from_secs(2);
 /// How long a frugal client sends proposals directly, before it routes them through its learner
 /// again.
@@ -22,7 +26,7 @@ const DIRECT_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Frugality {
-    /// The time of the first failed proposal since a command was last applied.
+    /// When proposals began to fail, or `None` if none has failed since a command was last applied.
     failing_since: Option<Duration>,
     direct_until: Duration,
 }

@@ -1,9 +1,13 @@
-//! Leader discovery. The client follows the hints in refusals, tries the proposers round-robin when
-//! there is no hint, and suspects a leader that stays silent.
+//! Leader discovery: how a client finds the proposer that leads.
 //!
-//! Safety doesn't depend on this, because a proposer that doesn't lead refuses the proposal. Pauses
-//! are short, since a cluster elects a leader in about half a second. They grow while there is no
-//! leader.
+//! The client sends its proposals to one proposer, the *target*. A proposer that doesn't lead
+//! refuses them, and may name the leader in a *hint*. The client follows hints, and tries the
+//! proposers round-robin when there is no hint. It also *suspects* a target that stays silent: it
+//! moves on, and briefly ignores hints that name that proposer.
+//!
+//! A wrong guess is safe, because it only leads to a refusal. The pauses between attempts are
+//! short, since a cluster elects a leader in about half a second. They grow with each *round*,
+//! which is as many refusals as there are proposers.
 
 use std::time::Duration;
 
@@ -14,9 +18,10 @@ use super::links::{Availability, Links};
 
 /// The range of the random pause after a refusal without a useful hint.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(30));
-/// The pause grows with each round in which all proposers refused, up to this factor.
+/// The pause grows with each round of refusals, up to this multiple of `PAUSE`.
 const MAX_PAUSE_FACTOR: u32 = 5;
-/// How long hints to a proposer are ignored after it timed out or its connection broke.
+/// How long the client ignores hints that name a proposer, after that proposer timed out or its
+/// connection broke.
 const SUSPICION: Duration = Duration::from_secs(1);
 
 /// What to do with a proposal.
@@ -30,9 +35,9 @@ pub(super) enum Route {
     Wait,
 }
 
-/// Whether to follow hints after `rounds` rounds in which all proposers refused. Two partitioned
-/// proposers may name each other as the leader for ever, so in every other round the client ignores
-/// hints and tries all proposers.
+/// Whether to follow hints after `rounds` rounds of refusals. Two partitioned proposers may name
+/// each other as the leader forever. So in every second round, the client ignores hints and tries
+/// all proposers.
 fn follows_hints(rounds: u32) -> bool {
     rounds.is_multiple_of(2)
 }
@@ -44,7 +49,7 @@ pub(super) struct LeaderTracker {
     index: usize,
     /// Whether there is evidence, such as a hint, that the target leads.
     is_presumed_leader: bool,
-    /// A proposer to which hints are ignored, and until when.
+    /// The suspected proposer, and the time until which hints that name it are ignored.
     suspect: Option<(ProposerId, Duration)>,
     /// How many proposals were refused since a command was last applied.
     refusals: u32,
@@ -55,7 +60,7 @@ pub(super) struct LeaderTracker {
 }
 
 impl LeaderTracker {
-    /// Begins with the proposer at index `start`, modulo their number.
+    /// Creates a tracker whose first target has the index `start`, modulo the number of proposers.
     pub(super) fn new(proposers: Vec<ProposerId>, start: usize) -> LeaderTracker {
         LeaderTracker {
             index: start % proposers.len().max(1),
@@ -112,8 +117,8 @@ impl LeaderTracker {
             return Route::Wait;
         }
 
-        // All proposers have refused or were silent. The leader may be out of reach for this
-        // client, but not for a learner.
+        // After as many failures as there are proposers, send one attempt through the learner. The
+        // learner may reach a leader that this client can't reach.
         let count = self.proposers.len() as u32;
         if let Some(learner) = relay.filter(|_| (self.refusals + self.suspicions) % (count + 1) == count) {
             return Route::Send(learner.into());
@@ -123,7 +128,8 @@ impl LeaderTracker {
             let Some(target) = self.target() else { break };
             match links.availability(target, now) {
                 Availability::Connected => return Route::Send(target.into()),
-                // The previous dial failed, so this one may too. The learner may reach the leader.
+                // The presumed leader's previous connection attempt failed, so this dial may fail
+                // too. Use the learner instead of waiting.
                 Availability::Connecting
                     if self.is_presumed_leader && links.has_failed(target) && relay.is_some() =>
                 {
@@ -143,8 +149,8 @@ impl LeaderTracker {
         self.is_presumed_leader = false;
     }
 
-    /// `from` refused a proposal because it doesn't lead. Follows its hint, or pauses and moves on
-    /// to the next proposer.
+    /// Handles a proposal that `from` refused because it doesn't lead. Follows the hint if it is
+    /// usable, and otherwise moves on to the next proposer.
     pub(super) fn on_not_leader(
         &mut self,
         from: NodeId,
@@ -167,7 +173,8 @@ impl LeaderTracker {
             None => self.rotate(),
         }
 
-        // Only a proposer's hint in the first round is followed without a pause.
+        // Pause before the next attempt. The only exception is a usable hint that came directly
+        // from a proposer during the first round.
         if hinted.is_none() || rounds > 0 || was_relayed {
             self.paused_until = now + backoff(rounds, random);
         }
@@ -178,8 +185,8 @@ impl LeaderTracker {
         self.paused_until = now + random.between(retry_after, retry_after * 2);
     }
 
-    /// A proposer's connection broke, or its proposals timed out. If it is the target, moves on to
-    /// the next proposer without a pause.
+    /// Handles a proposer whose connection broke, or whose proposals timed out. If it is the
+    /// target, suspects it and moves on to the next proposer without a pause.
     pub(super) fn suspect(&mut self, node: NodeId, now: Duration) {
         if let Some(target) = self.target().filter(|target| NodeId::from(*target) == node) {
             self.suspect = Some((target, now + SUSPICION));
@@ -188,8 +195,9 @@ impl LeaderTracker {
         }
     }
 
-    /// Handles a connection to a proposer that drops every message. The proposer may still be the
-    /// leader and be reachable through a learner, so the client stops ignoring hints that name it.
+    /// Handles a connection to a proposer that silently drops every message. The fault may lie in
+    /// this connection alone, and the proposer may still lead and be reachable through a learner.
+    /// So the client stops suspecting the proposer.
     pub(super) fn on_silent_link(&mut self, node: NodeId) {
         self.is_presumed_leader |= self.is_target(node);
         self.suspect.take_if(|(suspect, _)| NodeId::from(*suspect) == node);

@@ -1,7 +1,8 @@
 //! The client's connections: one record per peer, with its state, its keepalives and its failures.
 //!
-//! A failed connection is dialed again after an exponential backoff with jitter. A dial that is
-//! slow doesn't hold up the next candidate, as in Happy Eyeballs (RFC 8305).
+//! A failed connection is dialed again after an exponential backoff with jitter. Each dial gets a
+//! *head start*, as in Happy Eyeballs (RFC 8305). If the connection isn't up by the end of that
+//! time, the client dials the next candidate in parallel.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -69,8 +70,8 @@ struct Link {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Links {
-    /// Sorted by node. A client has few peers and scans them in every step, which is cheaper in a
-    /// vector than in a map.
+    /// The records, sorted by node. A client has few peers and scans all of them very often, which
+    /// is cheaper in a vector than in a map.
     links: Vec<Link>,
     /// The delay before a peer is dialed again.
     backoff: Backoff,
@@ -80,8 +81,8 @@ pub(super) struct Links {
     /// Whether peers have responded, but none of them has a cluster ID yet. This is used in error
     /// messages.
     is_cluster_unknown: bool,
-    /// The reason why this client rejects the clusters that respond at its addresses, if it does.
-    /// This is used in error messages.
+    /// Why this client refuses to use the clusters that respond at its configured addresses, or
+    /// `None` if it doesn't refuse. This is used in error messages.
     refusal: Option<String>,
     /// The nodes that reject this client's cluster file or certificate, with their reasons.
     mismatches: BTreeMap<NodeId, String>,
@@ -112,7 +113,7 @@ impl Links {
 
     fn get_or_insert(&mut self, node: NodeId) -> &mut Link {
         let index = self.links.binary_search_by_key(&node, |link| link.node).unwrap_or_else(|index| {
-            // Keepalives depend on the kind of node, but not on the client's number.
+            // `Keepalive` only needs to know that this end is a client, so any client ID will do.
             let keepalive = Keepalive::new(ClientId(0).into(), node);
             self.links.insert(
                 index,
@@ -150,7 +151,8 @@ impl Links {
         }
     }
 
-    /// When [`Links::availability`] next changes without an event, or a learner's dial is overdue.
+    /// The next time at which a timer changes [`Links::availability`], or a dial to a learner
+    /// reaches `LONGEST_DIAL`.
     pub(super) fn next_change(&self, now: Duration) -> Option<Duration> {
         let times = self.links.iter().filter_map(|link| match link.state {
             State::Backoff { until } => Some(until),
@@ -202,8 +204,9 @@ impl Links {
         self.get_or_insert(node).state = State::Idle;
     }
 
-    /// A dial or a connection has failed. After the first failure the peer may be dialed soon,
-    /// since its process may have restarted. Each further failure doubles the delay.
+    /// Records that a dial or a connection has failed. After the first failure, the peer may soon
+    /// be dialed again, since its process may just have restarted. Each further failure doubles the
+    /// delay.
     pub(super) fn on_down(&mut self, node: NodeId, why: DownReason, now: Duration, random: &mut Random) {
         self.errors.insert(node, why);
         let backoff = self.backoff;
@@ -244,7 +247,8 @@ impl Links {
         self.is_cluster_unknown
     }
 
-    /// Returns the connected peers that must get a keepalive, or whose keepalive has timed out.
+    /// Returns the connected peers that are due to get a keepalive, and those that haven't replied
+    /// to a keepalive in time.
     pub(super) fn poll_keepalives(&mut self, now: Duration) -> Vec<(NodeId, KeepaliveAction)> {
         let mut due = Vec::new();
         for link in &mut self.links {
@@ -269,7 +273,8 @@ impl Links {
         }
     }
 
-    /// A transfer to or from `node` has made progress. Returns the round-trip time to that node.
+    /// Records progress of a transfer (a large message that is arriving slowly) to or from `node`.
+    /// Returns the round-trip time to that node.
     pub(super) fn on_transfer(&mut self, node: NodeId, now: Duration) -> Duration {
         let Some(link) = self.get_mut(node) else { return Duration::ZERO };
         link.keepalive.on_transfer(now);
@@ -286,12 +291,14 @@ impl Links {
         self.mismatches.insert(node, why);
     }
 
-    /// Returns one learner's reason for rejecting this client, if the client's configuration must
-    /// be wrong. That is the case if a majority of the learners reject the client, and the others
-    /// can't be reached. One rejection isn't enough, because that learner's own cluster file may be
+    /// If this client's cluster file or certificate must be wrong, returns one learner's reason for
+    /// rejecting it.
+    ///
+    /// The client concludes this only if a majority of the learners reject it, and the others can't
+    /// be reached. One rejection isn't enough, because that learner's own cluster file may be
     /// wrong.
     pub(super) fn mismatch(&self, learners: &[LearnerId]) -> Option<&String> {
-        // Fast path: this function is called in every step.
+        // Fast path: this function is called in every step of the client's event loop.
         if self.mismatches.is_empty() {
             return None;
         }

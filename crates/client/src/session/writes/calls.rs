@@ -1,13 +1,14 @@
 //! The table of a session's pending writes, and the sliding window of sequence numbers that the
 //! cluster uses to deduplicate retries.
 //!
-//! This is the client's half of S9: a command takes effect at most once. A sequence number
-//! permanently identifies one write. The low-water mark passes a sequence number only when its
-//! write has completed, and all assigned sequence numbers are less than the mark plus the window
-//! size. For example, with a window of 4 and write 7 still pending, the client can assign numbers
-//! up to 10, even if writes 8 to 10 have completed.
+//! A write keeps its sequence number across retries, so it takes effect at most once (rule S9). The
+//! *low-water mark* is the lowest sequence number whose write hasn't completed. The window begins
+//! at that mark, and the client assigns only numbers within the window. For example, with a window
+//! of 4 and write 7 still pending, the client can assign numbers up to 10, even if writes 8 to 10
+//! have completed.
 //!
-//! Each write counts its copies that were sent and not refused. If there are none, the write can't
+//! Each proposal that carries a write is a *copy* of that write, and is identified by a number, its
+//! *tag*. Each write counts its copies that weren't refused. If there are none, the write can't
 //! take effect.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -32,15 +33,16 @@ const NO_TAG: u64 = 0;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Call<T> {
     pub(super) operation: Operation<Bytes>,
-    /// The recipient of the result, or `None` for the session's automatic renewals.
+    /// The recipient of the result, or `None` for the automatic writes that keep the session alive
+    /// (renewals).
     pub(super) reply_to: Option<T>,
     pub(super) deadline: Duration,
     /// The write's sequence number in the session, assigned when the write is first sent.
     pub(super) sequence: Option<u64>,
     /// How many proposals have carried the write and weren't refused.
     pub(super) unresolved_copies: u32,
-    /// When the write was last sent while no other copy was unresolved. Its latency is measured
-    /// from this time.
+    /// The time from which the write's latency is measured: when it was first sent. The time
+    /// restarts if the write is sent again after all its copies were refused.
     pub(super) first_sent_at: Duration,
     /// The tag of the latest proposal that carries the write, or [`NO_TAG`] while the write is
     /// waiting to be sent.
@@ -69,26 +71,31 @@ impl<T> Call<T> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Calls<T> {
-    /// The writes `first_id`, `first_id + 1`, ... An ended write is `None`, but never at the front.
+    /// The writes with the IDs `first_id`, `first_id + 1`, and so on. The entry of a completed
+    /// write is `None`, and is removed once it reaches the front.
     calls: VecDeque<Option<Call<T>>>,
     first_id: CallId,
-    /// The deadlines of the writes, earliest first. The front entry always belongs to a pending
-    /// write, but later entries may not.
+    /// The deadlines of the writes, earliest first. The entry of a completed write is removed once
+    /// it reaches the front.
     deadlines: VecDeque<(Duration, CallId)>,
-    /// The writes that were never sent in this session, in order. Some may have ended.
+    /// The writes that were never sent in this session, in order. This may still list writes that
+    /// have completed.
     unsent: VecDeque<CallId>,
     /// The writes that wait for a retry.
     retries: BTreeSet<CallId>,
-    /// The writes with the sequence numbers `low_water_mark`, `low_water_mark + 1`, ... An ended
-    /// write is `None`, but never at the front.
+    /// The writes with the sequence numbers `low_water_mark`, `low_water_mark + 1`, and so on. The
+    /// entry of a completed write is `None`, and is removed once it reaches the front.
     window: VecDeque<Option<CallId>>,
-    /// All writes with lower sequence numbers have ended. Every command carries this mark.
+    /// All writes with lower sequence numbers have completed. Every command carries this mark to
+    /// the cluster.
     low_water_mark: u64,
     /// The maximum length of `window`.
     window_size: u64,
-    /// The bytes of the writes that were sent and wait for a reply, not for a retry.
+    /// The total size of the writes that were sent and are waiting for a reply. Writes that are
+    /// queued for a retry don't count.
     in_flight_bytes: u64,
-    /// Writes with this ID or a higher one are held back, because a query must be answered first.
+    /// Writes with this ID or a higher one are held back until a query is answered, such as the
+    /// query for a watch's start revision.
     paused_from: CallId,
 }
 
@@ -191,12 +198,12 @@ impl<T> Calls<T> {
         !self.retries.is_empty() || (has_new && (self.window.len() as u64) < self.window_size)
     }
 
-    /// Whether any sequence number waits for its reply.
+    /// Whether any write that was sent is waiting for its reply.
     pub(super) fn awaits_replies(&self) -> bool {
         !self.window.is_empty()
     }
 
-    /// The sequence numbers that wait for their replies, with their writes.
+    /// The sequence number and the ID of each write that is waiting for its reply.
     pub(super) fn awaited(&self) -> impl Iterator<Item = (u64, CallId)> + '_ {
         (self.low_water_mark..).zip(&self.window).filter_map(|(sequence, id)| Some((sequence, (*id)?)))
     }
@@ -246,8 +253,8 @@ impl<T> Calls<T> {
         timeouts
     }
 
-    /// Queues the write for a retry under the same sequence number, if the proposal `tag` carries
-    /// its latest copy. Returns whether it did.
+    /// Queues the write for a retry under the same sequence number, and returns true. Does nothing
+    /// and returns false unless the proposal `tag` carries the write's latest copy.
     pub(super) fn requeue(&mut self, id: CallId, tag: u64) -> bool {
         let Some(call) = self.get_mut(id).filter(|call| call.tag == tag) else { return false };
         call.tag = NO_TAG;
@@ -256,8 +263,8 @@ impl<T> Calls<T> {
         true
     }
 
-    /// The proposal `tag` has timed out. If that requeues the write, returns how many of its
-    /// proposals have timed out.
+    /// Handles the timeout of the proposal `tag`. If that proposal carries the write's latest copy,
+    /// queues the write for a retry, and returns how often the write has timed out.
     pub(super) fn on_timeout(&mut self, id: CallId, tag: u64) -> Option<u32> {
         if !self.requeue(id, tag) {
             return None;
@@ -294,8 +301,8 @@ impl<T> Calls<T> {
         self.get(id).is_some_and(|call| call.operation.borrowed().matches_outcome(outcome))
     }
 
-    /// Removes a write that has ended. The low-water mark passes its sequence number once all
-    /// writes with lower ones have ended too.
+    /// Removes a write that has completed, and advances the low-water mark to the next pending
+    /// write.
     pub(super) fn remove(&mut self, id: CallId) -> Option<Call<T>> {
         let offset = self.offset(id)?;
         let call = self.calls.get_mut(offset)?.take()?;
@@ -330,7 +337,7 @@ impl<T> Calls<T> {
         self.deadlines.front().map(|(deadline, _)| *deadline)
     }
 
-    /// Removes and returns a write whose deadline has come.
+    /// Removes and returns a write whose deadline has passed.
     pub(super) fn take_expired(&mut self, now: Duration) -> Option<Call<T>> {
         let (_, id) = *self.deadlines.front().filter(|(deadline, _)| *deadline <= now)?;
         self.remove(id)

@@ -1,13 +1,15 @@
-//! Congestion control, which limits the bytes of writes that a session has in flight while the
-//! cluster is busy. A Busy refusal halves this congestion window and each reply raises it a little,
-//! as TCP does after a packet loss (RFC 5681). This keeps the leader's queue full but rarely
-//! overflows it, whether there is one client or many.
+//! Congestion control for a client's writes. While the cluster is busy, a *congestion window*
+//! limits the bytes that a session has in flight.
+//!
+//! As in TCP (RFC 5681), a Busy refusal halves the window, and each reply raises it a little. So
+//! the leader's queue stays full but rarely overflows, whether there is one client or many.
 
 use std::time::Duration;
 
 /// The smallest congestion window.
 const MIN_WINDOW_BYTES: u64 = 64 << 10;
-/// How long the cluster still counts as busy after the pause that a Busy refusal requested.
+/// A Busy refusal asks the client to pause. The cluster counts as busy until this long after the
+/// end of that pause.
 const BUSY_PERIOD: Duration = Duration::from_secs(1);
 
 /// The session's congestion state.
@@ -36,8 +38,9 @@ impl Congestion {
         self.busy_until = self.busy_until.filter(|until| now < *until);
     }
 
-    /// A proposal sent at `sent_at` was refused with Busy. `in_flight_bytes` are still in flight,
-    /// and nothing is sent before `paused_until`.
+    /// Handles a Busy refusal of the proposal that was sent at `sent_at`. `in_flight_bytes` is the
+    /// size of the writes that are still in flight, and `paused_until` is the end of the requested
+    /// pause.
     pub(super) fn on_busy(
         &mut self,
         sent_at: Duration,

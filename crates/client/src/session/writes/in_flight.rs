@@ -24,7 +24,7 @@ pub(super) struct Proposal {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct InFlight {
-    /// The proposals by their tags.
+    /// The proposals by their tags. A tag is a number that identifies a proposal of this client.
     proposals: BTreeMap<u64, Proposal>,
     /// The due time and the tag of each proposal.
     timers: BTreeSet<(Duration, u64)>,
@@ -74,7 +74,8 @@ impl InFlight {
         self.timers.clear();
     }
 
-    /// Panics if a proposal has no timer, or a tag that will be given out again.
+    /// Panics if a proposal has no timer, or if its tag is above `last_tag` and so would be
+    /// assigned again.
     pub(super) fn check_invariants(&self, last_tag: u64) {
         assert_eq!(self.proposals.len(), self.timers.len(), "I14: each proposal has one timer: {self:?}");
         let max_tag = self.proposals.last_key_value().map_or(0, |(tag, _)| *tag);
