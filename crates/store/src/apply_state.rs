@@ -5,11 +5,11 @@
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::{ClusterVersion, Lineage, Revision, Slot, Stage};
 
-/// The highest revision that a backup may have. The upper half of the `u64` range is left for the
-/// writes after a restore.
+/// The highest revision that a backup may have. This leaves the upper half of the `u64` range for
+/// the writes that follow a restore.
 pub(crate) const MAX_RESTORED_REVISION: Revision = Revision(u64::MAX / 2);
 
-/// The latest time that a state can have, some 70,000 years after 1970.
+/// The maximum of `ApplyState::time_us`, which is some 70,000 years after 1970.
 pub(crate) const MAX_TIME_US: u64 = (1 << 61) - 1;
 
 /// The scalar part of the replicated state.
@@ -23,21 +23,22 @@ pub(crate) struct ApplyState {
     pub(crate) revision: Revision,
     /// The restore in progress, if any.
     pub(crate) restoring: Option<RestoreState>,
-    /// The cluster version, if it is 3 or higher. Below version 3, each slot is applied at the
-    /// version in its own batch header.
+    /// The cluster version, if it is 3 or higher. Versions 1 and 2 aren't stored in the state: each
+    /// slot is then applied at the version that the header of its batch names.
     pub(crate) version: Option<ClusterVersion>,
-    /// Whether the cluster began with a restore that ended at cluster version 3 or higher.
+    /// Whether the cluster was created by a restore. It is recorded only if the restore ended at
+    /// cluster version 3 or higher.
     pub(crate) is_restored: bool,
     /// The backup or import from which the cluster was loaded. Recorded from cluster version 4 on.
     pub(crate) lineage: Option<Lineage>,
-    /// The time in the last applied batch header, in microseconds since 1970. It is 0 below cluster
-    /// version 3. No command depends on it.
+    /// The time that the leader wrote into the header of the last applied batch, in microseconds
+    /// since 1970. It is 0 below cluster version 3. No command depends on it.
     pub(crate) time_us: u64,
     /// The revision of the latest compaction or restore. No learner serves reads at earlier
     /// revisions. `None` below cluster version 4. No command's outcome depends on this field.
     pub(crate) compacted: Option<Revision>,
-    /// The raised limit on the size of a value, in bytes, or 0 if the limit was never raised.
-    /// Raising it requires cluster version 6.
+    /// The maximum size of a key's value in bytes, if a command has raised it above the cluster's
+    /// initial limit. Otherwise 0. That command requires cluster version 6.
     pub(crate) raised_value_bytes: u64,
 }
 
@@ -67,8 +68,8 @@ pub(crate) struct RestoreState {
 }
 
 impl RestoreState {
-    /// The state of a cluster that was formed to be loaded, before any restore has begun. The
-    /// cluster accepts the first backup that arrives.
+    /// The state of a cluster that was formed as the target of a restore, before the restore has
+    /// begun. The cluster accepts the first backup that arrives.
     pub(crate) const AWAITED: RestoreState = RestoreState { backup: u64::MAX, highest: Revision::ZERO };
 }
 

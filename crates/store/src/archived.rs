@@ -1,15 +1,20 @@
-//! Builds a state machine from the end of an archive, so that disaster recovery can apply later
-//! slots of the log to it.
+//! Rebuilds the state machine at the last slot of an archive, so that disaster recovery can apply
+//! later slots of the log to it.
 //!
-//! An archive records the changes of keys, leases and users. But the outcome of a command also
-//! depends on the sessions, the leases' renewals and owners, the storage quota and the cluster
-//! version. A keyless snapshot holds that missing state. At a slot for which the archive has such a
-//! snapshot, the rebuilt state is exactly the learners' state.
+//! An archive records the changes of keys, leases and users. That isn't enough to apply a command,
+//! whose outcome also depends on the sessions, the leases' renewals and owners, the storage quota
+//! and the cluster version. For some slots, the archive has that missing state in a *keyless
+//! snapshot* (a snapshot of everything but the keys). At such a slot, the rebuilt state is exactly
+//! the state that the learners had.
 //!
-//! At any other slot, the missing state is inferred from the log: a session that sends a request is
-//! assumed to be open, and a lease that a learner proposes to expire is assumed not to have been
-//! renewed. The surviving slots before the archive's end show which later requests are retries.
-//! These assumptions may be wrong, so recovery never reports the result as certain.
+//! At any other slot, the missing state is inferred from the log:
+//!
+//! - If a session sends a request, the session is assumed to be open.
+//! - If a learner proposes to expire a lease, the lease is assumed not to have been renewed.
+//! - If a request also appears in a surviving slot before the archive's end, it is a retry.
+//!
+//! These assumptions may be wrong, so the recovery never reports that such a state is certainly
+//! correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,8 +67,8 @@ impl<S: Storage> ArchiveLoader<S> {
         }
     }
 
-    /// Builds the exact state from the pushed keys and the chunks of a keyless snapshot of the same
-    /// slot. Fails if the snapshot and the archive have different leases.
+    /// Builds the exact state. `chunks` is a keyless snapshot of the same slot as the pushed keys.
+    /// Fails if the snapshot and the archive have different leases.
     #[doc(hidden)]
     pub fn finish_exactly(self, limits: Limits, chunks: &[Bytes]) -> Result<StateMachine<S>, SnapshotError> {
         let mut loader = SnapshotLoader::with_stored_keys(limits, self.storage);
@@ -77,14 +82,18 @@ impl<S: Storage> ArchiveLoader<S> {
             return Err(SnapshotError::Impossible { item: 0, what: "other leases than the archive has" });
         }
 
-        // A keyless snapshot doesn't record which keys are attached to each lease.
+        // A keyless snapshot doesn't record which keys are attached to each lease, so take that
+        // from the archive.
         self.leases.keys_after(None).for_each(|(key, lease)| leases.attach(key, Some(lease)));
         Ok(machine)
     }
 
-    /// Builds the state after the slot `applied`, without sessions. If there are users, every lease
-    /// is recorded as owned by the operator. That ownership prevents no user from attaching keys,
-    /// but only operators may revoke such a lease while it has no keys.
+    /// Builds the state after the slot `applied`, when there is no keyless snapshot. The state has
+    /// no sessions.
+    ///
+    /// The leases' owners are unknown too. So if the cluster has users, every lease is assigned to
+    /// the operators (the clients with all permissions). Users can still attach keys to such a
+    /// lease, but only an operator may revoke it while it has no keys.
     pub fn finish(
         mut self,
         limits: Limits,
@@ -118,8 +127,8 @@ pub struct AssumedSessions {
     end: Slot,
     /// The sessions that were inferred. Some may have ended since.
     inferred: BTreeSet<SessionId>,
-    /// The highest cluster version seen so far, if it is 3 or higher. Such a version also applies
-    /// to all later slots, even if their batch headers name a lower one.
+    /// The highest cluster version of any slot so far, if it is 3 or higher. From version 3 on, the
+    /// version never decreases, even if the header of a later batch names a lower one.
     version: Option<ClusterVersion>,
 }
 
@@ -129,9 +138,9 @@ impl AssumedSessions {
         AssumedSessions { end, inferred: BTreeSet::new(), version: None }
     }
 
-    /// Updates the sessions and leases of `machine` with what one slot reveals about them. Call
-    /// this in slot order: first for the slots up to the archive's end, and then for each later
-    /// slot before that slot is applied.
+    /// Infers sessions and lease renewals from the commands in one slot, and adds them to
+    /// `machine`. Call this in slot order. Begin with the slots up to the archive's end. Then call
+    /// it for each later slot, just before applying that slot.
     pub fn infer<S: Storage>(&mut self, machine: &mut StateMachine<S>, slot: Slot, value: &Value) {
         let (window, is_archived) = (machine.limits().session_window, slot <= self.end);
         let version = machine.version_of(value);
@@ -147,10 +156,12 @@ impl AssumedSessions {
                     let opened = sessions.open(nonce, id, actor, u64::MAX);
                     self.inferred.extend(opened.session);
                 }
-                // Learners skip a request that its batch's version doesn't support, so a retry of
-                // that request is not a duplicate. A session whose id names a slot after the
-                // request belongs to an earlier cluster or history. A session opened after the
-                // archive's end needs no inference.
+                // Infer an open session from a request, except in these cases:
+                // - The cluster version doesn't support the request. The learners skipped it, so
+                //   its retry must not count as a duplicate.
+                // - The session was opened in a later slot than the request, according to its id.
+                //   So it belongs to an earlier cluster, or to a part of the log that was lost.
+                // - The session was opened after the archive's end. Applying that slot opens it.
                 Command::Call(call)
                     if call.session.slot <= self.end.min(slot) && call.operation.is_supported_at(version) =>
                 {
@@ -163,7 +174,8 @@ impl AssumedSessions {
                         );
                     }
 
-                    // Only archived slots are simulated here. Later slots are really applied.
+                    // The rest imitates how the request changed sessions and leases. That is needed
+                    // only for archived slots, because the caller applies the later ones.
                     let Some(mut session) = sessions.get_mut(call.session).filter(|_| is_archived) else {
                         continue;
                     };

@@ -1,11 +1,13 @@
 //! Role-based access control, as in etcd (A7: a user can't read or change keys without permission).
 //! The state machine checks each command here, and learners check each read and watch.
 //!
-//! [`required_permissions`] is the only place that defines the permissions of an operation. They
-//! cover everything that the operation might read or write, on any branch. Otherwise its outcome,
-//! or an error, could reveal keys that the user may not read. Access to a lease requires access to
-//! all keys of the lease. The exception is a put that keeps its key's current lease, as with etcd's
-//! `ignore_lease`.
+//! [`required_permissions`] is the only place that defines which permissions an operation needs.
+//! They cover everything that the operation might read or write, including the branches of a
+//! transaction that aren't taken. Otherwise the outcome, or an error, could reveal keys that the
+//! user may not read.
+//!
+//! To revoke a lease, attach a key to it or list its keys, a user needs access to all keys of the
+//! lease. The exception is a put that keeps its key's current lease, as with etcd's `ignore_lease`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +37,7 @@ pub enum Permission<'a> {
     Attached(LeaseId, Access),
     /// Write access to at least one key.
     AnyWrite,
-    /// Any known user has this permission.
+    /// Being a user. Every known user has this permission.
     User,
     /// Only the role `root` has this permission.
     Root,
@@ -69,7 +71,7 @@ pub(crate) fn required_permissions<'a>(
 
 /// The permissions for all steps of a transaction, including branches that will not be taken.
 fn txn_permissions(body: &[u8], version: BatchVersion) -> Vec<Permission<'_>> {
-    // A transaction that can't be decoded is refused later.
+    // A transaction that can't be decoded is refused later, so it needs no permission for any key.
     let Ok(program) = wire::decode_command::<FlatTxn<&[u8]>>(body) else { return vec![Permission::User] };
     let mut required = vec![Permission::User];
     required
@@ -90,9 +92,11 @@ fn txn_permissions(body: &[u8], version: BatchVersion) -> Vec<Permission<'_>> {
     required
 }
 
-/// The pairs of key and lease for which a put in this transaction would only keep the current
-/// lease. The outermost conditions test that the key has this lease, and the transaction does
-/// nothing if they fail.
+/// Finds the puts that can't change their key's lease. Returns each pair of key and lease for which
+/// both of these hold:
+///
+/// - One of the outermost conditions tests that the key already has the lease.
+/// - The transaction does nothing if its outermost conditions fail.
 fn kept_leases<'a>(program: &FlatTxn<&'a [u8]>) -> BTreeSet<(&'a [u8], LeaseId)> {
     let outermost = program.blocks.first().filter(|block| block.otherwise == 0);
     let guards = program.conditions.iter().take(outermost.map_or(0, |block| block.conditions as usize));
@@ -112,11 +116,12 @@ pub fn permission_for_query<'a>(want: QueryKind, keys: &'a KeyRange) -> Option<P
             Some(Permission::Keys(keys.borrowed(), Access::Read))
         }
         QueryKind::Attached(lease) => Some(Permission::Attached(lease, Access::Read)),
-        // The reply shows users only themselves and their own roles.
+        // Any user may ask, because the reply shows only that user and that user's roles.
         QueryKind::Rights => Some(Permission::User),
         // Any client may list the leases, but users don't see how many keys each lease has.
         QueryKind::Leases => None,
-        // Only the session's own user gets a transaction's results.
+        // A transaction's results go only to the user who owns its session, so no further
+        // permission is needed.
         QueryKind::Steps => None,
         QueryKind::Gateways => Some(Permission::Root),
     }
@@ -133,8 +138,9 @@ pub struct Authorizer {
     intervals: BTreeMap<String, [Intervals; 2]>,
     /// The storage quota, if one is set.
     quota: Option<Quota>,
-    /// The bcrypt hashes of the users' passwords, for snapshots that etcd restores. The map's key
-    /// is the id of Synod's own hash of the same password.
+    /// The bcrypt hashes of the users' passwords. Synod authenticates with another kind of hash,
+    /// and keeps these only to export snapshots in etcd's format. The map's key is the id of
+    /// Synod's hash of the same password.
     etcd_passwords: BTreeMap<u64, Secret>,
 }
 
@@ -148,7 +154,8 @@ impl Authorizer {
         &self.rights
     }
 
-    /// The bcrypt hashes of the users' passwords, which are kept for snapshots that etcd restores.
+    /// The bcrypt hashes of the users' passwords, which are needed to export a snapshot in etcd's
+    /// format.
     #[doc(hidden)]
     pub fn etcd_passwords(&self) -> impl Iterator<Item = EtcdPassword> {
         self.etcd_passwords.iter().map(|(id, hash)| EtcdPassword { id: *id, hash: hash.clone() })
@@ -183,7 +190,8 @@ impl Authorizer {
         self.quota.as_ref().map(Quota::usage)
     }
 
-    /// Whether the usage exceeds the quota, or the latest refused write still wouldn't fit.
+    /// Whether the usage exceeds the storage quota, or would exceed it if the last write that the
+    /// quota refused were retried.
     #[doc(hidden)]
     pub fn is_out_of_quota(&self) -> bool {
         self.quota.as_ref().is_some_and(Quota::is_refusing)
@@ -281,9 +289,13 @@ impl Authorizer {
         user.roles.iter().filter_map(move |role| Some(&self.intervals.get(role)?[index]))
     }
 
-    /// The end of the permitted interval that contains `key`. Returns `Some(None)` if the interval
-    /// is unbounded, and `None` if the user lacks this access to `key`. If several roles permit the
-    /// key, the furthest end is returned.
+    /// Finds how far the user's access extends from `key` on. Returns:
+    ///
+    /// - `None` if the user lacks this access to `key`;
+    /// - `Some(Some(end))` with the end of the permitted interval that contains `key`;
+    /// - `Some(None)` if that interval has no end.
+    ///
+    /// If several roles permit the key, the interval that extends furthest counts.
     fn permitted_until<'a>(
         &'a self,
         user: &'a User,

@@ -378,11 +378,12 @@ impl History {
     }
 }
 
-// Each of these methods reads all requested changes at once, whereas a learner reads in slices.
+// These methods read all requested changes at once. A learner instead reads a limited amount at a
+// time.
 impl History {
     /// All changes after a revision, in order. For a change outside `keys`, only the revision is
-    /// given. Returns `None` if some changes were discarded or can't be read. [`History::changes`]
-    /// reads the changes in slices.
+    /// given. Returns `None` if some changes were discarded or can't be read. To read a limited
+    /// amount at a time, use [`History::changes`].
     pub fn after<'a>(
         &'a self,
         revision: Revision,
@@ -417,9 +418,9 @@ impl History {
         }))
     }
 
-    /// The records at `revision` of those keys in a range that have changed since then. Returns
-    /// `None` if that revision was discarded or can't be read. [`UndoScans`] does the same in
-    /// slices.
+    /// Finds the keys in a range that have changed since `revision`, and returns their records as
+    /// they were at that revision. Returns `None` if that revision was discarded or can't be read.
+    /// To read a limited amount at a time, use [`UndoScans`].
     pub fn undo(&self, keys: &Keys, revision: Revision) -> Option<BTreeMap<Bytes, Option<Record>>> {
         if revision < self.oldest_readable() {
             return None;

@@ -4,8 +4,9 @@
 /// The allocator's header and padding for one allocation, in bytes.
 pub(crate) const ALLOCATION_BYTES: u64 = 16;
 
-/// The bytes that one entry uses in a persistent B-tree. Inserts in ascending order, as from a
-/// snapshot, leave the leaves half full, which doubles the size. The inner nodes add a little more.
+/// The memory that one entry uses in a copy-on-write B-tree, in bytes. Loading a snapshot inserts
+/// in ascending order, which leaves the leaves half full. So an entry takes twice its size, plus a
+/// little for the inner nodes.
 pub(crate) const fn entry_bytes<Entry>() -> u64 {
     size_of::<Entry>() as u64 * 9 / 4
 }

@@ -1,14 +1,20 @@
-//! The MVCC history: a learner's recent changes, for watches and for reads at older revisions.
-//! Requests for revisions that the history has discarded are refused (D9).
+//! The MVCC history: a learner's recent changes, for watches and for reads at older revisions. A
+//! request for a revision that the history has discarded is refused (rule D9).
 //!
-//! Unlike etcd, which keeps every version of a key, Synod keeps only the current version and a log
-//! of changes with their before-images, like an undo log. The history is not replicated state: each
-//! learner retains as much as fits its budget. Every change is appended to a [`Page`], with the
-//! key's previous record and the time of its slot. The newest pages are in memory. A
-//! [`HistoryStore`] retains pages for longer, and across restarts.
+//! etcd keeps every version of a key. Synod keeps only the current version, and an undo log: each
+//! change is appended to a [`Page`], with the key's previous record and the time of its slot. The
+//! newest page is *open* for appends, and is *closed* when it is full. Recent pages are in memory.
+//! A [`HistoryStore`] keeps pages on disk, for longer and across restarts. The history is not
+//! replicated state: each learner retains as much as fits its size budget.
 //!
-//! An index finds the changes of a range of keys. [`UndoScans`] uses it to roll the current keys
-//! back to an older revision. [`Replay`] rolls a backup forward.
+//! A large delete only hides its keys under a range tombstone, and tombstone collection finds the
+//! individual keys later. Until then, their deletes are *pending*, and the history reserves a
+//! *hole* for them. Pages after a hole are *deferred*: they wait in memory until the hole is
+//! filled.
+//!
+//! An index, made of sorted *runs* like an LSM tree, finds the changes of a range of keys.
+//! [`UndoScans`] uses it to roll the current keys back to an older revision. [`Replay`] rolls a
+//! backup forward.
 
 mod backfill;
 mod entry;
@@ -51,18 +57,19 @@ pub use undo::{UndoRecords, UndoScans};
 const MIN_PAGES: usize = 7;
 /// The size in bytes at which a page is closed.
 const PAGE_BYTES: Cap<u64> = Cap::size(64 << 10, 100..=2_000);
-/// The bytes of recent pages that stay in memory although the history store has them.
+/// With a history store, at most about this many bytes of recent pages also stay in memory.
 const RECENT_BYTES: Cap<u64> = Cap::size(2 << 20, 1..=10_000);
-/// Pages of the current revision stay in memory beyond the budget, for the readers that wait for
-/// that revision, as long as all pages together take at most this many bytes.
+/// One large revision may exceed the memory budget. Its pages stay in memory anyway while it is
+/// being written, because readers are waiting for it. This is the hard limit on the bytes of all
+/// pages in that case.
 const REVISION_BYTES: Cap<u64> = Cap::size(64 << 20, 1..=20_000);
-/// How many versions of one key are followed backwards. A key that changes more often is found
-/// quickly by reading forwards.
+/// The maximum number of a key's versions that `unchanged_until` follows backwards. If a key has
+/// changed more often, a forward scan soon finds one of its changes.
 const MAX_BACK_STEPS: Cap<usize> = Cap::size(8, 1..=3);
 
-/// A page for an archive omits the keys' previous values, but they still have to be read. The page
-/// ends once the omitted bytes exceed its size limit by this factor, because reading more would
-/// delay the learner's other clients.
+/// A page for an archive omits the keys' previous values, but building the page still reads them.
+/// So the page ends early once the omitted bytes exceed this many times its size limit. Reading
+/// more would delay the learner's other clients.
 const MAX_OMITTED_RATIO: u64 = 16;
 
 /// Where a read of the history begins.
@@ -70,7 +77,7 @@ const MAX_OMITTED_RATIO: u64 = 16;
 pub enum SeekTarget {
     /// At the first change after this revision.
     After(Revision),
-    /// At this entry offset.
+    /// At this entry, which is given by its slot and its index within the slot.
     At(EntryOffset),
 }
 
@@ -105,15 +112,15 @@ pub trait HistoryStore: Debug + Send + Sync {
         false
     }
 
-    /// Whether so many pages wait to be written that the caller should stop adding changes.
-    /// `waited_ms` is how long the caller has paused since its last call. The store uses it to end
-    /// the pause if its writer is stuck.
+    /// Whether so many pages wait to be written that the caller should pause adding changes.
+    /// `waited_ms` is how long the caller has paused since its last call. With that, the store can
+    /// end a pause that lasts too long because its writer is stuck.
     fn is_congested(&self, _waited_ms: u64) -> bool {
         false
     }
 
-    /// How many times a small or slow disk has forced the store to drop pages that it should
-    /// retain.
+    /// How many times the store had to drop pages early, because its disk was too small or too
+    /// slow.
     fn truncations(&self) -> u64 {
         0
     }
@@ -126,8 +133,8 @@ pub trait HistoryStore: Debug + Send + Sync {
     #[doc(hidden)]
     fn keep_for_lists(&self, _oldest: Option<Revision>) {}
 
-    /// The position at which a backfill can add older pages. `None` if the store is empty, or has
-    /// no free space for them.
+    /// The position at which a backfill (a copy of older history from another learner) can add
+    /// pages. `None` if the store is empty, or has no free space for more pages.
     #[doc(hidden)]
     fn older_end(&self) -> Option<OlderEnd> {
         None
@@ -138,21 +145,23 @@ pub trait HistoryStore: Debug + Send + Sync {
     #[doc(hidden)]
     fn prepend(&self, _pages: Vec<Page>) {}
 
-    /// Returns the header of the page that contains `at`, and a part of its body. The caller must
-    /// verify that part. `None` if the caller should read the whole page instead.
+    /// Reads only the bytes `part` of the body of the page that contains `at`, and returns them
+    /// with the page's header. The bytes aren't checked for corruption, so the caller must do that.
+    /// Returns `None` if the caller should read the whole page instead.
     #[doc(hidden)]
     fn find_part(&self, _at: EntryOffset, _part: Range<usize>) -> Option<(PageHeader, Bytes)> {
         None
     }
 
     /// Stores a run of the index, and keeps it as long as any page before `end` is retained.
-    /// Returns the run's number, or `None` if this store keeps no runs.
+    /// Returns a number by which the run can be read, or `None` if this store keeps no runs.
     #[doc(hidden)]
     fn put_index(&self, _run: Bytes, _end: EntryOffset) -> Option<u64> {
         None
     }
 
-    /// Returns a part of a run, which the caller must verify. `None` if it can't be read.
+    /// Reads the bytes `part` of a run. The caller must check them for corruption. Returns `None`
+    /// if they can't be read.
     #[doc(hidden)]
     fn read_index(&self, _number: u64, _part: Range<usize>) -> Option<Bytes> {
         None
@@ -180,8 +189,8 @@ pub trait HistoryStore: Debug + Send + Sync {
     fn first(&self) -> Option<HistoryPosition>;
     /// Returns the page that contains `start`.
     fn find(&self, start: SeekTarget) -> Result<Page, HistoryReadError>;
-    /// Retains the slots from `slot` on, even beyond the budget, because the archive with the id
-    /// `archive` doesn't have them yet.
+    /// Reports that the archive with the id `archive` still needs the slots from `slot` on. The
+    /// store retains them even beyond its budget.
     fn hold(&self, archive: u64, slot: Slot);
 }
 
@@ -224,7 +233,8 @@ impl History {
         }
     }
 
-    /// Attaches a history store, whose pages end at the current position with the state `resume`.
+    /// Attaches a history store, whose pages must end at this history's current position. `resume`
+    /// is the state with which the history continues from there, such as the compacted revision.
     pub fn attach_store(&mut self, store: Arc<dyn HistoryStore>, resume: ResumeState) {
         (self.store, self.resume) = (Some(store), resume);
         self.max_bytes = self.max_bytes.min(RECENT_BYTES.get());
@@ -252,9 +262,9 @@ impl History {
         self.open.to.spot = (self.open.to.spot.0.next(), 0);
     }
 
-    /// Closes the open page, and records the state hash `chain` in its header. After a restart from
-    /// a checkpoint with that state hash, the history resumes at this position. Pass 0 if the
-    /// history needn't resume here.
+    /// Closes the open page. If a checkpoint begins here, pass its state hash as `chain`, and
+    /// otherwise 0. The hash is recorded in the page's header, so that after a restart from that
+    /// checkpoint the history can resume at this position.
     pub fn close_page(&mut self, chain: u64) {
         let page = self.open.close(ResumeState { chain, ..self.resume });
         if self.holes.are_open() { self.holes.defer(page) } else { self.store_page(page) }
@@ -270,7 +280,8 @@ impl History {
         self.bytes += page.head.bytes;
         self.pages.push_back(IndexedPage::new(page));
 
-        // Evict the oldest pages from memory, but spare the revision that is still being written.
+        // Evict the oldest pages from memory, except those of the revision that is still being
+        // written.
         while self.bytes > self.max_bytes && self.pages.len() > MIN_PAGES {
             let (oldest, current) = (self.pages[0].page.head, self.end_position());
             let is_under_way = (oldest.to.spot.0, oldest.to.revision) == (current.spot.0, current.revision);
@@ -312,8 +323,8 @@ impl History {
         self.store.iter().for_each(|store| store.clear());
     }
 
-    /// Records that a restore has ended at `revision`. The restore counts as one entry, which is
-    /// not retained.
+    /// Records that a restore has ended at `revision`, and discards the history before that point.
+    /// The restore takes up one entry index in its slot, but no entry is stored for it.
     pub fn on_restored(&mut self, revision: Revision) {
         let HistoryPosition { spot: (slot, entries), time_us, .. } = self.end_position();
         self.reset(HistoryPosition { spot: (slot, entries + 1), revision, time_us });
@@ -326,7 +337,8 @@ impl History {
         self.resume.is_restored
     }
 
-    /// Compacts the history: from now on only archives may read versions before `revision`.
+    /// Compacts the history: from now on, the versions of keys before `revision` are served only to
+    /// archives.
     pub fn compact(&mut self, revision: Revision) {
         self.resume.compacted = self.resume.compacted.max(revision);
         self.store.iter().for_each(|store| store.compact(self.resume.compacted));
@@ -369,8 +381,8 @@ impl History {
         self.pages.front().map_or(self.open.from, |first| first.page.head.from)
     }
 
-    /// The position at which the stored pages end. Next comes either the open page, or a hole and
-    /// the deferred pages after it.
+    /// The position at which the closed pages end, not counting deferred pages. Next comes either
+    /// the open page, or a hole.
     fn stored_end(&self) -> HistoryPosition {
         self.pages.back().map_or(self.open.from, |last| last.page.head.to)
     }
@@ -420,7 +432,10 @@ impl History {
     }
 
     /// Visits the entries from `start` on, until the visitor breaks. The visitor may also get a few
-    /// entries before `start`. Spans of range deletes for which `skips` returns true are not read.
+    /// entries before `start`.
+    ///
+    /// A large delete fills many pages, which are grouped into spans with known key ranges. A span
+    /// isn't read if `skips` returns true for it.
     fn read(
         &self,
         mut start: SeekTarget,
@@ -433,7 +448,8 @@ impl History {
                 continue;
             }
 
-            // The page is deferred behind a hole, in memory, or in the store.
+            // Find the page among the deferred pages, among the other pages in memory, or in the
+            // store.
             let mut mark = None;
             let page = if let Some(deferred) = self.holes.deferred_page(start) {
                 let Some(page) = deferred else { break };
@@ -462,10 +478,10 @@ impl History {
         Ok(())
     }
 
-    /// Visits the changes after a revision, each with the time of its slot in microseconds. Stops
-    /// between two revisions once `max_bytes` were read, or when the visitor breaks. Returns the
-    /// revision up to which all changes were visited. Skips [pending
-    /// deletes](History::has_pending_deletes).
+    /// Visits the changes after a revision, each with the time of its slot in microseconds.
+    /// [Pending deletes](History::has_pending_deletes) are left out. Stops when the visitor breaks,
+    /// or at the end of a revision once `max_bytes` were read. Returns the last revision whose
+    /// changes were all visited.
     pub fn changes(
         &self,
         after: Revision,
@@ -476,9 +492,9 @@ impl History {
         self.changes_skipping(after, max_bytes, |_| false, &mut |at, change| visit(at.time_us, change))
     }
 
-    /// Like [`History::changes`], but only for `keys`, and from the watch cursor `after`. Fails if
-    /// deletes within `keys` are pending, because a watcher must not miss a change (D18). The
-    /// visitor may narrow `keys`.
+    /// Like [`History::changes`], but only for `keys`, and starting at the watch cursor `after`.
+    /// The visitor may narrow `keys`. Fails if deletes within `keys` are pending, because leaving
+    /// them out would make a watcher miss changes (D18: a watcher receives every change).
     pub fn changes_of(
         &self,
         keys: &mut KeyRange,
@@ -489,7 +505,8 @@ impl History {
         self.check_not_compacted(after.revision)?;
         self.check_no_pending_deletes(keys, after.revision)?;
 
-        // The client already has the first `after.more` watched changes of the next revision.
+        // The cursor may be in the middle of a revision. Skip the first `after.more` changes of
+        // `keys` in that revision, because the client already has them.
         let (keys, left_to_skip) = (RefCell::new(keys), Cell::new(after.more));
         let were_delivered = |revision, count| {
             let left = left_to_skip.get().checked_sub(count).filter(|_| revision == after.revision.next());
@@ -533,10 +550,11 @@ impl History {
         Ok(upto)
     }
 
-    /// Returns a revision such that `key` has no change between `after` and that revision. The
-    /// result may be `after` itself. This follows the key's versions backwards, which avoids
-    /// scanning the changes of other keys. `modified` is the revision of the key's current record,
-    /// if the key exists.
+    /// Returns a revision up to which `key` is still as it was at the revision `after`, so that a
+    /// reader can start there instead. The result may be `after` itself. `modified` is the revision
+    /// of the key's current record, if the key exists.
+    ///
+    /// This follows the key's versions backwards, which avoids scanning the changes of other keys.
     pub fn unchanged_until(&self, key: &[u8], mut modified: Option<Revision>, after: Revision) -> Revision {
         let mut unchanged = self.end_position().revision;
         for _ in 0..MAX_BACK_STEPS.get() {
@@ -545,7 +563,8 @@ impl History {
                 return unchanged;
             }
 
-            // Each step reads a whole revision, which only pays off where the index has a gap.
+            // Each step backwards reads a whole revision. If the index covers all changes since
+            // `after`, the caller finds the key faster there, so give up.
             if self.index().covers(after) {
                 break;
             }
@@ -565,9 +584,9 @@ impl History {
         after
     }
 
-    /// Builds a page for an archive, starting at `spot`, which must not be beyond the end of the
-    /// history. The page omits the previous values of keys. A single entry above `max_bytes` gets a
-    /// page of its own.
+    /// Builds a page of up to `max_bytes` for an archive. The page starts at `spot`, which must not
+    /// be beyond the end of the history, and omits the previous values of keys. An entry that is
+    /// larger than `max_bytes` gets a page of its own.
     pub fn archive_page(&self, spot: EntryOffset, max_bytes: u64) -> Result<Page, HistoryReadError> {
         if self.holes.are_open() {
             return Err(HistoryReadError::Failed);
@@ -588,8 +607,8 @@ impl History {
                     omitted_bytes += std::mem::take(value).len() as u64;
                 }
 
-                // Append the entry, and remove it again if that overfills a page with earlier
-                // entries.
+                // Append the entry. If that makes the page too large, remove the entry again,
+                // unless it is the page's first.
                 let length = page.body.len();
                 page.to = position;
                 page.push(entry);

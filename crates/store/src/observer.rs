@@ -1,5 +1,7 @@
-//! The hooks through which a learner observes the apply loop: changes for its history, the results
-//! of transactions, and costs for fair scheduling. Nothing here affects the replicated state (S7).
+//! The hooks through which a learner sees what happens while a slot is applied: the changes for its
+//! history, the results of transactions, and the costs for fair scheduling. The hooks never affect
+//! the replicated state. (`ApplyObserver` is unrelated to the read replicas that are called
+//! observers.)
 
 use synod_protocol::Receipt;
 use synod_protocol::Revision;
@@ -25,10 +27,13 @@ pub struct TxnResults {
 
 /// Observes what happens while a slot is applied.
 pub trait ApplyObserver {
-    /// The history to which changes are appended. An observer that has a history must call
-    /// [`StateMachine::collect_tombstones`](crate::StateMachine::collect_tombstones). For an
-    /// observer without one, tombstones are collected at once, and all deleted keys are reported
-    /// immediately.
+    /// The history to which changes are appended, if this observer keeps one.
+    ///
+    /// A large delete only hides its keys under a range tombstone. If there is a history, its owner
+    /// must later call
+    /// [`StateMachine::collect_tombstones`](crate::StateMachine::collect_tombstones) to get the
+    /// individual deletes. If there is none, the command collects the tombstone itself, and reports
+    /// all deleted keys immediately.
     fn past(&mut self) -> Option<&mut History> {
         None
     }
@@ -45,13 +50,14 @@ pub trait ApplyObserver {
         self.past().into_iter().for_each(|history| history.append(entry));
     }
 
-    /// Reports that a range tombstone was added, so more keys are deleted at `revision` than were
-    /// observed. The result at index `step` of the next [`TxnResults`] doesn't count those keys.
+    /// Reports that a range tombstone was added at `revision`. The keys under it are deleted, but
+    /// haven't been reported or counted yet. So the count at index `step` of the next
+    /// [`TxnResults`] is too low, until the tombstone is collected.
     fn sweeps(&mut self, _revision: Revision, _step: Option<usize>) {}
 
-    /// Reports that the oldest uncounted range tombstone covers `count` keys. This is called when a
-    /// command forces the collection: a put that needs the freed storage quota, or an import that
-    /// skips revisions.
+    /// Reports that the oldest uncounted range tombstone covers `count` keys. This is called only
+    /// if a command had to collect the tombstone early. That happens when a put needs the freed
+    /// storage quota, and when an import skips revisions.
     fn counted(&mut self, _count: u64) {}
 
     /// Reports that a restore has ended at this revision.
@@ -75,21 +81,23 @@ pub trait ApplyObserver {
         if self.awaits(session) { u64::MAX } else { 0 }
     }
 
-    /// Reports the size of a transaction's results in bytes. If `is_reported` is set and the
-    /// transaction was not refused, a call of [`ApplyObserver::done`] follows.
+    /// Reports the size of a transaction's results in bytes. `is_reported` tells whether they are
+    /// within their size limit. If so, [`ApplyObserver::done`] delivers them next, unless the
+    /// transaction was refused.
     fn read(&mut self, _session: SessionId, _bytes: u64, _is_reported: bool) {}
 
-    /// Charges a user's request for fair scheduling, at this cost in bytes.
+    /// Reports the cost of a user's request in bytes, for fair scheduling.
     fn called(&mut self, _caller: CallerId, _bytes: u64) {}
 
-    /// Charges a transaction's work for fair scheduling, at this cost in bytes.
+    /// Reports the cost of executing a transaction in bytes, for fair scheduling.
     fn took(&mut self, _session: SessionId, _actor: Option<&Actor>, _bytes: u64) {}
 
     /// Delivers the results of a transaction.
     fn done(&mut self, _results: TxnResults) {}
 
-    /// Whether a client waits for the receipts of this session's lease renewals. Those receipts are
-    /// created only if a client waits.
+    /// Whether a client waits for the receipts of this session's lease renewals. A *receipt* holds
+    /// the extra details that a gateway needs for its etcd response, such as the revision. For a
+    /// renewal, it is created only if a client waits.
     #[doc(hidden)]
     fn awaits_receipts(&self, _session: SessionId) -> bool {
         false

@@ -1,9 +1,10 @@
 //! The storage quota: a limit on the total bytes of all keys and values, like etcd's backend quota
 //! (A8: puts are refused at the quota).
 //!
-//! Engines know their size only roughly, and each measures it differently. So the replicated state
-//! counts the bytes itself, but only while a quota is set. Keys that existed before the quota are
-//! counted incrementally, in key order; [`crate::command`] drives that scan.
+//! All learners must refuse the same puts, but storage engines know their size only roughly, and
+//! each measures it differently. So the replicated state counts the bytes itself, though only while
+//! a quota is set. When a quota is first set, an *initial scan* adds up the existing keys, a batch
+//! at a time and in key order. [`crate::command`] drives that scan.
 
 use std::hash::{Hash, Hasher};
 use std::ops::ControlFlow;
@@ -24,9 +25,9 @@ pub(crate) struct Quota {
     refused: RefusedBytes,
 }
 
-/// The bytes that the latest refused write would have added, kept until the write would fit. This
-/// number only raises an alarm, and is not part of the replicated state. So all values of this type
-/// compare equal and hash alike.
+/// The number of bytes that the last refused write would have added. It is used only to report that
+/// the store is full, for as long as that write still wouldn't fit. It is not part of the
+/// replicated state, so all values of this type compare equal and hash alike.
 #[derive(Clone, Copy, Debug, Default, Eq)]
 struct RefusedBytes(u64);
 
@@ -68,7 +69,8 @@ impl Quota {
     /// Records that a write was refused that would have raised the usage to `wanted_bytes`.
     pub(crate) fn note_refusal(&mut self, wanted_bytes: u64) {
         let added = wanted_bytes.saturating_sub(self.used_bytes);
-        // A write larger than the whole quota can never fit, so its alarm would never clear.
+        // Ignore a write that is larger than the whole quota. It can never fit, so the store would
+        // be reported as full forever.
         if added <= self.max_bytes {
             self.refused = RefusedBytes(added);
         }
@@ -79,8 +81,8 @@ impl Quota {
         self.used_bytes.saturating_add(self.refused.0) > self.max_bytes
     }
 
-    /// Forgets the latest refusal if that write would fit by now, so that later growth doesn't
-    /// raise its alarm again.
+    /// Forgets the last refused write if it would fit by now. Otherwise that old write could make
+    /// the store be reported as full again when the usage grows.
     pub(crate) fn forget_past_refusal(&mut self) {
         if !self.is_refusing() {
             self.refused = RefusedBytes(0);
@@ -92,7 +94,8 @@ impl Quota {
         self.scan_from.is_some()
     }
 
-    /// The bytes charged for `key` with a value of this length: 0 if the scan has not reached it.
+    /// The number of bytes that `key` contributes to the usage, with a value of this length. It is
+    /// 0 if the initial scan has not reached the key, because the scan will count the key later.
     pub(crate) fn cost(&self, key: &[u8], value_bytes: usize) -> u64 {
         let is_counted = self.scan_from.as_deref().is_none_or(|next| key < next);
         if is_counted { (key.len() + value_bytes) as u64 } else { 0 }
@@ -106,9 +109,10 @@ impl Quota {
         self.used_bytes = self.used_bytes.saturating_sub(bytes);
     }
 
-    /// Continues the initial scan for at most `max_keys` keys and about `max_bytes` bytes. `scan`
-    /// gets a start key and a visitor. It must pass each key from the start key on, with the length
-    /// of its value, until the visitor breaks.
+    /// Continues the initial scan for at most `max_keys` keys and about `max_bytes` bytes. The
+    /// closure `scan` reads the storage. It gets a start key and a visitor, and must call the
+    /// visitor with each key and the length of its value, from the start key on, until the visitor
+    /// breaks.
     pub(crate) fn continue_scan(
         &mut self,
         (mut max_keys, max_bytes): (u64, u64),

@@ -1,16 +1,19 @@
 //! Range tombstones, like RocksDB's `DeleteRange`: a large delete takes effect at once, and its
-//! keys are collected incrementally between later slots.
+//! keys are cleaned up (*collected*) a few at a time between later slots.
 //!
-//! A command that deletes a large range or ends a large lease only adds a tombstone. From then on
-//! no read and no command finds the keys. Each learner collects the tombstone at its own pace, in
-//! two phases:
+//! A command that deletes a large range, or ends a lease with many keys, adds a tombstone instead
+//! of deleting every key. The tombstone hides the keys from all reads and commands. The command
+//! also takes a copy-on-write view of the keys as they were before the delete. Each learner then
+//! collects the tombstone at its own pace, in two phases:
 //!
-//! 1. It reads the keys from a snapshot, counts them, and appends their deletes to the history.
-//! 2. It drops the snapshot, purges the keys that the engine still has, and removes the tombstone.
+//! 1. It reads the deleted keys from that view, counts them, and adds their deletes to the history,
+//!    in a place (a *hole*) that the command has reserved.
+//! 2. It drops the view, purges the keys that the storage engine still has, and removes the
+//!    tombstone.
 //!
-//! No outcome depends on that pace (S7: all learners have the same state). No snapshot of the state
-//! is taken until all tombstones are collected, so tombstones appear in no file and no message.
-//! After a crash, the command is applied again.
+//! No outcome depends on that pace (S7: all learners have the same state). Checkpoints, backups and
+//! snapshots for other learners wait until all tombstones are collected, so tombstones appear in no
+//! file and no message. After a crash, the learner simply applies the delete command again.
 
 mod empty_ranges;
 mod tombstone;
@@ -44,24 +47,28 @@ pub struct RangeDeleteStorage<S: Storage> {
     tombstones: Vec<Arc<RangeTombstone>>,
     /// The progress of each tombstone's collection, in the same order.
     collections: VecDeque<Collection<S>>,
-    /// Ranges without visible keys, in which the engine may still have hidden keys. They are
-    /// reported to the engine when all tombstones are collected.
+    /// Ranges that have no visible keys, although the engine may still have hidden keys in them.
+    /// When all tombstones are collected, these ranges are reported to the engine, so that its
+    /// scans can skip them.
     empty_ranges: EmptyRanges,
-    /// The number of keys, including deleted ones that phase 1 has not finished counting.
+    /// The number of keys. The keys under a tombstone are subtracted only at the end of its phase
+    /// 1.
     len: u64,
 }
 
 /// The progress of collecting one range tombstone.
 #[derive(Clone)]
 struct Collection<S: Storage> {
-    /// The keys just before the tombstone was added. `None` in phase 2.
+    /// The view of the keys just before the tombstone was added. `None` in phase 2.
     before: Option<FilteredSnapshot<S::Snapshot>>,
     /// The key at which the current phase continues.
     next: Bytes,
     /// The number of keys that phase 1 has counted so far.
     count: u64,
-    /// The storage quota at the time of the delete. Its scan position determines which of the
-    /// deleted keys were charged. `None` once the current usage includes none of the deleted keys.
+    /// A copy of the storage quota at the time of the delete. Phase 1 subtracts the deleted keys
+    /// from the quota's usage. A new quota counts the existing keys gradually, so this copy shows
+    /// which of the deleted keys it had counted. `None` if nothing is left to subtract: there was
+    /// no quota, the quota was removed, or phase 1 is over.
     quota: Option<Quota>,
 }
 
@@ -133,7 +140,8 @@ impl<S: Storage> RangeDeleteStorage<S> {
         self.collections.iter().any(|collection| collection.quota.is_some())
     }
 
-    /// Records that the quota was removed. A later quota will not have counted the deleted keys.
+    /// Records that the storage quota was removed. If a new quota is set, it won't count the keys
+    /// that are already deleted, so collecting them must not reduce its usage.
     pub(crate) fn detach_quota(&mut self) {
         self.collections.iter_mut().for_each(|collection| collection.quota = None);
     }

@@ -1,14 +1,22 @@
-//! Snapshots: the whole replicated state at one slot, and its encoding in chunks (I10).
+//! Snapshots, and their encoding in chunks (I10: a snapshot is the complete replicated state at one
+//! slot).
 //!
-//! A [`StateSnapshot`] holds the applied slot, state hash, revision, cluster version and restore
-//! state; users and roles; the sessions with their cached replies; the leases; and the keys. It is
-//! cheap to take, never changes, and may be sent to another thread. Checkpoint files, snapshot
-//! transfers and backups all consist of its chunks. A [`SnapshotDelta`] has the differences from an
-//! older snapshot in the same format, for incremental checkpoints. It holds all leases, since most
-//! are renewed between two checkpoints. A [`SnapshotLoader`] rebuilds the state from either.
+//! A [`StateSnapshot`] is cheap to take, never changes, and may be sent to another thread.
+//! Checkpoint files, backups and transfers to other learners all consist of its chunks. The chunks
+//! hold a sequence of *items*, such as one session or one key, for these parts of the state:
+//!
+//! - the applied slot, state hash, revision, cluster version and restore state;
+//! - the users and roles;
+//! - the sessions, with their cached replies;
+//! - the leases;
+//! - the keys.
+//!
+//! A [`SnapshotDelta`] holds the differences from an older snapshot, in the same format, for
+//! incremental checkpoints. It includes all leases, since most are renewed between two checkpoints.
+//! A [`SnapshotLoader`] rebuilds the state from snapshots and deltas.
 //!
 //! [`StateSnapshot::chunk`] produces the chunk at any [`Cursor`], so an interrupted transfer can
-//! resume. A cursor includes the number of items before it and their digest, by which the receiver
+//! resume. A cursor includes the number of earlier items and their digest. With these, the receiver
 //! verifies that all chunks come from the same snapshot. Chunks have no checksums of their own,
 //! because the files and messages that carry them have checksums.
 
@@ -39,8 +47,8 @@ pub use loader::{SnapshotError, SnapshotLoader};
 pub use reader::{SnapshotReader, SnapshotSummary};
 pub use streaming::{KeyCount, SnapshotHead, SnapshotSplitter, SplitPart};
 
-/// The maximum bytes of tombstones and older versions that are skipped for one chunk. Because of
-/// this limit, a chunk may have no items.
+/// Limits how many bytes of deleted and overwritten records the disk engine skips while it fills
+/// one chunk. At this limit the chunk ends, even if it has no items.
 const MAX_SKIPPED_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=500);
 
 /// A position in a snapshot, between two items. Cursors of one snapshot are ordered by position.
@@ -53,7 +61,8 @@ pub struct Cursor {
     digest: u64,
 }
 
-/// The part of the snapshot that precedes a cursor. Each variant includes the earlier sections.
+/// How far the snapshot has been written at a cursor. The variants are in the snapshot's order, and
+/// each describes the items before the cursor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 enum Section {
     /// No item yet.
@@ -92,24 +101,25 @@ pub struct Chunk {
     pub next: Option<Cursor>,
 }
 
-/// The origin of a snapshot. The origin is not replicated state. Disaster recovery and restores
-/// read it.
+/// Describes where a snapshot comes from, for disaster recovery and restores. This is not
+/// replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct SnapshotOrigin {
     /// The low 32 bits of the source cluster's id. The names of an archive's files begin with the
     /// same bits.
     pub cluster: Option<u32>,
-    /// Whether a disaster recovery has assembled the snapshot. If so, it is possible that no
-    /// learner ever had this state.
+    /// Whether a disaster recovery has assembled the snapshot from surviving data. If so, it is
+    /// possible that no learner ever had this state.
     pub is_rescued: bool,
     /// The source cluster's full id. Present from cluster version 4 on, and in snapshots that a
     /// recovery writes.
     pub cluster_id: Option<ClusterId>,
     /// Whether a recovery has inferred the sessions from the log, so that some may be missing.
     pub lacks_sessions: bool,
-    /// The number of revisions that a cluster must skip when it is loaded from this snapshot. 0
-    /// unless a recovery has set it.
+    /// A cluster that is loaded from this snapshot must advance its revision by at least this
+    /// number, so that it doesn't reuse the revisions of lost writes. It is 0 unless a recovery has
+    /// set it.
     pub skip: u64,
 }
 
@@ -134,8 +144,9 @@ impl<S: Storage> StateMachine<S> {
         StateSnapshot { limits: wire::hash_of(self.limits()), parts: self.parts(), keys, origin }
     }
 
-    /// A snapshot without the keys and their attachments to leases, for an archive, which already
-    /// has both. `None` while a range tombstone has not been collected.
+    /// A snapshot that omits the keys, and which lease each key is attached to. It is meant for an
+    /// archive, which already has that data. Returns `None` while a large delete is still being
+    /// cleaned up (its range tombstone has not been collected).
     #[doc(hidden)]
     pub fn keyless_snapshot(&self) -> Option<StateSnapshot<KeylessSnapshot>> {
         self.storage().is_collected().then(|| {
@@ -223,20 +234,20 @@ impl<T: Snapshot> StateSnapshot<T> {
         self
     }
 
-    /// The snapshot as the first release writes it: without the lease-owner table.
+    /// Omits the leases' owners from the snapshot, as Synod's first release does.
     pub fn without_lease_owners(mut self) -> StateSnapshot<T> {
         self.parts.leases.owners_mut().set_lost(true);
         self
     }
 
-    /// The chunk at `at`, of at most `max_bytes` unless a single item is larger. A cursor of
-    /// another snapshot yields a chunk that loaders refuse.
+    /// The chunk at `at`. It has about `max_bytes` at most, unless a single item is larger. If the
+    /// cursor belongs to another snapshot, loaders will refuse the chunk.
     pub fn chunk(&self, at: &Cursor, max_bytes: u64) -> Chunk {
         self.chunk_after(None, at, max_bytes)
     }
 
-    /// The part of this snapshot that [`StateSnapshot::delta_since`] needs later: everything but
-    /// the keys' records.
+    /// Returns the data that [`StateSnapshot::delta_since`] needs in order to compare a later
+    /// snapshot with this one. It doesn't include the keys' records.
     pub fn delta_base(&self) -> DeltaBase<T> {
         let has_quota = self.parts.authorizer.quota().is_some();
         DeltaBase {
@@ -247,14 +258,15 @@ impl<T: Snapshot> StateSnapshot<T> {
         }
     }
 
-    /// Whether the storage quota was removed since `older`. The first release can't read a snapshot
-    /// with a quota, so in that case no incremental checkpoint should build on `older`.
+    /// Whether the storage quota was removed since `older`. If so, the next checkpoint should be a
+    /// full one. An incremental one would still depend on a file with a quota, which Synod's first
+    /// release can't read after a downgrade.
     pub fn removes_quota_of(&self, older: &DeltaBase<T>) -> bool {
         older.has_quota && self.parts.authorizer.quota().is_none()
     }
 
-    /// The delta since an older snapshot of the same state machine, given that snapshot's delta
-    /// base.
+    /// The changes since an older snapshot of the same state machine. `older` comes from that
+    /// snapshot's `delta_base`.
     pub fn delta_since(&self, older: &DeltaBase<T>) -> SnapshotDelta<T> {
         let difference = self.keys.difference(&older.keys);
         SnapshotDelta {
@@ -395,8 +407,8 @@ impl<T: Snapshot> StateSnapshot<T> {
         ControlFlow::Continue(())
     }
 
-    /// Writes the keys that sort after `after`. If all of them fit, continues with the last key
-    /// written.
+    /// Writes the keys that sort after `after`. Returns `Continue` with the last written key if all
+    /// of them fit, and otherwise `Break` with the position of the next chunk.
     fn fill_keys(
         &self,
         older: Option<&DeltaSource<T>>,

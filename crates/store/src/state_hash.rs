@@ -1,11 +1,11 @@
 //! The state hash, which detects divergence between learners (S7: all learners have the same state
-//! at a given slot). It is a hash chain with one xxh3-64 for each slot, over the slot, its
-//! commands, their replies and their mutations.
+//! at a given slot). It is a hash chain with one xxh3-64 for each slot. That hash covers the
+//! previous hash, the slot number, and the slot's commands, replies and mutations.
 //!
 //! If two learners have equal hashes at a slot, they got the same log and computed the same state
-//! from it. Every part is hashed field by field, with its kind and its lengths, so that no compiler
-//! and no later release changes the hash of a log. The hash detects bugs and corruption, not
-//! forgery.
+//! from it. The same log must give the same hash with any compiler and in any later release. So
+//! each item is encoded explicitly, field by field, with its kind and its lengths. The hash detects
+//! bugs and corruption, not forgery.
 
 use std::hash::Hasher;
 
@@ -41,8 +41,8 @@ pub(crate) mod kind {
 
 /// The hash of one slot, while the slot is applied.
 pub(crate) struct SlotHasher {
-    /// The hash state of the bytes that were flushed from the buffer. `None` while the slot fits in
-    /// the buffer. Such a slot is hashed in one call, at its end.
+    /// The running hash of the bytes that were flushed from the buffer. `None` while all of the
+    /// slot's bytes fit in the buffer, in which case `end` hashes them in one call.
     flushed: Option<RawHasher<&'static [u8; DEFAULT_SECRET_LENGTH]>>,
     buffer: [u8; BUFFER_BYTES],
     length: usize,
@@ -84,7 +84,8 @@ impl SlotHasher {
         ]);
     }
 
-    /// Hashes that a batch entry was skipped, because it isn't a valid command at this version.
+    /// Hashes that a batch entry was skipped, because it isn't a valid command at the slot's
+    /// cluster version.
     pub(crate) fn skipped(&mut self) {
         self.add(&[kind::SKIPPED]);
     }
@@ -120,7 +121,7 @@ impl SlotHasher {
         self.parts([&[kind::ATTACH], &lease.0.get().to_le_bytes()]);
     }
 
-    /// Hashes the end of a restore, or an import's skip to `revision`.
+    /// Hashes that the store has jumped to `revision`, at the end of a restore or during an import.
     pub(crate) fn restore_end(&mut self, revision: Revision) {
         self.parts([&[kind::RESTORE_END], &revision.0.to_le_bytes()]);
     }

@@ -1,12 +1,13 @@
-//! The replicated state machine. It applies chosen values in slot order (S7) and returns the
-//! replies. Each command takes effect at most once, however often it is retried (S9).
+//! The replicated state machine. It applies chosen values in slot order, so that all learners have
+//! the same state (rule S7), and returns the replies. Each command takes effect at most once,
+//! however often it is retried (rule S9).
 //!
 //! The effect of each command is in [`command`](crate::command). This file has what all commands
 //! share: their order, and the deduplication of retries.
 //!
-//! Commands are borrowed from their batch; memory is allocated only for stored keys and values, and
-//! for cached replies. A batch entry that is not a valid command changes nothing but the state
-//! hash, on every learner alike.
+//! Each value is a batch of commands. The commands are decoded without copying, so memory is
+//! allocated only for stored keys and values, and for cached replies. If a batch entry is not a
+//! valid command, every learner skips it, and only the state hash changes.
 
 use std::sync::Arc;
 
@@ -38,7 +39,8 @@ pub struct ApplyResult {
     pub replies: Vec<Reply>,
     /// Replies to the slot's `Open` commands, in order.
     pub opened: Vec<Opened>,
-    /// Sessions that expired at this slot. Closed sessions aren't here: their clients get a reply.
+    /// Sessions that expired at this slot. A session that its client has closed isn't listed,
+    /// because the close request gets an ordinary reply.
     pub expired: Vec<SessionId>,
 }
 
@@ -89,29 +91,29 @@ impl<S: Storage> StateMachine<S> {
         (limits, Parts { apply_state, sessions, leases, authorizer }, storage.into_engine())
     }
 
-    /// Sets the storage quota without a command in the log, for a recovered state whose quota is
-    /// unknown.
+    /// Sets the storage quota directly, without a command in the log. Disaster recovery uses this
+    /// for a state that it has assembled.
     #[doc(hidden)]
     pub fn assume_quota(&mut self, max_bytes: Option<u64>) {
         Arc::make_mut(&mut self.authorizer).set_quota(max_bytes.map(|bytes| Quota::new(bytes, None)));
     }
 
-    /// Raises the limit on the size of a value without a command in the log, for a state that a
-    /// recovery assembles.
+    /// Raises the maximum size of a value directly, without a command in the log. Disaster recovery
+    /// uses this for a state that it has assembled.
     #[doc(hidden)]
     pub fn assume_value_limit(&mut self, value_bytes: u64) {
         self.apply_state.raised_value_bytes = self.apply_state.raised_value_bytes.max(value_bytes);
     }
 
-    /// Opens a session without a command in the log, for the lessons of `synod-view`, whose logs
-    /// hold only writes.
+    /// Opens a session directly, without a command in the log. The Paxos lessons of `synod-view`
+    /// use this, so that their logs hold only writes.
     #[doc(hidden)]
     pub fn assume_session(&mut self, nonce: u128, id: SessionId) {
         self.sessions.open(nonce, id, None, self.limits.sessions);
     }
 
-    /// The sessions and leases, for disaster recovery to complete: an archive doesn't record them
-    /// in full.
+    /// Mutable access to the sessions and leases. An archive doesn't record them in full, so
+    /// disaster recovery uses this to fill in what is missing.
     pub(crate) fn sessions_and_leases(&mut self) -> (&mut Sessions, &mut Leases) {
         (&mut self.sessions, &mut self.leases)
     }
@@ -122,9 +124,12 @@ impl<S: Storage> StateMachine<S> {
         Parts { apply_state: self.apply_state, sessions, leases, authorizer: Arc::clone(&self.authorizer) }
     }
 
-    /// The highest cluster version at which this state can apply every slot. The result is version
-    /// 1 while the lease owners are lost. They are lost when the first release has written the
-    /// state, and stay lost until a slot at version 1 is applied or the last lease ends.
+    /// The highest cluster version at which this state can apply every slot.
+    ///
+    /// This is the newest version, unless the state was saved by Synod's first release, which
+    /// doesn't record who owns each lease. The owners are then *lost*, and the result is version 1,
+    /// at which no command depends on owners. They stay lost until a slot at version 1 is applied
+    /// or the last lease ends.
     #[inline]
     pub fn max_applicable_version(&self) -> BatchVersion {
         if self.leases.owners().are_lost() { BatchVersion::V1 } else { BatchVersion::NEWEST }
@@ -143,7 +148,8 @@ impl<S: Storage> StateMachine<S> {
     }
 
     /// Whether applying `value` is certain to give the same outcomes as on the other learners (S7).
-    /// That isn't certain if the lease owners are lost and a user's request depends on them.
+    /// This is false only if the lease owners are lost (see `max_applicable_version`), and a user's
+    /// request in `value` may depend on them.
     pub fn can_apply(&self, value: &Value) -> bool {
         let needs_owners = |call: Call<'_>| {
             depends_on_owners(call.operation)
@@ -169,7 +175,8 @@ impl<S: Storage> StateMachine<S> {
         let before = self.apply_state.applied;
         assert!(slot == before.next(), "S7: slot {slot} can't be applied after slot {before}");
 
-        // Prefetch the slot's keys. Decoding transactions for that only pays off on a slow engine.
+        // Prefetch the slot's keys. Finding the keys of a transaction means decoding it, which pays
+        // off only if the storage engine reads from a disk.
         let keys = commands(value.bytes()).filter_map(|command| prefetch_key(&command?));
         if S::IS_SLOW {
             self.storage.expect(keys.chain(commands(value.bytes()).flatten().flat_map(txn_prefetch_keys)));
@@ -189,7 +196,8 @@ impl<S: Storage> StateMachine<S> {
             }
         }
 
-        // The first release keeps no lease owners, so a slot at version 1 clears them everywhere.
+        // Lease owners don't exist at cluster version 1. Clear them, so that all learners have the
+        // same state, whether or not their release records owners.
         let batch_version = BatchVersion::from(version);
         if batch_version < BatchVersion::V2 && !value.is_noop() {
             self.leases.owners_mut().clear();
@@ -212,8 +220,9 @@ impl<S: Storage> StateMachine<S> {
                     applied.opened.push(opened);
                 }
                 Some(Command::Expire { session, renewed }) => {
-                    // An expiry of this special session in the first slot marks a cluster that was
-                    // formed to be loaded.
+                    // A cluster that is formed as the target of a restore begins its log with an
+                    // expiry of the reserved `LOAD_SESSION`. This puts the cluster in the loading
+                    // state.
                     let is_first = slot == Slot::FIRST && self.apply_state.stage() == Stage::New;
                     if session == LOAD_SESSION && is_first && batch_version >= BatchVersion::V4 {
                         self.apply_state.restoring = Some(RestoreState::AWAITED);
@@ -269,8 +278,8 @@ impl<S: Storage> StateMachine<S> {
         slots
     }
 
-    /// The limit on all open sessions that applies when `actor` opens a new session. It is 0, which
-    /// refuses the session, if `actor` has used up its share.
+    /// The maximum number of open sessions to enforce when `actor` opens one more. If `actor` has
+    /// used up its share of the sessions, this is 0, so that the new session is refused.
     fn session_limit(&self, actor: Option<Actor<&str>>, batch_version: BatchVersion) -> u64 {
         let max = self.limits.sessions;
         let Some(actor) = actor else { return max };
@@ -282,8 +291,9 @@ impl<S: Storage> StateMachine<S> {
         }
     }
 
-    /// Deduplicates and executes a request. A request that was signed for a user is valid only in a
-    /// session of that user.
+    /// Executes a request, or returns the cached reply if the request is a retry. `signed` is the
+    /// user on whose behalf the request was sent, if any. Such a request is valid only in a session
+    /// of that user.
     fn call(
         &mut self,
         slot: Slot,
@@ -339,9 +349,10 @@ impl<S: Storage> StateMachine<S> {
         reply(slot, outcome)
     }
 
-    /// Runs one step of range tombstone collection, which reads about `max_bytes`, and appends the
-    /// deleted keys to `history`. Returns the number of a tombstone's keys once all of them are
-    /// appended; see [`ApplyObserver::sweeps`].
+    /// Runs one step of range tombstone collection, which cleans up after large deletes. The step
+    /// reads about `max_bytes`, and adds the deleted keys that it finds to `history`. If it has
+    /// found the last key under a tombstone, it returns the total number of that tombstone's keys;
+    /// see [`ApplyObserver::sweeps`].
     pub fn collect_tombstones(&mut self, max_bytes: u64, history: &mut History) -> Option<u64> {
         self.storage.collect(max_bytes, &mut self.leases, &mut self.authorizer, history)
     }
@@ -373,7 +384,7 @@ impl<S: Storage> StateMachine<S> {
         &self.limits
     }
 
-    /// The raised limit on the size of a value in bytes, or 0 if it wasn't raised.
+    /// The maximum size of a value in bytes, if a command has raised it, and otherwise 0.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.apply_state.raised_value_bytes
@@ -384,7 +395,7 @@ impl<S: Storage> StateMachine<S> {
         self.apply_state.restoring.is_some()
     }
 
-    /// Whether the cluster is new, awaiting a load, loading, or serving.
+    /// Whether the cluster is new, waiting for a restore or import, loading one, or serving.
     pub fn stage(&self) -> Stage {
         self.apply_state.stage()
     }
@@ -459,7 +470,8 @@ impl<S: Storage> StateMachine<S> {
         &self.authorizer
     }
 
-    /// Adds the bcrypt hashes of passwords, which etcd needs, to a state that a recovery assembles.
+    /// Adds the bcrypt hashes of passwords, which are needed to export a snapshot in etcd's format.
+    /// Disaster recovery uses this for a state that it has assembled.
     #[doc(hidden)]
     pub fn add_etcd_passwords(&mut self, passwords: Vec<synod_protocol::rights::EtcdPassword>) {
         let authorizer = Arc::make_mut(&mut self.authorizer);
@@ -477,7 +489,7 @@ impl<S: Storage> StateMachine<S> {
         self.sessions.get(session).is_some_and(|found| found.belongs_to(Some(actor.borrowed())))
     }
 
-    /// The open session that `nonce` opened.
+    /// Finds an open session by its nonce, the random number that the client sent to open it.
     pub fn session_of(&self, nonce: u128) -> Option<SessionId> {
         self.sessions.by_nonce(nonce)
     }

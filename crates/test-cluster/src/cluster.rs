@@ -64,7 +64,8 @@ impl TestCluster {
             address.to_string()
         });
 
-        // The kernel hands out the lowest free descriptor, so at least this many are in use.
+        // The kernel hands out the lowest free file descriptor. So the highest descriptor of the
+        // new ports is an estimate of how many files are open.
         let open = ports.values().map(|port| port.as_raw_fd().unsigned_abs()).max().unwrap_or(0);
         assert!(
             u64::from(open) + FILES_PER_MEMBER * ports.len() as u64 <= file_limit::connection_limit(),
@@ -78,15 +79,15 @@ impl TestCluster {
         let members = ports.into_iter().map(member).collect();
         let started = TestCluster { cluster, members };
 
-        // The caller's thread may be inside a tokio runtime, where another runtime can't be
-        // started.
+        // Form the cluster on a new thread. `form` starts a tokio runtime, which would panic if the
+        // caller's thread were already inside one.
         let formed = std::thread::scope(|scope| scope.spawn(|| started.form()).join());
         formed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         started
     }
 
-    /// Starts the acceptors and forms the cluster. The other members start only afterwards, so that
-    /// they don't have to back off and retry.
+    /// Starts the acceptors and forms the cluster. The other members start only afterwards, because
+    /// they would otherwise find an unformed cluster, and lose time backing off.
     fn form(&self) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a tokio runtime starts").block_on(async {

@@ -20,18 +20,18 @@
 //! }
 //! ```
 //!
-//! The members are the real roles in the daemons' event loop, each on its own thread. They
-//! communicate over loopback ports that the operating system picks, so many tests can run at once.
-//! Only the disks are replaced, by memory. The log is never truncated, so a cluster's memory grows
-//! with every write. A cluster needs about 80 open files, so it raises the process's soft limit on
-//! open files to the hard limit.
+//! The members are the real acceptors, proposers and learners. Each runs in the daemons' usual
+//! event loop, on its own thread. They communicate over loopback ports that the operating system
+//! picks, so many tests can run at once. Only the disks are replaced, by memory. The log is never
+//! truncated, so a cluster's memory grows with every write. A cluster needs about 80 open files, so
+//! it raises the process's soft limit on open files to the hard limit.
 //!
 //! # In virtual time
 //!
 //! A [`VirtualCluster`] runs the same code on the test's own thread, over an in-memory network. If
-//! tokio's clock is paused (which needs tokio's `test-util` feature), waiting costs only the CPU
-//! time for the members' heartbeats. No timeout depends on the machine's load, and the same seed
-//! gives the same run.
+//! tokio's clock is paused (which needs tokio's `test-util` feature), a wait takes almost no real
+//! time: only the CPU time for the members' heartbeats. No timeout depends on the machine's load,
+//! and the same seed gives the same run.
 //!
 //! ```
 //! use std::time::Duration;

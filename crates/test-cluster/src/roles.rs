@@ -69,8 +69,8 @@ impl Maintenance<Acceptor> for Votes {
     }
 }
 
-/// The persistence of a learner that has no disk. Without checkpoints, acceptors keep the whole
-/// log, from which a restarted learner recovers.
+/// Stands in for a learner's disk, and saves nothing. Because the learner never takes a checkpoint,
+/// the acceptors keep the whole log, and a restarted learner recovers from that.
 pub(crate) struct NoCheckpoints;
 
 fn new_storage() -> MemoryStorage {

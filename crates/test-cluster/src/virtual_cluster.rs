@@ -27,7 +27,7 @@ use machine::{Disks, Machine};
 const OWN_HOST: NodeId = NodeId::Client(ClientId(0));
 /// How long a start may take, in virtual time.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between two checks whether a member has ended.
+/// The time between two checks for a member's exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Configures a [`VirtualCluster`]. By default the cluster has 3 acceptors, 2 proposers and 2
@@ -52,9 +52,9 @@ impl Builder {
     /// runtime share a network, and use the seed of the first cluster. To try several seeds, give
     /// each seed its own runtime, and run those one after the other.
     ///
-    /// The keys for [TLS](Builder::tls), salts and tokens stay random regardless of the seed. So do
-    /// tokio's random choices in the test's own code: the branch of a `select!` without `biased;`,
-    /// and the order in which a `watch` channel wakes its receivers.
+    /// The seed doesn't control the keys for [TLS](Builder::tls), salts or tokens. Nor does it
+    /// control tokio's random choices in the test's own code: which branch a `select!` without
+    /// `biased;` takes, and the order in which a `watch` channel wakes its receivers.
     pub fn seed(self, seed: u64) -> Builder {
         Builder { seed, ..self }
     }
@@ -65,11 +65,14 @@ impl Builder {
         Builder { settings: format!("{}{lines}\n", self.settings), ..self }
     }
 
-    /// Gives each member a real data directory below `directory`, with a daemon's journal,
-    /// checkpoints and history. The directories remain when the cluster is dropped, and the next
-    /// cluster resumes from them. So a run is reproducible only from the same files. If an
-    /// acceptor's directory was [wiped](VirtualCluster::wipe), the cluster can't be formed again.
-    /// In that case, call [`Builder::build`] and start the members yourself.
+    /// Gives each member a real data directory below `directory`, with the same files as a
+    /// daemon's: journal, checkpoints and history.
+    ///
+    /// The directories remain when the cluster is dropped, and the next cluster with the same
+    /// `directory` resumes from them. So reproducing a run takes the same initial files, as well as
+    /// the same seed. If an acceptor's directory was [wiped](VirtualCluster::wipe), the next
+    /// cluster can't use `Builder::start`, because forming it would fail. In that case, call
+    /// [`Builder::build`] and start the members yourself.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.disks.directory = Some(directory.into());
         self
@@ -104,8 +107,9 @@ impl Builder {
         );
 
         host::virtualize(self.seed);
-        // With the same random numbers, new clients would be mistaken for the clients of an earlier
-        // run in this directory, and their writes for retries.
+        // If an earlier cluster has used this directory, vary the random numbers. Otherwise the new
+        // clients would draw the same ids as the earlier clients, and their writes would be
+        // mistaken for retries.
         if let Some(earlier @ 1..) = self.disks.directory.as_deref().map(count_start) {
             host::salt_chance(earlier);
         }
@@ -157,7 +161,8 @@ pub struct VirtualCluster {
     settings: Settings,
     disks: Disks,
     machines: Mutex<BTreeMap<NodeId, Machine>>,
-    /// Whether this cluster has isolated the test's own host, which is shared with other clusters.
+    /// Whether `isolate` was called for the test's own host. All clusters in a runtime share that
+    /// host, so only the cluster that isolated it may reconnect it.
     isolates_own_host: AtomicBool,
 }
 
@@ -224,8 +229,9 @@ impl VirtualCluster {
         self.cluster.nodes().map(|(node, _)| node)
     }
 
-    /// The address at which a member listens. A member that isn't in the cluster file can be
-    /// started too, and then be added to the cluster at this address.
+    /// The address at which a member listens. This also works for a member that isn't in the
+    /// cluster file. A test can start such a member, and then add it to the cluster with this
+    /// address.
     pub fn address(&self, host: impl Into<NodeId>) -> String {
         self.with_machine(host.into(), |machine| machine.address())
     }
@@ -393,18 +399,22 @@ impl VirtualCluster {
     /// host, that host's links to other clusters are repaired too.
     pub fn heal(&self) {
         for (node, machine) in self.machines().iter() {
-            // The test's own host is shared, so faults on its other links belong to another
-            // cluster.
+            // The test's own host is shared with other clusters. Don't repair all of its links
+            // unless this cluster isolated it, because another cluster may have injected faults
+            // there.
             if *node != OWN_HOST || self.isolates_own_host.swap(false, Relaxed) {
                 machine.host.mend_routes();
             }
         }
     }
 
-    /// A hash of the time and size of every packet so far. Two identical runs have the same hash,
-    /// except with [TLS](Builder::tls), whose signatures vary in length. The hash omits the
-    /// packets' contents, which include secrets and the real disk's free space. So compare the
-    /// test's results too.
+    /// A hash of the time and size of every packet so far, for checking that a run is reproducible.
+    /// Two identical runs have the same hash, except with [TLS](Builder::tls), whose signatures
+    /// vary in length.
+    ///
+    /// The hash omits the packets' contents, because those include data that varies between runs,
+    /// such as secrets and the real disk's free space. So equal hashes don't prove equal data, and
+    /// a test should compare its results too.
     pub fn traffic_digest(&self) -> u64 {
         self.host(OWN_HOST).network_digest()
     }
@@ -417,8 +427,8 @@ impl VirtualCluster {
         work(self.machines().entry(node).or_insert_with(|| self.disks.machine(node)))
     }
 
-    /// Returns the id of `host`. Panics for a member that has no host yet, because injecting a
-    /// fault there indicates a mistyped id.
+    /// Returns the id of `host`. Panics if it names a member that has no host yet, because a test
+    /// that injects a fault into such a member has probably mistyped the id.
     #[track_caller]
     fn existing_host(&self, host: impl Into<NodeId>) -> NodeId {
         let node = host.into();

@@ -9,7 +9,8 @@ use crate::storage::Storage;
 impl<S: Storage> ApplyContext<'_, S> {
     pub(super) fn administer(&mut self, command: &AdminCommand) -> Result<Outcome, Refusal> {
         match command {
-            // `AdminCommand::decode` has already checked that the slot has at least this version.
+            // This command only confirms that the cluster has reached a version, and
+            // `AdminCommand::decode` has already checked that.
             AdminCommand::ConfirmVersion(_) => Ok(Outcome::RightsChanged),
             AdminCommand::BeginLoad(lineage) => self.begin_load(*lineage),
             AdminCommand::BeginImport(lineage) => self.begin_import(*lineage),

@@ -1,8 +1,8 @@
 //! The audit log: one `tracing` event for each write that takes effect.
 //!
-//! Logging happens after retries are deduplicated (S9: a command takes effect at most once), and
-//! only reads the replicated state. So every learner logs the same lines, even when it applies a
-//! slot again after a restart.
+//! A retried request is logged only once, because logging comes after deduplication (S9: a command
+//! takes effect at most once). A line is built only from the replicated state. So every learner
+//! logs the same lines, even when it applies a slot again after a restart.
 
 use synod_protocol::command::{AdminCommand, Operation, Outcome};
 use synod_protocol::request_log::{AUDIT_TARGET, LoggedKeys, loggable};
@@ -23,8 +23,8 @@ struct Line {
 }
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// Logs a successful request. Puts, range deletes, and lease revocations and expiries are
-    /// instead logged where they are executed, because several commands can cause them.
+    /// Logs a successful request. This doesn't cover puts, range deletes, lease revocations and
+    /// lease expiries. Several commands can cause those, so the code that executes them logs them.
     #[cold]
     pub(crate) fn audit_call(&self, operation: Operation<&[u8]>, outcome: Outcome) {
         let operation = match (operation, outcome) {

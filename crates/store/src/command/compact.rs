@@ -1,10 +1,12 @@
-//! The `Compact` command, which makes the revisions before a given one unreadable (D9: discarded
-//! revisions are refused, never skipped).
+//! The `Compact` command, which makes all revisions before a given one unreadable (D9: a request
+//! for a discarded revision is refused).
 //!
-//! The history is local to each learner. From cluster version 4 on, the revision of the latest
-//! compaction is replicated, so that it is also known to a learner whose history lacks the
-//! compaction. A repeated compaction succeeds. It differs from the first only in the
-//! `was_compacted` flag of its receipt.
+//! Each learner compacts its own history. But a learner's history may begin after the compaction,
+//! and then has no record of it. So from cluster version 4 on, the revision of the latest
+//! compaction is also part of the replicated state.
+//!
+//! Compacting an already compacted revision succeeds, but sets `was_compacted` in the *receipt*. A
+//! receipt holds the extra details that a gateway needs for its etcd response.
 
 use synod_protocol::Receipt;
 use synod_protocol::Revision;

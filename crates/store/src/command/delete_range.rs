@@ -1,7 +1,8 @@
 //! Deletes many keys at one revision: all keys of a range, or of a lease.
 //!
-//! From cluster version 2 on, only the first keys are deleted one by one and enter the state hash.
-//! A [range tombstone](crate::range_delete) covers the rest.
+//! From cluster version 2 on, at most the first 512 keys are deleted one by one and added to the
+//! state hash. A [range tombstone](crate::range_delete) hides the rest at once. *Tombstone
+//! collection* later counts those keys and removes them from the storage engine.
 
 use std::ops::ControlFlow;
 
@@ -14,21 +15,21 @@ use synod_protocol::{LeaseId, Revision};
 use super::ApplyContext;
 use crate::storage::{PREFETCH_KEYS, Storage};
 
-/// The maximum number of keys that are deleted one by one, and for a range also the maximum bytes
-/// of their values. These limits affect the state hash, so they are part of the definition of
-/// cluster version 2.
+/// A delete switches to a tombstone after `INLINE_KEYS` keys. A range delete also switches once the
+/// deleted values total `INLINE_BYTES`. Changing these limits would change the state hash, so they
+/// are part of the definition of cluster version 2.
 const INLINE_KEYS: Cap<usize> = Cap::size(512, 1..=3);
 const INLINE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=200);
 /// After a delete of this many keys, the engine gets a hint that scans can skip the range.
 const EMPTY_RANGE_MIN_KEYS: Cap<u64> = Cap::size(100, 1..=4);
-/// The bytes that one step of tombstone collection reads while a command waits for it. No outcome
-/// depends on this value.
+/// The number of bytes that one step of tombstone collection reads when a command runs the
+/// collection itself. No outcome depends on this number.
 const COLLECT_STEP_BYTES: Cap<u64> = Cap::size(64 << 10, 1..=1_000);
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// Deletes the keys of a range, and returns their number. The number excludes keys that
-    /// tombstone collection counts later. `step` is the index of the transaction result to which
-    /// that later count belongs.
+    /// Deletes the keys of a range, and returns their number. If a tombstone is left for later
+    /// collection, its keys aren't included. They are added later to the transaction's result at
+    /// index `step`.
     pub(super) fn remove_range(
         &mut self,
         keys: KeyRange<&[u8]>,
@@ -79,9 +80,9 @@ impl<S: Storage> ApplyContext<'_, S> {
         self.batch_version >= BatchVersion::V2
     }
 
-    /// Covers `keys` with a range tombstone. If the observer has no history, collects the tombstone
-    /// at once and returns the number of deleted keys. Otherwise the keys are counted later, and
-    /// this returns 0.
+    /// Deletes `keys` by adding a range tombstone. Normally the keys are counted later, and this
+    /// returns 0. But if the `ApplyObserver` keeps no history, this collects the tombstone at once
+    /// and returns the number of deleted keys.
     fn remove_by_tombstone(
         &mut self,
         keys: KeyRange,

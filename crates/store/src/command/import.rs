@@ -1,7 +1,8 @@
-//! The commands with which an import mirrors a running etcd, revision by revision.
+//! The commands that an import uses to mirror a running etcd, revision by revision.
 //!
-//! The requests of one session may take effect in any order. To keep the revisions in order, one
-//! command carries many of them, and can name the revision at which the store must be beforehand.
+//! The importer can't simply send one request per revision, because the concurrent requests of a
+//! session may take effect in any order. Instead, one `Follow` command carries many revisions as
+//! *steps*. The command can also require that the store is at a given revision beforehand.
 
 use synod_protocol::command::{FollowStep, Outcome, Refusal, prolonged_at};
 use synod_protocol::{LeaseId, Revision, Slot};
@@ -12,7 +13,7 @@ use crate::storage::Storage;
 
 impl<S: Storage> ApplyContext<'_, S> {
     /// Applies `steps` in order until one is refused. The outcome is the number of applied steps.
-    /// If `after` is set, the store must be at that revision.
+    /// If `after` is set and the store is at another revision, the command is refused.
     pub(super) fn follow(
         &mut self,
         after: Option<Revision>,
@@ -27,8 +28,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         for (applied_steps, step) in (0..).zip(steps) {
             match self.apply_step(step) {
                 Ok(()) => {}
-                // A refused command must change nothing, so only the first step can refuse the
-                // command.
+                // A refused command must change nothing. So once a step has taken effect, a refusal
+                // only ends the command early.
                 Err(refusal) if applied_steps == 0 => return Err(refusal),
                 Err(_) => return Ok(Outcome::number(applied_steps)),
             }
@@ -49,9 +50,11 @@ impl<S: Storage> ApplyContext<'_, S> {
         }
     }
 
-    /// Renews up to 64 leases. Each lease comes with the renewal slot that the importer expects it
-    /// to have. Bit `i` of the outcome is set if lease `i` has a different renewal slot, or has
-    /// ended.
+    /// Renews up to 64 leases, and tells the importer which of them another client has renewed.
+    ///
+    /// Every lease records a slot for its last renewal. `leases` pairs each lease with the slot
+    /// that the importer's previous renewal recorded. Bit `i` of the outcome is set if lease `i`
+    /// records a different slot by now, or has ended.
     pub(super) fn prolong(&mut self, leases: &[(LeaseId, Slot)]) -> Result<Outcome, Refusal> {
         self.check_no_restore()?;
         if leases.len() > u64::BITS as usize {
@@ -69,16 +72,16 @@ impl<S: Storage> ApplyContext<'_, S> {
         Ok(Outcome::number(mismatch_bits))
     }
 
-    /// Advances the store to `revision`, unless it is there already, and compacts the older
-    /// revisions.
+    /// Advances the store to `revision`, and compacts the older revisions. Does nothing if the
+    /// store has already reached `revision`.
     pub(super) fn skip_to(&mut self, revision: Revision) -> Result<Outcome, Refusal> {
         self.check_no_restore()?;
         if revision > MAX_RESTORED_REVISION {
             return Err(Refusal::BadRevision);
         }
         if revision > self.apply_state.revision {
-            // The history is about to be reset, so all pending deletes must be appended to it
-            // first.
+            // Collecting a range tombstone fills a place that is reserved in the history. The
+            // history is about to be reset, so finish the collection first.
             while !self.storage.is_collected() {
                 self.collect_step().into_iter().for_each(|keys| self.observer.counted(keys));
             }

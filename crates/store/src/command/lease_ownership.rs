@@ -1,9 +1,17 @@
-//! Lease ownership: a lease may be renewed or revoked by its creator, and by a user who can write
-//! all its keys (A8: no user can keep alive or end another user's lease).
+//! Decides who may renew or revoke a lease (A8: no user can keep alive or end another user's
+//! lease). These clients pass the check:
 //!
-//! Owners are recorded from cluster version 2 on, in clusters that have users. A lease with neither
-//! owner nor keys may be managed by any user who has some write permission. An operator may grant a
-//! lease on behalf of a user. That user gains control of the lease by attaching its first key.
+//! - the lease's *owner*, which is the user who created it;
+//! - any *operator*, which is a client with all permissions;
+//! - if the lease has keys, any user who can write all of them;
+//! - if the lease has neither keys nor an owner, any user with some write permission.
+//!
+//! Revoking a lease deletes its keys, so even the owner also needs permission to write them. The
+//! `auth` module checks that.
+//!
+//! Owners are recorded from cluster version 2 on, in clusters that have users. An operator may
+//! create a lease on behalf of a user. That user gains control of the lease by attaching the first
+//! key to it.
 
 use synod_protocol::LeaseId;
 use synod_protocol::command::{BatchVersion, Operation, Refusal, decode_lease_ids};
@@ -17,7 +25,8 @@ use crate::lease::MAX_LEASES;
 use crate::lease::owners::OPERATOR;
 use crate::storage::Storage;
 
-/// The maximum number of leases per user. Learners scan all leases four times a second.
+/// The maximum number of leases per user. Leases cost time, because learners check all of them for
+/// expiry four times a second.
 const MAX_LEASES_PER_USER: Cap<u64> = Cap::limit(100_000, 1..=4);
 
 impl<S: Storage> ApplyContext<'_, S> {
@@ -82,7 +91,7 @@ impl<S: Storage> ApplyContext<'_, S> {
     }
 }
 
-/// Whether the outcome of a user's operation may depend on the lease-owner table.
+/// Whether the outcome of a user's operation may depend on who owns a lease.
 pub(crate) fn depends_on_owners(operation: Operation<&[u8]>) -> bool {
     matches!(
         operation,

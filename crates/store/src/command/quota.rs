@@ -1,12 +1,15 @@
-//! Sets and enforces the [storage quota](crate::quota). Puts that would exceed the quota are
-//! refused (A8).
+//! Sets and enforces the [storage quota](crate::quota) (A8: puts that would exceed the quota are
+//! refused).
 //!
-//! Keys that existed before the quota are counted in key order, one batch with each `Limit` command
-//! and each put. So no command takes long, however many keys there are.
+//! When a quota is first set, the sizes of the existing keys must be added up. To keep every
+//! command short, that scan is spread out: each `Limit` command (which sets the quota) and each put
+//! counts one more batch of keys.
 //!
-//! Keys under a range tombstone count towards the usage until tombstone collection reaches them. A
-//! put that doesn't fit runs the collection until the put fits, or until the usage is exact. So no
-//! outcome depends on how fast a learner collects (S7: all learners have the same state).
+//! A large delete only hides its keys under a range tombstone. Their bytes remain in the usage
+//! until tombstone collection reaches them, and each learner collects at its own pace. That pace
+//! must not decide whether a put is refused (S7: all learners have the same state). So a put that
+//! doesn't fit first runs the collection itself, until the put fits or no deleted key remains in
+//! the usage.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,7 +22,8 @@ use super::ApplyContext;
 use crate::quota::Quota;
 use crate::storage::Storage;
 
-/// The maximum number of keys, and about the maximum bytes, that one `Limit` command counts.
+/// The size of the batch that one `Limit` command counts: the maximum number of keys, and the
+/// approximate maximum number of bytes.
 const SCAN_BATCH: (u64, u64) = (8_192, 8 << 20);
 /// The same limits for one put. Puts continue the count so that it finishes even if the operator's
 /// command was interrupted.
@@ -39,8 +43,8 @@ impl<S: Storage> ApplyContext<'_, S> {
         if is_scanning { Outcome::LIMIT_COUNTING } else { Outcome::LIMIT_SET }
     }
 
-    /// Charges puts of distinct keys to the quota, or refuses them all. On success the caller must
-    /// execute the puts.
+    /// Adds these puts to the quota's usage, or refuses them all if they don't fit. The keys must
+    /// be distinct. On success the caller must execute the puts.
     #[inline]
     pub(super) fn charge_puts<'k>(
         &mut self,
@@ -69,7 +73,8 @@ impl<S: Storage> ApplyContext<'_, S> {
             has_puts = true;
         }
 
-        // The usage may include keys under range tombstones. Collect those before refusing.
+        // The usage may still include deleted keys under range tombstones. Collect those keys
+        // before refusing the puts.
         while has_puts && quota.is_exceeded() {
             if !self.storage.may_release_quota() {
                 Arc::make_mut(self.authorizer).note_refusal(quota.used_bytes());
@@ -104,9 +109,9 @@ impl<S: Storage> ApplyContext<'_, S> {
         quota
     }
 
-    /// Stores the quota, and adds the change in usage to the state hash, so that divergence between
-    /// learners is detected at once (S7). The total usage can't be hashed, because it depends on
-    /// each learner's progress in tombstone collection.
+    /// Stores the quota, and adds the change in usage to the state hash, so that learners which
+    /// count differently are detected at once. Hashing the total usage wouldn't work: it differs
+    /// between correct learners, because each collects tombstones at its own pace.
     fn store_quota(&mut self, quota: Option<Quota>) {
         let delta_bytes =
             quota.as_ref().map_or(0, |quota| quota.used_bytes().wrapping_sub(self.used_bytes()));

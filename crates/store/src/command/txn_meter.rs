@@ -1,8 +1,9 @@
 //! Measures a transaction: its cost for fair scheduling, and the size of its read results.
 //!
-//! The results must fit into one message. Each record is counted before it is copied, and results
-//! that exceed the limit are dropped. The transaction is still executed, so the measurement doesn't
-//! affect the replicated state (S7: all learners have the same state).
+//! The results must fit into one message, so each record is measured before it is copied. If the
+//! results exceed the limit, they are dropped, but the transaction is still executed. So the limit
+//! may differ between learners without affecting their state (S7: all learners have the same
+//! state).
 
 use synod_protocol::fair_scheduling::KEY_BYTES;
 use synod_protocol::metamorphic::Cap;
@@ -12,11 +13,12 @@ use synod_protocol::wire::CAP_CLIENT;
 const MESSAGE_BYTES: u64 = 128;
 const STEP_BYTES: u64 = 12;
 const RECORD_BYTES: u64 = 49;
-/// The maximum size in bytes of results that are retained for a client that has not attached yet.
+/// The maximum size in bytes of results that are kept although their client isn't attached to this
+/// learner yet.
 const RETAINED_BYTES: Cap<u64> = Cap::size(256 << 10, 200..=600);
 /// The maximum size of a transaction's results, in bytes.
 const MAX_BYTES: Cap<u64> = Cap::size(CAP_CLIENT as u64, 200..=600);
-/// The maximum bytes that a transaction scans to select its results.
+/// The maximum number of bytes that a transaction may scan to filter, sort or count its results.
 const MAX_SCANNED_BYTES: u64 = CAP_CLIENT as u64;
 
 /// The size of a transaction's results so far, and the work done for them.
@@ -25,12 +27,12 @@ pub(super) struct TxnMeter {
     max_bytes: u64,
     /// The number of keys examined, plus the number of steps.
     keys: u64,
-    /// The bytes that were scanned to select the results.
+    /// The number of bytes that were scanned to filter, sort or count the results.
     scanned_bytes: u64,
 }
 
 impl TxnMeter {
-    /// Allows `max_bytes` of results, which is 0 if no client waits for them.
+    /// A meter that allows `max_bytes` of results. Pass 0 if no client waits for the results.
     pub(super) fn new(max_bytes: u64) -> TxnMeter {
         TxnMeter {
             bytes: MESSAGE_BYTES,

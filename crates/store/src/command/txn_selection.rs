@@ -1,6 +1,6 @@
-//! Executes a transaction's range read that has a [`Selection`], which describes the records that
-//! the client will use. The whole range is counted, but only the selected records are copied. Like
-//! all read results, these are not part of the replicated state (S7).
+//! Executes a transaction's range read with a [`Selection`]: a filter on revisions, a sort order
+//! and a limit, as in etcd's `Range` request. All keys of the range are counted, but only the
+//! selected records are copied. Like all read results, they don't affect the replicated state.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -13,15 +13,15 @@ use super::ApplyContext;
 use super::txn_meter::TxnMeter;
 use crate::storage::{RecordRef, Snapshot, Storage};
 
-/// The bytes that the disk engine may read for one count. Any remaining keys are then counted by a
-/// scan.
+/// The number of bytes that the disk engine may read to count a range by itself. Any remaining keys
+/// are then counted by a scan.
 const MAX_COUNT_BYTES: u64 = 512 << 10;
-/// The typical cost of a count by the disk engine, in bytes. It is charged to the meter.
+/// The typical number of bytes that such a count reads. Each count is charged this amount.
 const COUNT_BYTES: usize = 32 << 10;
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// Returns the selected records, and the total number of keys in the range. Both are incomplete
-    /// if `meter` is over its limit afterwards.
+    /// Returns the selected records, and the total number of keys in the range. The work stops
+    /// early if `meter` exceeds its limit, and both results are then incomplete.
     pub(super) fn read_selected(
         &self,
         keys: KeyRange<&[u8]>,

@@ -1,5 +1,6 @@
-//! The command that raises the limit on the size of a value. The limit is never lowered, so every
-//! stored value stays within it, and every snapshot can be loaded (I10).
+//! The command that raises the maximum size of a key's value. The limit is never lowered, because a
+//! snapshot with a value above the limit couldn't be loaded (I10: a snapshot holds the complete
+//! state).
 
 use synod_protocol::MAX_VALUE_BYTES;
 use synod_protocol::cluster::Limits;
@@ -11,8 +12,8 @@ use crate::history::RaisedLimit;
 use crate::storage::Storage;
 
 impl<S: Storage> ApplyContext<'_, S> {
-    /// The limits from the cluster's formation, with the value limit raised if a command has raised
-    /// it.
+    /// The current limits: those set at the cluster's formation, except that a command may have
+    /// raised the value limit since.
     #[inline]
     pub(super) fn limits_in_force(&self) -> Limits {
         self.limits.raised_to(self.apply_state.raised_value_bytes)
@@ -32,7 +33,8 @@ impl<S: Storage> ApplyContext<'_, S> {
             info!(slot = %self.apply_state.applied.next(), value_bytes, "raised the limit of a value");
         }
 
-        // The outcome includes the limit, so the state hash covers the limit too (S7).
+        // Return the limit in the outcome. Outcomes are part of the state hash, so learners with
+        // different limits are detected.
         Ok(Outcome::number(self.limits_in_force().value_bytes))
     }
 }

@@ -1,6 +1,6 @@
-//! Both sides of a backfill, in which a learner copies missing older history from a peer. The peer
-//! reads its pages backwards, and the receiver prepends them to its own. Compacted changes are
-//! never sent (D9).
+//! Both sides of a *backfill*, in which a learner copies the older history that it lacks from
+//! another learner. The sender reads its pages backwards, and the receiver prepends them to its own
+//! history. Compacted changes are never sent (D9: a backfill doesn't bring them back).
 
 use synod_protocol::Revision;
 use synod_protocol::metamorphic::Cap;
@@ -11,7 +11,8 @@ use super::{EntryOffset, History, HistoryPosition, HistoryReadError, Page, SeekT
 /// it is.
 const MAX_PAGES: Cap<usize> = Cap::size(64, 2..=5);
 
-/// The start of the oldest page in a history store that has free space for older pages.
+/// Describes where a backfill can add pages: before the oldest page of a history store that has
+/// free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OlderEnd {
     /// The position at which the next prepended pages must end.

@@ -1,5 +1,5 @@
-//! The entries of the MVCC history. They record each effect of a slot that a watch, a read at an
-//! older revision or a point-in-time restore needs.
+//! The entries of the MVCC history. An entry records one effect of a slot, such as the change of a
+//! key. Watches, reads at older revisions and point-in-time restores read the entries.
 
 use bytes::Bytes;
 use synod_protocol::command::Record;

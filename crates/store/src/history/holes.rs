@@ -1,10 +1,13 @@
-//! Holes: ranges of the history that are reserved for the keys under a [range
+//! Holes: places in the history that are reserved for the deletes of the keys under a [range
 //! tombstone](crate::RangeDeleteStorage).
 //!
-//! Tombstone collection appends the entries for these deletes late. But the entries belong to the
-//! slot of the delete command, so that all learners have the same history (I23: an archive holds a
-//! single history). The pages after a hole are deferred in memory until the hole is filled. Readers
-//! of other keys skip the hole.
+//! A large delete only hides its keys under a tombstone. Tombstone collection finds the individual
+//! keys later, at a different time on each learner. Their entries must still appear in the slot of
+//! the delete command, so that all learners have the same history (I23: an archive holds a single
+//! history). So the command opens a hole, and the collection fills it.
+//!
+//! The pages after a hole are *deferred*: they wait in memory until the hole is filled. Meanwhile,
+//! readers of other keys skip the hole.
 
 use std::collections::VecDeque;
 
@@ -17,7 +20,8 @@ use super::entry::{Change, HistoryEntry};
 use super::page::OpenPage;
 use super::{EntryOffset, History, HistoryPosition, Page, SeekTarget};
 
-/// The number of entries reserved for a hole until the real number is known.
+/// The number of entry indexes that a hole reserves in its slot, because the number of deleted keys
+/// isn't known yet.
 const PLACEHOLDER_ENTRIES: u64 = 1 << 40;
 /// The number of pages in a [`KeySpan`].
 const SPAN_PAGES: Cap<usize> = Cap::size(8, 1..=3);
@@ -29,7 +33,8 @@ pub(super) struct Holes {
     /// The closed pages after the first hole. `deferred_bytes` is their total size.
     deferred: VecDeque<Page>,
     deferred_bytes: u64,
-    /// The spans of filled holes, in order. They are lost at a restart, which only costs time.
+    /// The spans of filled holes, in order. They aren't saved to disk, so after a restart readers
+    /// can't skip these pages, and are merely slower.
     spans: VecDeque<KeySpan>,
 }
 
@@ -42,8 +47,8 @@ struct Hole {
     span: (EntryOffset, Bytes, usize),
 }
 
-/// Consecutive pages of a filled hole, with their key range. The deletes of one revision may take
-/// gigabytes, so readers skip the spans that they don't need.
+/// A few consecutive pages of a filled hole, with the range of their keys. The deletes of one
+/// revision may take gigabytes, so a reader uses the ranges to skip the pages that it doesn't need.
 #[derive(Clone, Debug)]
 pub(super) struct KeySpan {
     pub(super) from: EntryOffset,
@@ -70,8 +75,9 @@ impl Holes {
         self.deferred.push_back(page);
     }
 
-    /// If `start` is after the first hole, returns the deferred page that contains `start`, or
-    /// `Some(None)` if `start` is in the open page. Otherwise returns `None`.
+    /// Finds the deferred page that contains `start`. Returns `None` if there is no hole, or if
+    /// `start` comes before the unstored part of the first hole. Returns `Some(None)` if `start`
+    /// comes after all deferred pages, in the page that is being written.
     pub(super) fn deferred_page(&self, start: SeekTarget) -> Option<Option<&Page>> {
         let is_deferred = start.is_at_or_after(self.open.front()?.filling.from);
         is_deferred.then(|| {
@@ -86,7 +92,8 @@ impl Holes {
 }
 
 impl History {
-    /// Reserves a hole for further deletes within `keys`, at the revision of the last change.
+    /// Reserves a hole at the end of the history, for deletes within `keys`. The deletes will have
+    /// the same revision as the last appended change.
     pub(crate) fn open_hole(&mut self, keys: KeyRange) {
         self.close_page(0);
         let (from, forgotten) = (self.end_position(), self.retained_after());
@@ -122,15 +129,15 @@ impl History {
         self.store_page(page);
     }
 
-    /// Closes the oldest hole, renumbers the later entries of its slot, and stores the pages that
-    /// waited for it.
+    /// Closes the oldest hole, renumbers the later entries of its slot, and stores the deferred
+    /// pages up to the next hole.
     pub(crate) fn close_hole(&mut self) {
         self.close_page(0);
         let Hole { from, mut filling, .. } =
             self.holes.open.pop_front().expect("each range tombstone has a hole");
 
-        // The later entries of the hole's slot were numbered as if the hole had the placeholder
-        // size.
+        // The later entries of the hole's slot were numbered as if the hole had
+        // `PLACEHOLDER_ENTRIES` entries. Subtract the number that it didn't use.
         let unused = PLACEHOLDER_ENTRIES - (filling.to.spot.1 - from.spot.1);
         let pages =
             self.holes.deferred.iter_mut().flat_map(|it| [&mut it.head.from.spot, &mut it.head.to.spot]);
@@ -150,8 +157,8 @@ impl History {
         }
     }
 
-    /// Whether deletes within `keys` after the revision `after` are still waiting to be appended by
-    /// tombstone collection.
+    /// Whether an unfilled hole may hide deletes of `keys` that are later than the revision
+    /// `after`.
     pub fn has_pending_deletes(&self, keys: &KeyRange, after: Revision) -> bool {
         self.holes.open.iter().any(|hole| hole.from.revision > after && overlaps(&hole.keys, keys))
     }

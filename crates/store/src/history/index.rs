@@ -1,13 +1,15 @@
-//! The history's index from key to changes. It lets lists at older revisions (D14) and watches
-//! (D18) skip the changes of other keys.
+//! The history's index from key to changes. It lets watches, and range reads at older revisions,
+//! skip the changes of other keys.
 //!
-//! The index is a size-tiered LSM tree. Each closed page becomes a sorted [run], and small runs
-//! that are adjacent in the history are merged. The oldest runs move to the history store, which
-//! keeps the memory bounded (I14).
+//! The history is a sequence of pages, and the index is a size-tiered LSM tree over them. Each
+//! finished page gets a [run], which lists the page's changes sorted by key. Small runs that are
+//! adjacent in the history are merged. The oldest runs move to the history store on disk, which
+//! keeps the memory bounded (rule I14).
 //!
-//! The index is derived data, and may have gaps: after a restart or a backfill, where a run was
-//! corrupt, and where writes arrived faster than [`Pacer`] allows. A reader fills the gaps that it
-//! encounters, one slice per request, and all later readers benefit.
+//! The index can always be rebuilt from the pages, so it may have *gaps*: pages without a run. Gaps
+//! arise after a restart, when older pages are copied from another learner, when a run is corrupt,
+//! and when writes arrive faster than [`Pacer`] allows. A reader fills the gaps that it encounters,
+//! a limited amount per request, and all later readers benefit.
 
 mod changes;
 mod entry;
@@ -32,29 +34,33 @@ pub use values::ValueReader;
 const FAN_IN: Cap<usize> = Cap::size(8, 2..=4);
 /// A run of this many bytes isn't merged again, so that no merge takes long.
 const FULL_RUN_BYTES: Cap<u64> = Cap::size(256 << 10, 200..=3_000);
-/// The bytes of runs that stay in memory.
+/// When the runs in memory exceed this many bytes, the oldest are moved to the history store.
 const RESIDENT_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=4_000);
-/// Watches scan this many of the newest pages, which is as quick as using the index.
+/// A watch that starts within this many of the newest pages scans them, which is as quick as using
+/// the index.
 const RECENT_PAGES: Cap<usize> = Cap::size(32, 0..=32);
 /// The cost of indexing or reporting one change, expressed as bytes read.
 const CHANGE_COST_BYTES: u64 = 256;
-/// Any request may read this many bytes to fill a gap, even beyond its own limit, since a retry
-/// would cost more.
+/// A request may always read this many bytes to fill a gap, even if its own limit is lower. Making
+/// the client repeat the request would cost more.
 const MIN_SLICE_BYTES: Cap<u64> = Cap::size(64 << 10, 0..=3_000);
-/// A slice grows up to this many bytes to complete one revision, so that a watch gets some events.
+/// A request may read up to this many bytes to fill a gap, as long as it hasn't covered one whole
+/// revision. Otherwise a watch would get no events from the request.
 const REVISION_SLICE_BYTES: Cap<u64> = Cap::size(4 << 20, 0..=6_000);
-/// The number of changes per second that are indexed as they are written. This rate takes about 1 %
-/// of a core.
+/// The maximum number of changes per second that are indexed as they are written. Indexing at this
+/// rate takes about 1 % of a core.
 const EAGER_CHANGES_PER_S: u64 = 20_000;
 /// The number of changes by which a burst may exceed that rate.
 const EAGER_BURST_CHANGES: Cap<u64> = Cap::size(100_000, 0..=30);
-/// More revisions per slot than this indicate small writes in a saturated cluster, however slow its
-/// machines are. Small writes are so cheap that indexing would add much to their cost.
+/// If slots average more revisions than this, the cluster is taken to be saturated with small
+/// writes, and indexing pauses. Small writes are so cheap that indexing would add much to their
+/// cost. Unlike the rate above, this test also works on slow machines.
 const SATURATED_BATCH: u64 = 16;
 /// Checksumming this many bytes of values costs as much as indexing one change.
 const BYTES_PER_CHANGE: u64 = 4 << 10;
 
-/// The index of one history. Readers extend it through a shared reference.
+/// The index of one history. It is behind a mutex because readers, which have only a shared
+/// reference, fill its gaps.
 #[derive(Debug, Default)]
 pub(super) struct Index(Mutex<IndexState>);
 
@@ -70,7 +76,8 @@ struct IndexState {
     cached_pages: VecDeque<Page>,
 }
 
-/// A leaky bucket that keeps the index from slowing down writes.
+/// A leaky bucket that limits how many changes are indexed as they are written, so that indexing
+/// doesn't slow down writes.
 #[derive(Debug, Default)]
 struct Pacer {
     /// The level of the bucket, in changes. It drains at `EAGER_CHANGES_PER_S`.
@@ -93,8 +100,9 @@ impl Pacer {
             self.level = burst + 1;
         }
 
-        // Pausing and resuming at different levels keeps the number of gaps low. That matters
-        // because runs can't be merged across a gap.
+        // Pause when the bucket overflows, but resume only when it is half empty. That leaves a few
+        // long gaps instead of many short ones, which matters because runs can't be merged across a
+        // gap.
         self.is_paused = self.level > if self.is_paused { burst / 2 } else { burst };
         if self.is_paused {
             self.charge(page, revisions);
@@ -171,7 +179,8 @@ impl IndexState {
     /// Indexes the page that contains `start`, which must be in a gap of the index. Returns the
     /// number of indexed changes.
     fn add(&mut self, start: SeekTarget, page: &Page, store: Option<&dyn HistoryStore>) -> u64 {
-        // A backfilled page may extend beyond the gap, because each learner has its own page
+        // Index only the part of the page that is within the gap. A page that was copied from
+        // another learner may overlap existing runs, because each learner has its own page
         // boundaries.
         let mut place = self.place_of(start);
         let PageHeader { from, to, .. } = page.head;
@@ -238,7 +247,8 @@ impl<'a> IndexReader<'a> {
         self.is_within_pages(after, RECENT_PAGES.get())
     }
 
-    /// Whether the changes after a revision are too many to scan, and are all indexed.
+    /// Whether a reader should use the index for the changes after a revision: they are too many to
+    /// scan, and the index has no gap among them.
     pub fn covers(self, after: Revision) -> bool {
         if self.is_recent(after) {
             return false;
@@ -257,7 +267,8 @@ impl<'a> IndexReader<'a> {
         ValueReader::new(self.history)
     }
 
-    /// Whether all stored changes after a revision are within the newest `count` pages in memory.
+    /// Whether the changes after the revision `after` begin no earlier than the newest `count`
+    /// pages in memory.
     pub(super) fn is_within_pages(self, after: Revision, count: usize) -> bool {
         let pages = &self.history.pages;
         let first = pages.get(pages.len().saturating_sub(count));
@@ -289,7 +300,8 @@ impl<'a> IndexReader<'a> {
             {
                 start = SeekTarget::At(span.to);
             } else if bytes > max_bytes.max(min_bytes.get()) {
-                // The last revision may continue in the gap.
+                // The revision `reached` may have more changes in the gap, so only the revision
+                // before it is known to be complete.
                 gap_after = Some(Revision(reached.0.saturating_sub(1)).max(after));
                 break;
             } else {

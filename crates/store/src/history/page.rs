@@ -1,13 +1,15 @@
-//! The page format of the history: the encoded entries of consecutive slots. A learner's memory,
-//! its segment files and archives all hold pages.
+//! The page format of the history. A page holds the encoded entries of consecutive slots. The same
+//! format is used in a learner's memory, in its history files and in archives.
 //!
-//! A page is a [`PageHeader`] and entries, little-endian. Each entry begins with its kind:
+//! A page is a [`PageHeader`], followed by entries. Numbers are little-endian. Each entry begins
+//! with its kind:
 //!
-//! | entry | what follows |
+//! | kind | what follows |
 //! |---|---|
-//! | slot | number and time of the slot whose entries follow |
-//! | change | lengths of key and value, both; the record before, if any; two leases, if any |
-//! | granted, ended | a lease and its time to live; a lease |
+//! | slot | the number and the time of the slot to which the next entries belong |
+//! | change | the lengths of key and value; key; value; any previous record; any old and new lease |
+//! | granted | a lease id and its time to live |
+//! | ended | a lease id |
 //! | rights | a length, and the change of users or roles |
 //!
 //! The revision and the new key metadata of a change aren't stored. They are derived from the
@@ -28,11 +30,11 @@ use crate::storage::RecordRef;
 /// The first bytes of a page. The last character is the version of this format.
 const MAGIC: u64 = u64::from_le_bytes(*b"SYNODPG1");
 
-/// The sparse index of a page has fewer marks than this. The marks take 2 % of the size of a full
-/// page.
+/// The upper bound on the number of *marks* in a page's sparse index. A mark is a position at which
+/// decoding can start. The marks take 2 % of the size of a full page.
 const MARKS_PER_PAGE: usize = 32;
 
-/// Kinds of entries. A kind below `SLOT` is a change, with a bit for each property.
+/// The first byte of an entry. For a change, it is a combination of the four flags below `SLOT`.
 mod kind {
     pub(super) const NEXT_REVISION: u8 = 1;
     pub(super) const BEFORE: u8 = 2;
@@ -54,7 +56,8 @@ pub struct HistoryPosition {
     pub spot: EntryOffset,
     /// The revision of the last change before this position.
     pub revision: Revision,
-    /// The time of the slot that began last, in microseconds since 1970; 0 if unknown.
+    /// The time of the latest slot that has begun at this position, in microseconds since 1970. It
+    /// is 0 if unknown.
     pub time_us: u64,
 }
 
@@ -65,10 +68,10 @@ impl HistoryPosition {
     }
 }
 
-/// The state that a learner needs to resume its history after this page, following a restart.
+/// The state that a restarted learner needs in order to continue its history after a page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResumeState {
-    /// The state hash, if a checkpoint began where the page ends.
+    /// If a checkpoint began where the page ends, the state hash of that checkpoint.
     pub chain: u64,
     /// The revision of the latest compaction.
     pub compacted: Revision,
@@ -83,7 +86,8 @@ pub struct PageHeader {
     pub from: HistoryPosition,
     /// The position at which the entries end, and the next page begins.
     pub to: HistoryPosition,
-    /// The resume state. It has its default value in an archive.
+    /// The state for continuing the history after this page. An archive's pages have the default
+    /// value here.
     pub bookmark: ResumeState,
     /// The size of the whole page in bytes, including this header.
     pub bytes: u64,
@@ -168,9 +172,9 @@ impl Page {
         self.head.to.spot == next.spot && self.head.to.revision == next.revision
     }
 
-    /// The part of this page after the revision `floor` and before `end`, which must be within this
-    /// page. The result has no resume state, because a resume state is valid only for one learner's
-    /// checkpoints.
+    /// Trims this page to the entries after the revision `floor` and before `end`, which must be
+    /// within this page. The result is meant for another learner, so its resume state is cleared:
+    /// that state refers to this learner's checkpoints.
     pub(super) fn cut(&self, floor: Revision, end: EntryOffset) -> Page {
         let mut from = self.head.from;
         let mut to = from;
@@ -237,7 +241,8 @@ pub(super) struct OpenPage {
     pub(super) from: HistoryPosition,
     pub(super) to: HistoryPosition,
     pub(super) body: Vec<u8>,
-    /// The offset in `body` of each slot's entries. Watchers read the latest slots again and again.
+    /// The offset in `body` at which each slot's entries begin. Watchers read the latest slots
+    /// again and again, and use these offsets to skip the earlier ones.
     pub(super) slots: Vec<(HistoryPosition, usize)>,
 }
 
@@ -341,8 +346,8 @@ impl<'a> Iterator for Entries<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let mut kind = self.rest.bytes(1)?[0];
         if kind == kind::SLOT {
-            // The slot may have begun in the previous page, in which case the entry index
-            // continues.
+            // If the slot began in the previous page, keep counting its entries instead of
+            // restarting at 0.
             self.at.spot = self.at.spot.max((Slot(self.rest.number()?), 0));
             self.at.time_us = self.rest.number()?;
             kind = self.rest.bytes(1)?[0];

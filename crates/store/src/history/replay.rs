@@ -1,7 +1,8 @@
 //! Point-in-time recovery: replays the pages of an archive on top of a backup, up to a target (I23:
 //! every moment in an archive is restored with its keys, leases and users).
 //!
-//! The last record of each changed key is kept in memory. The backup's own keys are streamed.
+//! The replay keeps the latest record of each changed key in memory. The backup's keys aren't
+//! loaded into memory: they are streamed through `merge_records`, which applies the changes.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +53,8 @@ pub struct Replay {
     last_slot: Option<Slot>,
     /// If the last entry deleted a key that had a lease: the entry's slot, and that lease.
     emptied_lease: Option<(Slot, LeaseId)>,
-    /// The revision after which the replayed entries have no timestamp. `None` if the last replayed
-    /// entry had a timestamp.
+    /// If the most recently replayed entries have no timestamp, the revision just before the first
+    /// of them. `None` if the last replayed entry had a timestamp.
     untimed: Option<Revision>,
     /// Pages that end within a slot. They wait for the rest of that slot, because half a
     /// transaction is not a valid state.
@@ -124,8 +125,8 @@ impl Replay {
             }
         }
 
-        // Later slots may have the same time as the end of this page, so that time isn't complete
-        // yet.
+        // The next page may have more slots with the time at which this page ends. So the replay is
+        // complete only up to the microsecond before.
         self.reached.time_us = self.reached.time_us.max(to.time_us.saturating_sub(1));
         self.reached.spot = whole.end;
         self.partial_slot.extend(pages.pop().filter(|_| to.spot.1 > 0));
@@ -140,8 +141,9 @@ impl Replay {
 
         let (slot, emptied_lease) = (position.spot.0, self.emptied_lease.take());
         self.is_past_target = match self.target {
-            // Users, roles and leases change without a revision of their own. Only the end of a
-            // lease belongs to the revision that deleted its keys.
+            // Changes of users, roles and leases have no revision. Those that follow the target
+            // revision are beyond the target, with one exception: if a lease's end has deleted
+            // keys, it is part of the same revision as those deletes.
             RecoveryTarget::Revision(target) => match entry {
                 HistoryEntry::Change(change) => change.revision > target,
                 HistoryEntry::Ended(lease) if emptied_lease == Some((slot, lease)) => false,
@@ -180,8 +182,7 @@ impl Replay {
         Ok(())
     }
 
-    /// The limit on the size of a value, in bytes, if the replayed slots have raised it. Otherwise
-    /// 0.
+    /// The maximum size of a value in bytes, if the replayed slots have raised it. Otherwise 0.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.raised_value_bytes
@@ -199,9 +200,9 @@ impl Replay {
         }
     }
 
-    /// Merges the replayed changes into the backup's next records, `old`. After the backup's last
-    /// records, pass `None`: the first such call returns the remaining keys, if any, and the next
-    /// returns `None`.
+    /// Applies the replayed changes to the backup's records, one batch at a time. Pass each batch
+    /// as `old`, in key order. After the last batch, pass `None` until the result is `None`. That
+    /// yields the changed keys which sort after the backup's last key.
     pub fn merge_records(&mut self, old: Option<Vec<(Bytes, Record)>>) -> Option<Vec<(Bytes, Record)>> {
         let live = |(key, record): (Bytes, Option<Record>)| Some((key, record?));
         let Some(old) = old else {

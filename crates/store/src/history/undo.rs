@@ -1,10 +1,12 @@
-//! Reads at an older revision (D14: a list shows all keys as they were at one moment). For each key
-//! that has changed since that revision, the first such change holds the key's old record. This
-//! module finds those records, and the caller lays them over the current keys.
+//! Reads keys as they were at an older revision (D14: a list shows all keys as they were at one
+//! moment). If a key has changed since that revision, its first later change holds the record that
+//! the key had then. This module finds those old records, and the caller substitutes them for the
+//! current ones.
 //!
-//! The index's runs are merged by key, as in an LSM tree, but the oldest change wins. A request
-//! does bounded work and leaves no state behind: the client continues by pagination. Values are
-//! read separately, once the caller knows which of them fit into its reply.
+//! The history's index consists of *runs*, each of which lists the changes of a stretch of the
+//! history by key. The runs are merged as in an LSM tree, except that each key's oldest change
+//! wins. A request does bounded work and leaves no state behind: the client continues by
+//! pagination. Values are read separately, once the caller knows which of them fit into its reply.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -31,13 +33,14 @@ const SCANNED_PAGES: Cap<usize> = Cap::size(2, 0..=3);
 pub struct UndoRequest<'a> {
     /// The keys to read.
     pub keys: &'a KeyRange,
-    /// The revision at which to read. A compacted revision isn't refused here, because only the
-    /// caller knows which clients may still read it (D9).
+    /// The revision at which to read. A compacted revision isn't refused here. The caller must
+    /// refuse it (rule D9), because only the caller knows which clients may still read that
+    /// revision.
     pub revision: Revision,
-    /// The kind of query. A count needs only the keys that were created or deleted, and only
-    /// whether they existed.
+    /// The kind of query. For a count, changes that only overwrite a key are ignored, and the
+    /// result shows only whether each key existed.
     pub want: QueryKind,
-    /// The result may end after this many keys that existed at the revision.
+    /// The result may end once it has this many keys that existed at the revision.
     pub limit: u64,
     /// The approximate limit on the bytes read.
     pub max_bytes: u64,
@@ -62,9 +65,9 @@ pub struct ChangedKeys {
 }
 
 impl IndexReader<'_> {
-    /// Returns the first keys of a range that have changed since a revision, with their old
-    /// records. Returns `None` if this call has only extended the index. The caller should then
-    /// call again.
+    /// Finds the keys in a range that have changed since a revision, and returns the first of them
+    /// in key order, with their old records. Returns `None` if this call has spent its budget on
+    /// building missing parts of the index. The caller should then call again.
     pub fn undo(self, request: UndoRequest<'_>) -> Result<Option<ChangedKeys>, HistoryReadError> {
         let UndoRequest { keys, revision, max_bytes, .. } = request;
         let history = self.history;
@@ -76,8 +79,8 @@ impl IndexReader<'_> {
         }
         history.check_no_pending_deletes(keys, revision)?;
 
-        // On a full disk the index can't grow. A scan is acceptable then, because the history is
-        // kept short.
+        // On a full disk, missing parts of the index can't be built, so scan instead. That is
+        // affordable because a full disk also keeps the history short.
         let is_stuck = history.store.as_ref().is_some_and(|store| store.is_index_stuck());
         if self.is_within_pages(revision, SCANNED_PAGES.get()) || is_stuck && !self.covers(revision) {
             return self.undo_scanned(request, SeekTarget::After(revision), ChangedKeys::default()).map(Some);
@@ -86,8 +89,8 @@ impl IndexReader<'_> {
         let Coverage { mut runs, gap_after } = self.cover(keys, revision, max_bytes)?;
         runs.retain(|run| request.want != QueryKind::Count || !run.has_only_updates);
 
-        // For a single key, only its first change matters. Once that change is found, a later gap
-        // in the index is irrelevant.
+        // For a single key, only its first change matters. So search the runs oldest first, and
+        // return at the first hit, even if later parts of the index are missing.
         if keys.single().is_some() {
             for run in std::mem::take(&mut runs) {
                 let changed = self.undo_indexed(request, &[run])?;
@@ -183,8 +186,9 @@ impl IndexReader<'_> {
                 let record = change.record_before().map(|record| OldRecord { record, location: None });
                 records.insert(Bytes::copy_from_slice(change.key), record);
 
-                // The pages deferred behind a hole may hold many megabytes, so drop the highest
-                // keys to keep the result bounded (I14).
+                // Drop the highest keys to keep the result's memory bounded (rule I14). This scan
+                // may cover many megabytes, because pages that wait for a large range delete to be
+                // completed aren't indexed.
                 while (records.len() > MAX_PAGE_KEYS.get() || bytes > max_bytes && records.len() > 1)
                     && let Some((key, dropped)) = records.pop_last()
                 {
@@ -215,16 +219,16 @@ pub struct UndoRecords {
     pub next: Option<Bytes>,
 }
 
-/// Reads keys as they were at an older revision, a slice at a time.
+/// Reads keys as they were at an older revision, with a limited amount of work per call.
 #[derive(Clone, Debug, Default)]
 pub struct UndoScans {
     _private: (),
 }
 
 impl UndoScans {
-    /// Returns the first keys of a range that have changed since `revision`, with their old
-    /// records. Reads about `slice_bytes`. Returns `None` if more must be read before there is a
-    /// result. The caller should then call again.
+    /// Finds the keys in a range that have changed since `revision`, and returns the first of them
+    /// in key order, with their old records. Reads about `slice_bytes`. Returns `None` if more must
+    /// be read before there is a result. The caller should then call again.
     pub fn undo(
         &mut self,
         history: &History,
@@ -249,8 +253,7 @@ impl UndoScans {
         read_records(history, UndoRequest { keys, revision, want, limit: u64::MAX, max_bytes: slice_bytes })
     }
 
-    /// Does nothing and returns `false`. This type caches nothing, because the history owns its
-    /// index.
+    /// Does nothing and returns `false`, because this type caches nothing that could be evicted.
     pub fn evict_idle(&mut self) -> bool {
         false
     }

@@ -1,15 +1,17 @@
 //! The lease-owner table, which records the user who created each lease (A8: no user can keep alive
 //! or end another user's lease).
 //!
-//! The first release has no such table, and a learner may be downgraded to that release. Three
-//! rules ensure that all learners still have the same state (S7):
+//! Synod's first release has no such table. If a learner is downgraded to that release and upgraded
+//! again, it has lost the owners that the other learners still know. Three rules keep the learners
+//! from diverging (S7: all learners have the same state):
 //!
-//! 1. Applying a slot at cluster version 1 clears the table on every learner.
-//! 2. A snapshot with users has an owner item for each lease, even for a lease without an owner.
-//!    The first release drops these items, which makes a state that it has written recognizable.
-//!    The owners of that state count as *lost* until all learners clear their tables.
-//! 3. A state with lost owners applies no slot whose outcome depends on owners; see
+//! 1. The loss is detected. If there are users, a snapshot has an owner item for every lease, even
+//!    for a lease without an owner. The first release drops these items. So if a loaded state lacks
+//!    them, its owners are marked as *lost*.
+//! 2. A learner with lost owners doesn't apply a slot whose outcome depends on owners; see
 //!    [`can_apply`](crate::StateMachine::can_apply).
+//! 3. Applying a slot at cluster version 1, the version of the first release, clears the table on
+//!    every learner. All tables are then equal, and no owners count as lost.
 
 use std::sync::Arc;
 
@@ -20,7 +22,8 @@ use synod_protocol::rights::Rights;
 use crate::footprint::entry_bytes;
 use crate::user_counts::UserCounts;
 
-/// The owner name that is recorded for an operator's leases. No user can have this name.
+/// The owner name that is recorded for the leases of operators (clients with all permissions). No
+/// user can have this name.
 pub(crate) const OPERATOR: &str = "";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -85,7 +88,8 @@ impl LeaseOwners {
     }
 }
 
-/// All possible owners, in order. A snapshot encodes an owner as an index into this list.
+/// All possible owners of a lease, sorted: no owner, the operators, and each user. A snapshot
+/// encodes an owner as an index into this list.
 pub(crate) fn owner_candidates(rights: &Rights) -> impl Iterator<Item = Option<&str>> {
     [None, Some(OPERATOR)].into_iter().chain(rights.users.keys().map(|name| Some(name.as_str())))
 }

@@ -1,5 +1,5 @@
-//! The backing memory for one block of the memory engine's arena: an append-only byte buffer with a
-//! fixed capacity.
+//! An append-only byte buffer with a fixed capacity. The in-memory storage engine uses one for each
+//! block of its arena.
 //!
 //! The C library's allocator returns only the top of its heap to the operating system, so one small
 //! allocation can pin gigabytes of freed blocks. A mapped buffer avoids that. It has its own

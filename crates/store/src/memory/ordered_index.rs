@@ -1,10 +1,12 @@
-//! The ordered index of the memory engine: a copy-on-write B+ tree with subtree sizes.
+//! The ordered index of the in-memory storage engine: a copy-on-write B+ tree with subtree sizes.
 //!
-//! A clone shares all nodes, and a change copies only the shared nodes on its path, so a snapshot
-//! is cheap and never changes (I10). Each branch stores the number of keys under each of its
-//! children. So the keys of any range are counted in O(log n) without visiting them: this is an
-//! order-statistic tree (Cormen et al., "Introduction to Algorithms"). The ordered set of the
-//! `imbl` crate can't count ranges.
+//! A clone shares all nodes, and a change copies only the shared nodes on its path. So a snapshot
+//! is cheap, and later writes never affect it (I10: a snapshot is the state at its slot).
+//!
+//! Each branch stores the number of keys under each of its children. So the keys of any range are
+//! counted in O(log n) without visiting them: this is an order-statistic tree (Cormen et al.,
+//! "Introduction to Algorithms"). The ordered set of the `imbl` crate isn't used, because it can't
+//! count ranges.
 
 use std::ops::Bound;
 use std::slice;
@@ -33,9 +35,9 @@ enum Node {
 /// A branch's entry for one subtree.
 #[derive(Clone)]
 struct Child {
-    /// The separator key. The keys of earlier children are less than the separator, and the keys of
-    /// this child are not. A branch's first child has the separator of the branch itself, which
-    /// searches never compare.
+    /// The separator key. All keys of earlier children are less than the separator, and all keys of
+    /// this child are at least the separator. Searches ignore the separator of a branch's first
+    /// child, which repeats the separator of the branch itself.
     first: OrderedKey,
     /// The number of keys in the subtree.
     len: usize,
@@ -63,7 +65,8 @@ fn copy_with_space<T: Clone>(entries: &[T]) -> Vec<T> {
 fn split_entries<T>(entries: &mut Vec<T>) -> Vec<T> {
     let mut upper = Vec::with_capacity(FANOUT.get() + 1);
     upper.extend(entries.drain(entries.len() / 2..));
-    // If keys come in ascending order, the lower half never grows again.
+    // Free the spare capacity. If keys are inserted in ascending order, the lower half never grows
+    // again.
     entries.shrink_to_fit();
     upper
 }

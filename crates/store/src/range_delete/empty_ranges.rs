@@ -1,11 +1,11 @@
 //! A cache of key ranges that are known to be empty. Scans seek past them instead of stepping over
-//! each deleted key. Losing an entry costs time and nothing else.
+//! each deleted key. If the cache forgets a range, scans are slower but still correct.
 
 use bytes::Bytes;
 use imbl::OrdMap;
 use synod_protocol::message::KeyRange;
 
-/// The cache is cleared when it exceeds this many bytes, which keeps its memory bounded (I14).
+/// The cache is cleared when it exceeds this many bytes, which keeps its memory bounded (rule I14).
 const MAX_BYTES: usize = 2 << 20;
 /// The estimated memory for one range, excluding the bytes of its bounds.
 const RANGE_BYTES: usize = 128;

@@ -1,5 +1,5 @@
-//! A range tombstone, and a snapshot filter that hides the deleted records which the engine hasn't
-//! removed yet.
+//! A range tombstone marks many keys as deleted before the storage engine has removed them. This
+//! file defines the tombstone, and a wrapper for an engine's snapshot that hides those keys.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const LOOKUP_BYTES: usize = 2 << 10;
 /// A seek costs about as much as stepping over this many hidden keys.
 const SEEK_KEYS: u64 = 32;
 
-/// Hides the records that one step of a command has removed.
+/// Hides the keys that one range delete, or the end of one lease, has deleted.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct RangeTombstone {
     pub(super) keys: KeyRange,
@@ -186,7 +186,8 @@ impl<T: Clone> FilteredSnapshot<T> {
         FilteredSnapshot { inner, tombstones, empty_ranges, len }
     }
 
-    /// The engine's own snapshot. All tombstones must have been collected.
+    /// The engine's snapshot without the filter. Panics if there are tombstones, because that
+    /// snapshot could then contain deleted keys.
     pub(crate) fn unfiltered(&self) -> &T {
         assert!(self.tombstones.is_empty(), "I10: a snapshot would have keys that are gone");
         &self.inner

@@ -1,15 +1,17 @@
 //! The binary format of a snapshot's items, and its encoder. Numbers are little-endian.
 //!
-//! A chunk is `[items before it: u64][their digest: u64]`, followed by items. Each item begins with
-//! its kind. The digest is xxh3-64 of an item's bytes, seeded with the digest of the items before
-//! it. The decoder trusts no length: it allocates only for bytes that are present (I14: memory
-//! stays bounded).
+//! A snapshot is a sequence of items, such as one session or one key, and is split into chunks. A
+//! chunk is `[number of earlier items: u64][their digest: u64]`, followed by its own items. Each
+//! item begins with its kind. The digest is a hash chain: xxh3-64 of an item's bytes, seeded with
+//! the digest of the earlier items. The decoder trusts no length: it allocates only for bytes that
+//! are present (I14: memory stays bounded).
 //!
-//! Older releases refuse unknown kinds of items. So newer data is disguised as items for the end of
-//! a session, which those releases ignore. Such an item has a session id that consists of a slot
-//! and a 32-bit position. The slot is one of the `_SLOT` constants below, or an offset from one,
-//! and identifies the data. For example, cluster version 4 is written as the end of the session
-//! with the slot `VERSION_SLOT` and the position 4.
+//! Older releases refuse unknown kinds of items, but they ignore an item that ends an unknown
+//! session. So data that was added to the format later is disguised as such items, and stored in
+//! their session ids. A session id consists of a slot and a 32-bit position. The slot is one of the
+//! `_SLOT` constants below, or an offset from one, and tells what kind of data this is. For
+//! example, cluster version 4 is written as the end of the session with the slot `VERSION_SLOT` and
+//! the position 4.
 
 mod decoder;
 
@@ -31,26 +33,27 @@ pub(crate) use decoder::Decoder;
 
 /// The version of this format.
 const FORMAT_VERSION: u32 = 1;
-/// A lease's owner is encoded as the end of a session at or above this slot, which no log reaches.
-/// The first release ignores such an item, but would refuse one of a new kind.
+/// Items with this slot or a higher one hold the owner of a lease. No real log reaches such slots.
 const OWNER_SLOT: u64 = 3 << 62;
-/// The cluster version is encoded in the same way, between the sessions and the leases. So clients
-/// and gateways of older releases still read the snapshots and backups of an upgraded cluster.
+/// The item with this slot holds the cluster version. It is written between the sessions and the
+/// leases. Thanks to the disguise, clients and gateways of older releases can still read the
+/// snapshots and backups of an upgraded cluster.
 const VERSION_SLOT: u64 = 2 << 62;
 /// This item follows the cluster version if the cluster began with a restore.
 const RESTORED_SLOT: u64 = VERSION_SLOT + 1;
 /// These two items carry parts of the [`SnapshotOrigin`].
 const CLUSTER_SLOT: u64 = VERSION_SLOT + 2;
 const RESCUED_SLOT: u64 = VERSION_SLOT + 3;
-/// Next come the longer records, split into items of four bytes. Each kind of record has a range of
-/// [`RECORD_ITEMS`] slots, and the first range starts here. A record's last item uses the last slot
-/// of its range, which marks the end of the record.
+/// Data of more than four bytes is called a *long record*, and is split into items of four bytes.
+/// Each kind of long record has a range of [`RECORD_ITEMS`] slots, and the first range starts here.
+/// A record's items use consecutive slots from the start of its range. Only its last item uses the
+/// last slot of the range, which marks the end of the record.
 const RECORD_SLOT: u64 = VERSION_SLOT + RECORD_ITEMS;
 const RECORD_ITEMS: u64 = 256;
-/// Next comes the compacted revision. Its high 32 bits are an offset from this slot, and its low 32
-/// bits are the position.
+/// After the long records comes an item with the compacted revision. The revision's high 32 bits
+/// are added to this slot, and its low 32 bits are the position.
 const COMPACTED_SLOT: u64 = TIME_SLOT - (1 << 32);
-/// Last comes the state's time, as an offset from this slot.
+/// The last item before the leases holds the state's time, which is added to this slot.
 const TIME_SLOT: u64 = OWNER_SLOT - 1 - MAX_TIME_US;
 
 /// Kinds of items.
@@ -70,25 +73,28 @@ mod kind {
     pub(super) const QUOTA: u8 = 11;
 }
 
-/// Kinds of longer records. A reader skips unknown kinds.
+/// Kinds of long records (see `RECORD_SLOT`). A reader skips unknown kinds.
 pub(crate) mod record {
     pub(crate) const CLUSTER_ID: u64 = 0;
     pub(crate) const SKIP: u64 = 1;
     pub(crate) const LINEAGE: u64 = 2;
     pub(crate) const RAISED_VALUE_BYTES: u64 = 3;
-    /// Each bcrypt hash of a password uses the next kind in this range. The record holds the id of
-    /// Synod's own hash, followed by the text of the bcrypt hash.
+    /// The bcrypt hashes of passwords, which etcd needs. Each is a record with its own kind,
+    /// numbered consecutively in this range. The record holds the id of Synod's hash of the same
+    /// password, followed by the text of the bcrypt hash.
     pub(crate) const ETCD_PASSWORDS: std::ops::Range<u64> = 1 << 16..1 << 17;
 }
 
 /// The first item of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Header {
-    /// Hash of the limits under which the state was made.
+    /// A hash of the cluster's `[limits]` settings. A loader refuses a snapshot from a cluster with
+    /// other limits.
     pub(crate) limits: u128,
     /// The scalar part of the replicated state.
     pub(crate) apply_state: ApplyState,
-    /// The state on which a delta builds. `None` in a full snapshot.
+    /// For a delta (the changes since an older snapshot), the older state. `None` in a full
+    /// snapshot.
     pub(crate) base: Option<Base>,
     /// The number of open sessions in the state.
     pub(crate) sessions: u64,
@@ -114,11 +120,11 @@ pub(crate) enum Item<'a> {
     Restored,
     /// The low bits of the cluster's id.
     Cluster(u32),
-    /// A disaster recovery has written the snapshot.
+    /// A disaster recovery has assembled the snapshot.
     Rescued {
         lacks_sessions: bool,
     },
-    /// Four bytes of the longer [`record`] of this kind.
+    /// Four bytes of the long [`record`] of this kind.
     RecordPart {
         kind: u64,
         bytes: [u8; 4],
@@ -128,8 +134,8 @@ pub(crate) enum Item<'a> {
     Compacted(Revision),
     /// The state's time, in microseconds since 1970.
     Time(u64),
-    /// The owner of the preceding lease, as an index into the
-    /// [candidates](crate::lease::owners::owner_candidates).
+    /// The owner of the preceding lease, as an index into the list of [possible
+    /// owners](crate::lease::owners::owner_candidates).
     Owner(u32),
     Session(SessionId, Session),
     SessionEnded(SessionId),
@@ -148,7 +154,7 @@ pub(crate) fn digest(before: u64, item: &[u8]) -> u64 {
     xxh3_64_with_seed(item, before)
 }
 
-/// Splits a longer record into items, and returns the slot and position of each. The last item is
+/// Splits a long record into items, and returns the slot and position of each. The last item is
 /// padded with zeros.
 fn record_items(kind: u64, bytes: &[u8]) -> Vec<(u64, u32)> {
     let (first, count) = (RECORD_SLOT + kind * RECORD_ITEMS, bytes.len().div_ceil(4) as u64);
@@ -159,7 +165,7 @@ fn record_items(kind: u64, bytes: &[u8]) -> Vec<(u64, u32)> {
     (0..).zip(bytes.chunks(4)).map(item).collect()
 }
 
-/// The maximum number of bytes that are allocated before a chunk is written.
+/// The maximum initial capacity of the buffer for a chunk, in bytes.
 const MAX_PREALLOCATED_BYTES: u64 = 1 << 20;
 
 /// Writes one chunk. Each method returns whether the item fitted. The first item always fits.
@@ -210,8 +216,9 @@ impl Encoder {
         self.item(kind::QUOTA, |encoder| encoder.encoded(quota))
     }
 
-    /// Writes the origin, the bcrypt hashes, and the parts of `state` that the header lacks. They
-    /// are added to the current chunk after the sessions, even if that chunk is full.
+    /// Writes the items that are disguised as ended sessions: the origin, the bcrypt hashes, and
+    /// the fields of `state` that the header lacks. They follow the real sessions, and go into the
+    /// current chunk even if it is full.
     pub(crate) fn header_extensions(
         &mut self,
         state: ApplyState,

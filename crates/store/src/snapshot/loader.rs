@@ -1,11 +1,19 @@
 //! Rebuilds a state from the chunks of a snapshot, and validates them (I10: a snapshot is the
 //! complete state at its slot).
 //!
-//! Chunks must arrive in order. Each names the number and the digest of the items before it, so the
-//! loader detects a chunk that is missing, repeated or from another snapshot. It also refuses items
-//! out of order, records and sessions that the limits forbid or that no log could produce, and
-//! wrong totals at the end. Only [`SnapshotLoader::finish`] returns a state, after the last chunk.
-//! After an error, the loader must be discarded.
+//! Chunks must arrive in order. Each begins with the number and the digest of the items in all
+//! earlier chunks, so the loader detects a chunk that is missing, repeated or from another
+//! snapshot. The loader also refuses:
+//!
+//! - items that are out of order;
+//! - keys and sessions that exceed the cluster's limits, or that no sequence of commands could have
+//!   produced;
+//! - numbers of keys and sessions that differ from those in the header.
+//!
+//! Only [`SnapshotLoader::finish`] returns a state, after the last chunk. After an error, the
+//! loader must be discarded.
+//!
+//! The loader also accepts a *delta*, which holds the changes since an older snapshot.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -53,7 +61,7 @@ pub enum SnapshotError {
         /// What is wrong with the item.
         what: &'static str,
     },
-    /// The snapshot was made under other limits.
+    /// The snapshot comes from a cluster with other `[limits]` settings.
     #[error("the snapshot was made in a cluster with other [limits]: it can't be used here")]
     OtherLimits,
     /// The delta builds on another state.
@@ -92,7 +100,7 @@ enum Stage {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotLoader<S> {
     limits: Limits,
-    /// Whether to accept snapshots that were made under other limits.
+    /// Whether to accept snapshots from clusters with other `[limits]` settings.
     any_limits: bool,
     /// Whether the snapshot has no keys, although its header counts them.
     is_keyless: bool,
@@ -103,11 +111,12 @@ pub struct SnapshotLoader<S> {
     sessions: Sessions,
     leases: Leases,
     authorizer: Authorizer,
-    /// The possible lease owners. `owners` counts the leases whose owner item has arrived.
+    /// The possible lease owners, to which the owner items refer by index. The next field,
+    /// `owners`, counts the owner items so far.
     owner_candidates: Vec<Option<String>>,
     owners: u64,
     origin: SnapshotOrigin,
-    /// The bytes so far of a longer record that is split over several items.
+    /// Collects the bytes of a field that is split over several items, such as the lineage.
     record: Vec<u8>,
     storage: S,
     stage: Stage,
@@ -123,8 +132,8 @@ impl<S: Storage> SnapshotLoader<S> {
         SnapshotLoader::on_top_of(StateMachine::new(limits, storage))
     }
 
-    /// Loads a delta on top of `machine`. A machine that has applied no slot accepts a full
-    /// snapshot.
+    /// A loader that applies a delta to `machine`. If `machine` has applied no slot, the loader
+    /// accepts a full snapshot instead.
     pub fn on_top_of(machine: StateMachine<S>) -> SnapshotLoader<S> {
         // A delta holds all leases, users and roles, so those of the old state are dropped.
         let (limits, Parts { apply_state, sessions, .. }, storage) = machine.into_parts();
@@ -150,14 +159,14 @@ impl<S: Storage> SnapshotLoader<S> {
         }
     }
 
-    /// Builds a state from the chunks of
-    /// [`StateSnapshot::without_keys`](crate::StateSnapshot::without_keys) and the storage that has
-    /// its keys.
+    /// A loader for the chunks of
+    /// [`StateSnapshot::without_keys`](crate::StateSnapshot::without_keys). `storage` must already
+    /// hold the snapshot's keys.
     pub fn with_stored_keys(limits: Limits, storage: S) -> SnapshotLoader<S> {
         SnapshotLoader::on_top_of(StateMachine::from_parts(limits, Parts::default(), storage))
     }
 
-    /// Reads a whole snapshot, whatever limits it was made under.
+    /// A loader for a full snapshot that doesn't check the cluster's limits.
     pub(crate) fn without_limits(storage: S) -> SnapshotLoader<S> {
         let any = u64::MAX;
         let limits = Limits { key_bytes: any, value_bytes: any, sessions: any, session_window: any };
@@ -252,7 +261,8 @@ impl<S: Storage> SnapshotLoader<S> {
         };
         let SnapshotLoader { limits, sessions, mut leases, authorizer, storage, owners, .. } = self;
 
-        // The first release drops the owner items (see `lease::owners`).
+        // If there are users, every lease should have an owner item. Synod's first release drops
+        // these items. If some are missing, record that the owners are lost (see `lease::owners`).
         let are_lost = owners < leases.len() && !authorizer.rights().users.is_empty();
         leases.owners_mut().set_lost(are_lost);
         let parts =
@@ -342,12 +352,15 @@ impl<S: Storage> SnapshotLoader<S> {
         header.apply_state.version = Some(version);
         self.storage.on_cluster_version(version);
         self.check(version >= ClusterVersion::V3, "a cluster version that is no replicated state")?;
-        // The keys of a newer version can be read, but no slot can be applied to its state.
+        // If the cluster version is too new for this release, the keys can still be read, but no
+        // slot could be applied. So accept it only with `any_limits`, which is set for loaders that
+        // merely read a snapshot.
         let is_supported = self.any_limits || version <= ClusterVersion::NEWEST;
         self.check(is_supported, "a cluster version that this release doesn't support")
     }
 
-    /// Loads an item that extends the header, which is valid only after the cluster version.
+    /// Loads an item with a field of `ApplyState` that the header lacks. Such an item is valid only
+    /// if the item with the cluster version came before it.
     fn extend_header(&mut self, extend: impl FnOnce(&mut ApplyState)) -> Result<(), SnapshotError> {
         let Stage::Sessions(header, _) = &mut self.stage else {
             return self.check(false, "a time or a restore in the wrong place");
@@ -356,7 +369,7 @@ impl<S: Storage> SnapshotLoader<S> {
         self.check(self.apply_state().version.is_some(), "a time or a restore without a cluster version")
     }
 
-    /// Loads the longer record of this kind, whose last part has just arrived.
+    /// Decodes a field that was split over several items, after its last part has arrived.
     fn record(&mut self, kind: u64) -> Result<(), SnapshotError> {
         let (bytes, malformed) =
             (std::mem::take(&mut self.record), SnapshotError::Malformed { item: self.items });

@@ -65,8 +65,8 @@ impl SnapshotReader {
         self.0.authorizer().rights()
     }
 
-    /// The bcrypt hashes of the passwords, for snapshots that etcd restores. Known once the first
-    /// key has been read.
+    /// The bcrypt hashes of the passwords, which are needed to export a snapshot in etcd's format.
+    /// Known once the first key has been read.
     #[doc(hidden)]
     pub fn etcd_passwords(&self) -> Vec<synod_protocol::rights::EtcdPassword> {
         self.0.authorizer().etcd_passwords().collect()
@@ -77,8 +77,8 @@ impl SnapshotReader {
         self.0.authorizer().quota_usage().map(|total| total.most_bytes)
     }
 
-    /// The raised limit on the size of a value in bytes, or 0 if it wasn't raised. Known once the
-    /// first key has been read.
+    /// The maximum size of a value in bytes, if a command has raised it, and otherwise 0. Known
+    /// once the first key has been read.
     #[doc(hidden)]
     pub fn raised_value_bytes(&self) -> u64 {
         self.0.apply_state().raised_value_bytes
@@ -137,7 +137,8 @@ impl Default for SnapshotReader {
     }
 }
 
-/// A storage that only counts keys and passes their records on.
+/// A `Storage` that stores nothing permanently. It counts the keys, and buffers their records until
+/// `read_chunk` takes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct RecordSink {
     count: u64,

@@ -1,6 +1,7 @@
-//! A k-way merge of the sessions in a snapshot and its deltas. The snapshot and each delta hold one
-//! sorted list of sessions. Chunks are read on demand, so only the next few sessions of each list
-//! are in memory (I14: memory stays bounded).
+//! A k-way merge of the sessions in a snapshot and its deltas (the later incremental checkpoints).
+//! The snapshot and each delta hold one sorted list of sessions, which is spread over chunks.
+//! Chunks are read on demand, so only the next few sessions of each list are in memory (I14: memory
+//! stays bounded).
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,11 @@ use synod_protocol::metamorphic::Cap;
 
 use super::format::{Decoder, Item};
 
-/// The bytes that are read ahead in all lists together.
+/// The number of bytes of sessions that are read ahead. All lists share this budget.
 const READ_AHEAD_BYTES: Cap<usize> = Cap::size(512 << 10, 1..=500);
-/// Bounds how often one chunk is read. With very many deltas, the read-ahead exceeds
-/// `READ_AHEAD_BYTES` to stay within this bound.
+/// A chunk is read again each time that its read-ahead runs out, but at most about this many times.
+/// With very many deltas, each list's share of `READ_AHEAD_BYTES` would be too small for that, so
+/// the budget is exceeded.
 const MAX_READS_PER_CHUNK: usize = 32;
 
 /// Returns the chunk with this number, unless the read fails.
@@ -21,7 +23,7 @@ pub(super) type Reread<'a> = dyn FnMut(usize) -> Option<Bytes> + 'a;
 
 /// The state of one session according to one chunk.
 enum Entry {
-    /// The chunk must be read from this session on.
+    /// A placeholder: the chunk's sessions from this one on haven't been read yet.
     Unread,
     /// The encoded session.
     Open(Box<[u8]>),
@@ -45,9 +47,11 @@ impl SessionMerge {
         self.queue.insert((first, number), Entry::Unread);
     }
 
-    /// Removes and returns the next open session, if it sorts before `changed` or if `changed` is
-    /// `None`. Entries for `changed` itself are dropped, because the caller has a later state of
-    /// that session. Also returns `None` if `reread` fails.
+    /// Removes and returns the next open session that sorts before `changed`. Returns `None` if
+    /// there is no such session, or if `reread` fails.
+    ///
+    /// `changed` is a session for which the caller has a newer state, so the entries for that
+    /// session are dropped. If `changed` is `None`, any remaining session may be returned.
     pub(super) fn next_before(
         &mut self,
         changed: Option<SessionId>,

@@ -1,7 +1,9 @@
-//! Reads a snapshot and its deltas without building their state in memory (I14: memory stays
-//! bounded), for an engine that loads them in bulk. The loader checks the order and the digests of
-//! the chunks. The engine must check the number of keys at the end. Sessions and leases are
-//! validated later, when the engine's store is opened.
+//! Reads a snapshot and its deltas (the later incremental checkpoints) without building their state
+//! in memory (I14: memory stays bounded). The disk engine uses this to bulk-load them.
+//!
+//! Validation is split up. `SnapshotLoader` checks the order and the digests of the chunks. The
+//! engine must check the number of keys at the end. Sessions and leases are validated later, when
+//! the engine opens the files that it has written.
 
 use bytes::Bytes;
 use synod_protocol::command::{KeyMetadata, Record};
@@ -12,7 +14,7 @@ use super::loader::{SnapshotError, SnapshotLoader};
 use super::session_merge::{Reread, SessionMerge};
 use crate::storage::{KeylessSnapshot, RecordRef, Storage};
 
-/// The facts about a state that the header of a snapshot or delta gives.
+/// The main fields of the header of a snapshot or delta.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotHead {
@@ -23,7 +25,8 @@ pub struct SnapshotHead {
 }
 
 impl SnapshotHead {
-    /// Reads the beginning of a chunk. Returns `None` unless it is the first chunk.
+    /// Reads the header from the first chunk of a snapshot or delta. Returns `None` for any other
+    /// chunk.
     pub fn of(chunk: &[u8]) -> Option<SnapshotHead> {
         let (mut decoder, _, _) = Decoder::new(chunk)?;
         let (Item::Header(header), _) = decoder.item()? else { return None };
@@ -52,8 +55,8 @@ pub enum SplitPart<'a> {
 /// Splits a snapshot and its deltas into a stream of key changes, and the metadata: everything in
 /// the final state except the keys.
 ///
-/// The last delta holds all metadata except the unchanged sessions. Those sessions are read again
-/// from the earlier deltas and the snapshot, a few at a time.
+/// The last delta holds all metadata, except for the sessions that it didn't change. The splitter
+/// gets those by reading the snapshot and the earlier deltas again, a few sessions at a time.
 #[doc(hidden)]
 pub struct SnapshotSplitter {
     /// The number of snapshots and deltas whose header hasn't been pushed yet.
@@ -61,7 +64,7 @@ pub struct SnapshotSplitter {
     earlier_sessions: SessionMerge,
     /// The number of chunks that were pushed.
     chunks: usize,
-    /// Absent once the metadata is complete.
+    /// Encodes the metadata. `None` once the metadata is complete.
     encoder: Option<Encoder>,
 }
 
@@ -79,8 +82,8 @@ impl SnapshotSplitter {
 
     /// Validates the next chunk with `loader`, and passes the chunk's parts to `emit`.
     ///
-    /// `reread` returns a chunk of an earlier snapshot or delta. Chunks are numbered from zero
-    /// across the chain. If `reread` fails, the caller must discard all emitted parts.
+    /// `reread` must return an already pushed chunk, given its number. Chunks are numbered from
+    /// zero across the whole chain. If `reread` fails, the caller must discard all emitted parts.
     pub fn push(
         &mut self,
         loader: &mut SnapshotLoader<KeyCount>,
@@ -136,7 +139,8 @@ impl SnapshotSplitter {
             }
         };
 
-        // The unchanged sessions that sort before this item come first.
+        // Sessions must stay sorted, so first write the unchanged sessions that belong before this
+        // item.
         if !matches!(item, Item::Header(_) | Item::Rights(_) | Item::Quota(_)) {
             let changed =
                 if let Item::Session(id, _) | Item::SessionEnded(id) = item { Some(*id) } else { None };

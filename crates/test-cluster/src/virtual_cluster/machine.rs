@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 
 use crate::roles::{self, NoCheckpoints, Votes};
 
-/// The port of every member that hasn't been relocated. Members can share the port because each has
-/// its own IP address.
+/// The port on which every member listens, until `relocate` gives it another. Members can share the
+/// port because each has its own IP address.
 const FIRST_PORT: u16 = 7000;
 
 /// Where a cluster's members keep their data.

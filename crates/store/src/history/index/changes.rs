@@ -1,5 +1,8 @@
 //! Uses the history's index to read the changes of a key range, for a watch that catches up (D18: a
 //! watcher receives each change once and in order).
+//!
+//! The index consists of *runs*. Each run lists the changes of a stretch of the history, sorted by
+//! key.
 
 use std::ops::ControlFlow;
 
@@ -17,9 +20,11 @@ type Visitor<'a> = dyn FnMut(u64, Change<'_>) -> ControlFlow<()> + 'a;
 
 impl IndexReader<'_> {
     /// Like [`History::changes_of`](crate::history::History::changes_of), but without reading the
-    /// changes of other keys. Old values may be empty unless `wants_old_values` is set. If this
-    /// call has only extended the index, it returns the cursor's revision, and the caller should
-    /// call again.
+    /// changes of other keys. The keys' previous values may be empty unless `wants_old_values` is
+    /// set.
+    ///
+    /// A call may spend all of `max_bytes` on building missing parts of the index. It then returns
+    /// `after.revision`, and the caller should call again.
     pub fn changes_of(
         self,
         keys: &KeyRange,
@@ -30,7 +35,8 @@ impl IndexReader<'_> {
     ) -> Result<Revision, HistoryReadError> {
         let history = self.history;
 
-        // On a full disk the index can't grow, but a scan still makes progress.
+        // While the disk can't take more runs, for example because it is full, missing parts of the
+        // index can't be built. Fall back to a scan, which still makes progress.
         let is_backlogged = history.store.as_ref().is_some_and(|store| store.is_index_backlogged());
         if self.is_recent(after.revision) || is_backlogged && !self.covers(after.revision) {
             return history.changes_of(&mut keys.clone(), after, max_bytes, &mut |time_us, change, _| {
@@ -76,7 +82,7 @@ struct CatchUp<'a> {
     /// skipped.
     after: WatchCursor,
     wants_old_values: bool,
-    /// The revision that is being read. `max_bytes` never ends the result within a revision.
+    /// The revision that is being read. It is read to its end even if that exceeds `max_bytes`.
     current: Revision,
     /// The last revision of the result.
     last: Revision,
@@ -117,8 +123,8 @@ impl CatchUp<'_> {
             return Ok(ControlFlow::Break(()));
         }
 
-        // One large delete may fill many runs, and takes many requests to deliver. So a run that
-        // the client already has is skipped without being read.
+        // One large delete may fill many runs, and takes many requests to deliver. So if the client
+        // already has all changes of this run, skip the run without reading it.
         let is_uniform = run.from.revision == run.to.revision && run.is_within(self.keys);
         if is_uniform && self.skip_delivered(run.to.revision, run.changes) {
             return Ok(ControlFlow::Continue(()));
@@ -174,8 +180,8 @@ impl CatchUp<'_> {
         ))
     }
 
-    /// Scans the pages that the index doesn't cover yet: the open page, and the pages that are
-    /// deferred behind a hole.
+    /// Scans the newest pages, which have no runs yet: the page that is being written, and the
+    /// pages that wait in memory for an earlier range delete to be completed.
     fn read_unstored(&mut self, visit: &mut Visitor<'_>) -> Result<(), HistoryReadError> {
         let history = self.reader.history;
         history.read(

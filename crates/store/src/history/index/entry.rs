@@ -1,9 +1,9 @@
-//! The entries of the history's index. An entry holds everything about one change except its
-//! values, which stay in the page.
+//! The entries of the history's index. An entry holds everything about one change of a key, except
+//! the old and the new value. For those, it holds their locations in a page of the history.
 //!
-//! An entry is encoded as the key's length, the key, one byte with the length of the rest, and a
-//! list of numbers. The key's length and the numbers are LEB128. Entries never outlive the process,
-//! so the encoding has no version.
+//! An entry is encoded as four parts: the key's length, the key, the length of the last part (one
+//! byte), and a list of numbers. The key's length and the numbers are LEB128. Entries never outlive
+//! the process, so the encoding has no version.
 
 use std::num::NonZeroU64;
 
@@ -14,7 +14,8 @@ use twox_hash::XxHash3_64;
 
 use crate::history::{Change, EntryOffset, HistoryPosition};
 
-/// A value of at most this many bytes has a checksum, so that it can be read without its page.
+/// A value of at most this many bytes gets a checksum in its entry, so that it can be read and
+/// verified without reading its whole page.
 pub(super) const MAX_CHECKED_BYTES: Cap<u64> = Cap::size(32 << 10, 0..=200);
 /// Flags that show whether a change has a previous record and a new record.
 const BEFORE: u64 = 1;
@@ -79,8 +80,8 @@ impl<'a> RawEntry<'a> {
         })
     }
 
-    /// The entry's first number: the revision for a change, or the block's offset for an entry of a
-    /// run's directory.
+    /// The entry's first number. For a change, this is the revision. A run's block directory uses
+    /// the same encoding, and there it is the offset of a block.
     pub(super) fn number(mut self) -> u64 {
         take_number(&mut self.numbers)
     }
@@ -122,7 +123,8 @@ impl<'a> RawEntry<'a> {
     }
 }
 
-/// Appends the entry of a change that was decoded from the page body `body`.
+/// Appends the entry for `change` to `out`. The change must borrow its values from the page body
+/// `body`, because their offsets are computed from their addresses.
 pub(super) fn put_change(out: &mut Vec<u8>, at: HistoryPosition, change: Change<'_>, body: &[u8]) {
     let Change { revision, key, before, after, leases } = change;
     let flags = before.map_or(0, |_| BEFORE) | after.map_or(0, |_| AFTER);
@@ -146,7 +148,8 @@ pub(super) fn put_change(out: &mut Vec<u8>, at: HistoryPosition, change: Change<
     put_entry(out, key, common.into_iter().chain(records));
 }
 
-/// Appends an entry. It may have at most 25 numbers, so that their length fits in one byte.
+/// Appends an entry. It may have at most 25 numbers, so that their encoded length (up to 10 bytes
+/// each) fits in one byte.
 pub(super) fn put_entry(out: &mut Vec<u8>, key: &[u8], numbers: impl Iterator<Item = u64>) {
     put_number(out, key.len() as u64);
     out.extend_from_slice(key);

@@ -75,7 +75,8 @@ impl Run {
     }
 
     fn build(from: HistoryPosition, to: HistoryPosition, tier: u32, mut entries: Vec<RawEntry<'_>>) -> Run {
-        // A stable sort keeps each key's changes in order, and merges sorted stretches quickly.
+        // The sort must be stable, to keep each key's changes in order. It is also fast in a merge,
+        // where the input consists of sorted stretches.
         entries.sort_by_key(|entry| entry.key);
 
         let entry_bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
@@ -141,7 +142,8 @@ impl Run {
             Contents::Spilled(number) => *number,
         };
 
-        // One read suffices unless the block ends with a long key.
+        // The block's length is unknown until its header is read, so guess it. A second read is
+        // needed only if the block ends with a long key.
         let rest = self.bytes as usize - offset;
         let guess = if offset == self.directory { rest } else { rest.min(BLOCK_BYTES.get() + 512) };
         let mut block = store?.read_index(number, offset..offset + guess)?;

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use super::entry::{ValueLocation, checksum};
 use crate::history::{History, HistoryEntry, HistoryReadError, PAGE_BYTES, Page, PageHeader, SeekTarget};
 
-/// After this many values of one page, the whole page is read.
+/// The maximum number of values that are read individually from one page. For a further value, the
+/// whole page is read.
 const MAX_PARTS_PER_PAGE: usize = 8;
 /// The fixed cost of one read, expressed as bytes.
 const READ_COST_BYTES: u64 = 4 << 10;
@@ -29,8 +30,9 @@ fn contains(page: &PageHeader, location: ValueLocation) -> bool {
     (page.from.spot..page.to.spot).contains(&location.at)
 }
 
-/// Finds a value in its page. The location's offset is only a hint, because a backfill may have
-/// replaced the page with a peer's page, which has different boundaries.
+/// Finds a value in its page. Tries the location's offset first, and searches the page if the
+/// checksum doesn't confirm the value. The offset can be wrong because the page may have been
+/// replaced by a copy from another learner, whose pages have different boundaries.
 fn value_in(page: &Page, location: ValueLocation) -> Option<Bytes> {
     if location.checksum != 0
         && let Some(value) = page.body.get(location.offset..location.offset + location.bytes)
@@ -74,9 +76,9 @@ impl<'a> ValueReader<'a> {
         self.history.index.lock().cached_pages.iter().find(|page| contains(&page.head, location)).cloned()
     }
 
-    /// Reads one value from the store without its page. Returns `None` if the caller should read
-    /// the whole page instead. That includes errors and corruption, which the read of the page then
-    /// reports.
+    /// Reads one value from the store without reading its whole page. Returns `None` if the caller
+    /// should read the whole page instead. An I/O error or a wrong checksum also gives `None`,
+    /// because reading the page will report any real problem.
     fn read_part(&mut self, location: ValueLocation) -> Option<Bytes> {
         let count = self.parts.filter(|(page, _)| contains(page, location)).map_or(0, |(_, count)| count);
         if location.checksum == 0 || count == MAX_PARTS_PER_PAGE {
@@ -94,7 +96,8 @@ impl<'a> ValueReader<'a> {
         let page = self.history.stored_page(SeekTarget::At(location.at))?;
         self.read_bytes += page.head.bytes;
 
-        // A page with a large value would take too much memory.
+        // Cache the page, unless a large value has made it so big that it would take too much
+        // memory.
         if page.head.bytes <= 2 * PAGE_BYTES.get() {
             let cached = &mut self.history.index.lock().cached_pages;
             cached.truncate(CACHED_PAGES - 1);
