@@ -7,7 +7,7 @@
 //! | kind | what follows |
 //! |---|---|
 //! | slot | the number and the time of the slot to which the next entries belong |
-//! | change | the lengths of key and value; key; value; any previous record; any old and new lease |
+//! | change | key and value lengths; key; value; any previous record; any old and new lease |
 //! | granted | a lease id and its time to live |
 //! | ended | a lease id |
 //! | rights | a length, and the change of users or roles |
