@@ -1,8 +1,9 @@
 //! Finds out which role an inbound connection is for, when several roles share one address.
 //!
-//! The connection's first bytes name the role: in the server name (SNI) of a TLS handshake, or else
-//! in Synod's greeting. This module only peeks at them, so the role's own thread still runs the
-//! whole handshake and verifies everything that they claim.
+//! The connection's first bytes name the role. With TLS, the name is the server name (SNI) in the
+//! ClientHello. Without TLS, it is in the *greeting*, the first frame of Synod's own handshake.
+//! This module only peeks at those bytes and verifies nothing. The role's thread then runs the
+//! whole handshake as usual.
 
 use std::io;
 
@@ -16,7 +17,7 @@ use crate::tls::{HTTP, holder};
 /// The most bytes to peek at. This exceeds the size of a TLS ClientHello and of any greeting.
 const MAX_PEEKED_BYTES: usize = 16 << 10;
 
-/// The node and the protocol that the first bytes of a connection request.
+/// The node and the protocol that an inbound connection asks for in its first bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addressee {
     /// The name of the requested node, such as `a1`, if the bytes name a node.
@@ -58,8 +59,8 @@ impl Addressee {
             return Some(Addressee { holder, is_web: false });
         }
 
-        // When the header of a TLS record is read as a frame length, it exceeds the size of any
-        // greeting. So TLS connections get here.
+        // A TLS connection ends up here: its first four bytes, read as a frame length above, give a
+        // length that no greeting can have.
         let mut tls = Acceptor::default();
         while !bytes.is_empty() && tls.read_tls(&mut bytes).is_ok() {}
         let Ok(accepted) = tls.accept().transpose()? else { return Some(Addressee::default()) };

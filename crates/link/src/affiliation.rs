@@ -1,10 +1,13 @@
-//! Tracks which cluster a client belongs to. S13 requires that a request is answered by the cluster
-//! that its client intends, or not at all. So a client, a gateway or a command uses one cluster at
-//! a time, on all of its connections.
+//! Tracks which cluster a client belongs to, for rule S13: a request is answered by the cluster
+//! that its client intends, or not at all. A client uses one cluster at a time, on all of its
+//! connections. Gateways and command-line programs count as clients here.
 //!
-//! An `Affiliation` is the state that those connections share. [`crate::survey`] finds out which
-//! cluster answers at which address, `synod_protocol::policy` chooses among the clusters, and
-//! [`crate::discovery`] checks each connection against that choice.
+//! An `Affiliation` is the state that those connections share. Three modules work with it:
+//!
+//! - [`crate::survey`] runs *surveys*, which ask every known address which cluster runs there.
+//! - `synod_protocol::policy` chooses among the clusters that answered. It may also *refuse* them
+//!   all, if none is the client's cluster.
+//! - [`crate::discovery`] checks each connection against that choice.
 
 use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
@@ -18,17 +21,20 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// How long another cluster must have been refused before requests stop waiting for the client's
-/// own cluster. After a restart, host names may resolve to their former hosts for some seconds. A
-/// refusal that no survey has confirmed for this long expires.
+/// How long a request without a deadline keeps waiting while surveys find only the wrong clusters.
+/// It doesn't fail at once, because host names may resolve to their former hosts for some seconds
+/// after a restart.
+///
+/// This is also the time after which a refusal expires, unless a new survey confirms it.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(10);
 
-/// A survey's finding that clusters answer, but that the client must use none of them.
+/// A refusal: a survey has found that some clusters answer, but that the client must not use any of
+/// them.
 #[derive(Debug)]
 struct Doubt {
     reason: Reason,
-    /// The time since which every survey has found that waiting is futile. `None` if the latest
-    /// survey found that waiting may help.
+    /// Since when all surveys have found it futile to wait for the client's own cluster. `None` if
+    /// the latest survey found that waiting may help.
     futile_since: Option<Instant>,
     /// When a survey last made this finding.
     confirmed_at: Instant,
@@ -45,9 +51,10 @@ struct State {
     known: ClientKnowledge,
     /// The latest survey's refusal of the clusters that answered, if it refused them.
     doubt: Option<Doubt>,
-    /// The member whose answer a survey is checking at this moment.
+    /// The member whose hello triggered the survey that is running, if any.
     surveyed: Option<NodeId>,
-    /// The foreign cluster that was last logged for each address, to avoid repeating the warning.
+    /// For each address, the foreign cluster that was last logged there. This avoids repeating the
+    /// warning.
     logged: BTreeMap<String, ClusterId>,
 }
 
@@ -55,19 +62,19 @@ struct State {
 /// state.
 #[derive(Debug)]
 pub struct Affiliation {
-    /// Whether a server's data determines the cluster. If so, the affiliation never moves to
-    /// another cluster.
+    /// Whether this is the affiliation of the clients inside a server. They belong to the cluster
+    /// of the server's data, and never move to another cluster.
     is_of_server: bool,
     name: ClusterName,
     state: Mutex<State>,
-    /// Increases whenever the cluster or its roster changes. Until a cluster is chosen, it also
-    /// increases when a connection's survey starts or ends.
+    /// A change counter. It increases whenever the chosen cluster or its roster changes. Until a
+    /// cluster is chosen, it also increases whenever `State::surveyed` is set or cleared.
     version: AtomicU64,
     changed: Notify,
-    /// When the last survey that a connection triggered has finished. Locked while such a survey
-    /// runs.
+    /// When the latest survey ended, counting only the surveys that a connection triggered. The
+    /// mutex is held while such a survey runs.
     surveyed_at: tokio::sync::Mutex<Option<Instant>>,
-    /// Held by the one task that polls the doubtful seeds (see `has_doubtful_seeds`).
+    /// Held by the one task that watches for other clusters (see `has_doubtful_seeds`).
     seed_polling: tokio::sync::Mutex<()>,
 }
 
@@ -98,8 +105,9 @@ impl Affiliation {
         Arc::new(Affiliation::new(ClientKnowledge::of_file(file), ClusterName::new(&file.name, None)))
     }
 
-    /// Creates the affiliation of a client that was given `endpoints` instead of a cluster file.
-    /// `seen` holds the answers from those endpoints, and `name` is the cluster's name.
+    /// Creates the affiliation of a client that was given `endpoints` (addresses of members)
+    /// instead of a cluster file. `seen` holds the answers from those endpoints, and `name` is the
+    /// cluster's name.
     pub fn of_endpoints(endpoints: &[String], name: &str, seen: &Sightings) -> Arc<Affiliation> {
         let known = ClientKnowledge::of_endpoints(endpoints);
         let affiliation = Affiliation::new(known, ClusterName::new(name, None));
@@ -112,14 +120,15 @@ impl Affiliation {
         cluster.attachment()
     }
 
-    /// The affiliation that is attached to `cluster`, or else a new one with `cluster` as its
-    /// cluster file.
+    /// The affiliation that is attached to `cluster`. If there is none, creates one as `of_file`
+    /// does.
     pub fn of_or_new(cluster: &Cluster) -> Arc<Affiliation> {
         Affiliation::of(cluster).unwrap_or_else(|| Affiliation::of_file(cluster))
     }
 
-    /// Returns a copy of `cluster` that carries this affiliation. That is how the affiliation
-    /// passes through released functions, whose signatures have no parameter for it.
+    /// Returns a copy of `cluster` with this affiliation attached. Some functions of the public API
+    /// need the affiliation, but can't gain a parameter for it, so they take it from their
+    /// `Cluster`.
     pub fn attached_to(self: &Arc<Self>, cluster: &Cluster) -> Cluster {
         cluster.with_attachment(Some(self.clone()))
     }
@@ -133,13 +142,14 @@ impl Affiliation {
         self.is_of_server
     }
 
-    /// Whether the cluster was chosen although it has only a minority of the configured addresses
-    /// (seeds), and some seeds lie outside it. The intended cluster may yet appear at those seeds.
+    /// Whether the client may have chosen the wrong cluster. The *seeds* are the addresses that the
+    /// client was configured with. If the chosen cluster has only a minority of them, the seeds
+    /// outside that cluster are *doubtful*: the intended cluster may yet appear there.
     pub fn has_doubtful_seeds(&self) -> bool {
         !self.state().known.doubtful_seeds().is_empty()
     }
 
-    /// The name in the cluster file, or of the server's cluster.
+    /// The cluster's name, as given when the affiliation was created.
     pub fn name(&self) -> &ClusterName {
         &self.name
     }
@@ -187,8 +197,8 @@ impl Affiliation {
         }
     }
 
-    /// Adopts `cluster` if no cluster is chosen yet, and otherwise [learns](Affiliation::learn)
-    /// from it.
+    /// Makes `cluster` the client's own cluster, if the client has none yet. Otherwise acts like
+    /// [`learn`](Affiliation::learn).
     pub fn bind(&self, cluster: &Profile) {
         let name = cluster.name.clone().or_else(|| Some(self.name.clone()));
         let mut state = self.state();
@@ -208,13 +218,13 @@ impl Affiliation {
         }
     }
 
-    /// Whether a peer's introduction reports a quorum, and exactly the name and members in the
-    /// client's cluster file.
+    /// Whether a peer evidently belongs to the intended cluster. That is so if the peer reports a
+    /// quorum, and its cluster has exactly the name and the members in the client's cluster file.
     pub(crate) fn agrees_with(&self, introduction: &Introduction) -> bool {
         self.state().known.is_described_by(introduction)
     }
 
-    /// Records the member whose answer a survey is checking. `None` means that the survey has
+    /// Records the member whose hello has triggered a survey. `None` means that the survey has
     /// ended.
     pub(crate) fn set_surveyed(&self, member: Option<NodeId>) {
         let mut state = self.state();
@@ -224,7 +234,8 @@ impl Affiliation {
         }
     }
 
-    /// Why a member that has answered isn't used yet, while a survey chooses the first cluster.
+    /// Explains why the client hasn't used a member that has already answered. Returns `None`
+    /// unless a survey is still choosing the client's first cluster.
     #[doc(hidden)]
     pub fn pending_choice(&self) -> Option<String> {
         let state = self.state();
@@ -247,8 +258,8 @@ impl Affiliation {
         state.doubt.as_ref().map(|doubt| doubt.reason.to_string())
     }
 
-    /// Explains why the client refuses the clusters that answered a recent survey, while it has no
-    /// cluster of its own that can serve it.
+    /// Explains why the client refuses the clusters that answer, if a recent survey has refused
+    /// them. That happens only while the client has no cluster of its own that can serve it.
     pub fn refusal(&self) -> Option<String> {
         self.state().doubt.as_ref().filter(|doubt| doubt.is_recent()).map(|doubt| doubt.reason.to_string())
     }
@@ -260,16 +271,16 @@ impl Affiliation {
         doubt.futile_since.map(|_| doubt.reason.to_string())
     }
 
-    /// Like `firm_refusal`, but only once the refusal has lasted for `REFUSAL_PATIENCE`. Requests
-    /// without a deadline must then report it instead of waiting.
+    /// Like `firm_refusal`, but only once waiting has been futile for `REFUSAL_PATIENCE`. A request
+    /// without a deadline must then fail with this reason, instead of waiting forever.
     pub fn lasting_refusal(&self) -> Option<String> {
         let state = self.state();
         let doubt = state.doubt.as_ref().filter(|doubt| doubt.is_recent())?;
         (doubt.confirmed_at >= doubt.futile_since? + REFUSAL_PATIENCE).then(|| doubt.reason.to_string())
     }
 
-    /// Explains why a process of the cluster `other` must count as down. `None` if `other` is the
-    /// client's own cluster.
+    /// Explains why the client must not use a process of the cluster `other`. `None` if `other` is
+    /// the client's own cluster.
     pub fn objection_to(&self, other: &Profile) -> Option<String> {
         match self.own() {
             Some(own) => (own.id != other.id).then(|| other.instead_of(&own)),
@@ -297,8 +308,8 @@ impl Affiliation {
         }
     }
 
-    /// The policy's verdict for a client with the knowledge `known`, assuming that no answers
-    /// follow those in `seen`. A server always stays with its cluster.
+    /// Asks the policy what the client should do, assuming that `seen` already has all the answers
+    /// that will arrive. For a server, the verdict is always to stay with its cluster.
     pub(crate) fn verdict(&self, known: &ClientKnowledge, seen: &Sightings) -> Verdict {
         if self.is_of_server { Verdict::Stay } else { judge(Caller::Client(known), seen) }
     }
@@ -309,7 +320,8 @@ impl Affiliation {
         seen.clusters().for_each(|cluster| self.learn(cluster));
 
         let mut state = self.state();
-        // Another survey has decided meanwhile, perhaps on newer answers.
+        // Another survey has changed the cluster meanwhile, perhaps on newer answers, so keep its
+        // choice.
         if state.known.own().map(|own| own.id) != before {
             return;
         }
@@ -318,7 +330,8 @@ impl Affiliation {
         let (reason, is_futile) = match self.verdict(&state.known, seen) {
             Verdict::Stay | Verdict::Wait(Reason::TooFewAnswers) => return,
             Verdict::Move(cluster, ground) => return self.move_to(&mut state.known, cluster, ground, seen),
-            // A client without a cluster has no watch or lock that would justify a longer wait.
+            // Waiting may help. But it counts as futile for a client without a cluster, because
+            // that client has no watch or lock that would justify a longer wait.
             Verdict::Wait(reason) => (reason, before.is_none()),
             Verdict::Refuse(reason) => (reason, true),
         };

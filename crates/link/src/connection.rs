@@ -1,9 +1,12 @@
 //! An established connection, and the decoding of the frames that arrive on it.
 //!
 //! tokio-util's `LengthDelimitedCodec` splits the bytes into frames, and checks each frame's length
-//! before it allocates. The limit is 4 KiB before the hello. Afterwards it is higher, and depends
-//! on the kind of peer. While frames arrive slowly, the reader reports the progress of a
-//! [transfer](synod_protocol::transport#transfers).
+//! before it allocates. A frame may have 4 KiB until the handshake is complete, in which each side
+//! identifies itself with a *hello*. Afterwards the limit is higher, and depends on the kind of
+//! peer.
+//!
+//! While a frame is arriving slowly, the reader regularly reports *progress*, so that the peer
+//! isn't taken for dead. See [transfers](synod_protocol::transport#transfers).
 
 use std::future::poll_fn;
 use std::io;
@@ -31,7 +34,7 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 pub struct Link {
     /// The peer's hello.
     pub hello: Hello,
-    /// The user named in the peer's certificate; `None` if the peer is unrestricted.
+    /// The user named in the peer's certificate. `None` if no user's permissions restrict the peer.
     pub user: Option<String>,
     /// Frames from the peer.
     pub reader: FrameReader,
@@ -40,13 +43,14 @@ pub struct Link {
 }
 
 impl Link {
-    /// The actor whose permissions apply to the peer. `None` if the peer is unrestricted.
+    /// The identity under which the peer's permissions are checked: a user, or an unauthenticated
+    /// client. `None` if the peer may do anything.
     #[doc(hidden)]
     pub fn actor(&self) -> Option<Actor> {
         if self.reader.is_anonymous { Some(Actor::Nobody) } else { self.user.clone().map(Actor::User) }
     }
 
-    /// The cluster that the peer has adopted, or to which its data belongs.
+    /// The peer's cluster, if the peer named one in the handshake.
     #[doc(hidden)]
     pub fn profile(&self) -> Option<Profile> {
         self.reader.introduction().and_then(Introduction::profile).or(self
@@ -66,23 +70,25 @@ pub enum Frame<M> {
     Question,
     /// The pong for [`Outbox::push_ping`].
     Answer,
-    /// A trace request, or its reply.
+    /// A request for the process's trace (its record of recent events), or the reply.
     Aside(TraceMessage),
 }
 
-/// A frame, or a control message, for which [`Frame`] has no variant.
+/// The result of `FrameReader::receive`. It extends [`Frame`] with control messages and progress
+/// reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Received<M> {
-    /// Any other frame.
+    /// A frame that isn't a control message.
     Frame(Frame<M>),
     /// A control message, and the size of its frame in bytes.
     Control(Box<Control>, usize),
-    /// Bytes keep arriving, but slowly. Reply with [`Control::Receiving`].
+    /// A frame is still arriving, slowly. Report that to the sender with [`Control::Receiving`].
     Progress,
 }
 
-/// Splits bytes into frames. An item is a frame's body, or `None` for progress.
+/// Splits bytes into frames. Each decoded item is `Some(body)` for a whole frame, or `None` to
+/// report progress on an incomplete frame.
 #[derive(Debug)]
 struct Framing {
     codec: LengthDelimitedCodec,
@@ -126,9 +132,11 @@ pub struct FrameReader {
     framing: Framing,
     /// The bytes that were read, but aren't part of a returned frame.
     buffer: BytesMut,
-    /// Whether the buffer has no whole frame. Decoding it again would report false progress.
+    /// Whether more bytes must be read before the next attempt to decode. Decoding the same
+    /// incomplete frame again could report progress although nothing has arrived.
     needs_bytes: bool,
-    /// The peer's release, which determines how strictly its frames are decoded.
+    /// Whether the peer runs the same release as this process. That determines how strictly its
+    /// frames are decoded.
     release: Release,
     /// The newest protocol version that the peer supports.
     protocol: u32,
@@ -163,14 +171,15 @@ impl FrameReader {
         self.framing.codec.set_max_frame_length(bytes);
     }
 
-    /// Records the release, the protocol version and the introduction from the peer's greeting.
+    /// Records what the peer said about itself in its greeting, the first frame of the handshake.
     pub(crate) fn set_peer(&mut self, release: Release, protocol: u32, introduction: Option<Introduction>) {
         self.introduction = introduction.map(Box::new);
         self.release = release;
         self.protocol = protocol;
     }
 
-    /// The peer's description of its cluster. Clients and older releases send none.
+    /// The peer's description of its cluster, from the handshake. Clients and older releases send
+    /// none.
     #[doc(hidden)]
     pub fn introduction(&self) -> Option<&Introduction> {
         self.introduction.as_deref()
@@ -219,7 +228,8 @@ impl FrameReader {
         self.protocol
     }
 
-    /// The next frame that this release knows. Skips control messages and progress. Cancel-safe.
+    /// The next frame. Skips control messages, progress reports, and frames that only the peer's
+    /// release understands. Cancel-safe.
     pub async fn frame<M: Payload>(&mut self) -> Result<Frame<M>, LinkError> {
         loop {
             if let Received::Frame(frame) = self.receive().await? {
@@ -228,7 +238,8 @@ impl FrameReader {
         }
     }
 
-    /// The next frame or control message that this release knows, or progress. Cancel-safe.
+    /// The next frame, control message or progress report. Skips frames that only the peer's
+    /// release understands. Cancel-safe.
     pub async fn receive<M: Payload>(&mut self) -> Result<Received<M>, LinkError> {
         loop {
             let Some(body) = poll_fn(|context| self.poll_item(context)).await.ok_or(LinkError::Closed)??
@@ -248,8 +259,8 @@ impl FrameReader {
         }
     }
 
-    /// Decodes a ping, a pong, a control message or a trace message. `None` if only the peer's
-    /// release knows this kind.
+    /// Decodes a ping, a pong, a control message or a trace message. Returns `None` if the frame
+    /// must be skipped, because only the peer's release understands it.
     #[cold]
     fn decode_other<M>(&self, body: &[u8]) -> Result<Option<Received<M>>, WireError> {
         let decoded = match body {
@@ -280,8 +291,8 @@ impl FrameReader {
     }
 }
 
-/// Whether a frame's body is a role's message. The other frames are pings, pongs, and control and
-/// trace messages, which begin with four zero bytes (an empty head).
+/// Whether a frame's body is a message for a role, such as a Prepare. The other frames are pings,
+/// pongs, control messages and trace messages. The last two kinds begin with four zero bytes.
 #[inline]
 fn is_role_message(body: &[u8]) -> bool {
     !matches!(body, [wire::PING] | [wire::PONG] | [0, 0, 0, 0, ..])

@@ -1,9 +1,10 @@
 //! Member discovery for clients: finds the cluster that the client intends to use, and that
 //! cluster's current members. Both may have changed since the cluster file was written.
 //!
-//! This upholds S13: a request is answered by the intended cluster, or not at all. Each dial has a
-//! [`Scope`], and never returns a connection to a cluster outside that scope. If a dial reaches an
-//! unexpected cluster, a [`Survey`] queries all known addresses.
+//! This upholds rule S13: a request is answered by the intended cluster, or not at all. Each dial
+//! has a [`Scope`], and never returns a connection to a cluster outside that scope. The client's
+//! `Affiliation` records which cluster it has chosen. If a dial reaches an unexpected cluster, a
+//! [`Survey`] asks all known addresses which cluster runs there, and the client chooses again.
 
 use std::io;
 use std::sync::Arc;
@@ -40,8 +41,8 @@ impl Scope {
         Affiliation::of(cluster).map_or(Scope::AnyCluster, Scope::Own)
     }
 
-    /// Returns a copy of `cluster` that carries this scope through released functions, whose
-    /// signatures have no parameter for it.
+    /// Returns a copy of `cluster` with this scope attached. Some functions of the public API need
+    /// the scope, but can't gain a parameter for it, so they take it from their `Cluster`.
     pub fn attached_to(&self, cluster: &Cluster) -> Cluster {
         self.affiliation().map_or_else(|| cluster.with_attachment(None), |own| own.attached_to(cluster))
     }
@@ -51,17 +52,18 @@ impl Scope {
         if let Scope::Own(affiliation) = self { Some(affiliation) } else { None }
     }
 
-    /// Connects to the node that `hello` is for.
+    /// Connects to the node `hello.to`, and sends `hello` as the first frame.
     pub async fn dial(&self, cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
         let began = Instant::now();
-        // Boxing keeps the callers' futures well below the compiler's limit on type nesting.
+        // Box the future. Otherwise the futures of the calling functions would come close to the
+        // compiler's limit on type nesting.
         let link = Box::pin(exchange_hellos(cluster, hello, timeout)).await?;
         let (Scope::Own(affiliation), Some(theirs)) = (self, link.profile()) else { return Ok(link) };
         let address = cluster.address(hello.to).unwrap_or_default();
 
         if affiliation.is_of_server() {
-            // Wait until the server knows its cluster. After a timeout, `objection_to` below fails
-            // the dial.
+            // A client inside a server uses that server's cluster, so wait until the server knows
+            // it. After a timeout, `objection_to` below fails the dial.
             let _ = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), affiliation.bound()).await;
         } else {
             if link.reader.introduction().is_some_and(|introduction| affiliation.agrees_with(introduction)) {
@@ -106,12 +108,14 @@ impl Scope {
                 if rank > 0 {
                     tokio::time::sleep(HEAD_START).await;
                 }
-                // Both addresses may lead to one process, which admits each client id only once.
+                // Each attempt uses a different client ID. Both addresses may lead to the same
+                // process, which would refuse a second connection with the same ID.
                 let link =
                     self.dial(cluster, &Hello::new(ClientId(from.0 ^ rank), to, cluster), timeout).await?;
                 if is_elsewhere && rank == 0 && link.profile().is_none() {
-                    // A peer without a cluster may be a new process on a retired host, so give the
-                    // roster's address time to answer.
+                    // The peer at the file's address belongs to no cluster, so it may be a new
+                    // process on a host that the member has left. Wait, so that the attempt at the
+                    // roster's address can finish first.
                     tokio::time::sleep_until(last_call(Instant::now())).await;
                 }
                 Ok((link, cluster.address(to).unwrap_or_default()))
@@ -139,7 +143,8 @@ impl Scope {
         let mut found = (*rosters.now).clone();
         found.addresses = current.nodes().map(|(node, address)| (node, address.into())).collect();
         for (Link { hello, .. }, address) in reached.into_iter().flatten() {
-            // An acceptor that has a cluster but not the roster's disk isn't this member.
+            // Ignore an acceptor that is formed, but whose disk isn't the one in the roster. It has
+            // this member's ID, but isn't this member.
             let is_replaced = matches!(hello.from, NodeId::Acceptor(id)
             if hello.standing.cluster.is_some() && hello.standing.disk != found.disks.get(&id).copied());
             if !is_replaced {
@@ -150,8 +155,9 @@ impl Scope {
     }
 }
 
-/// Connects to the node that `hello` is for. If `cluster` was obtained from a client or from
-/// discovery, it carries a cluster's identity, and a process of any other cluster is refused.
+/// Connects to the node `hello.to`. A `cluster` that was obtained from a client or from discovery
+/// is tied to one cluster ID. In that case, the dial fails if it reaches a process of any other
+/// cluster.
 pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
     Scope::of(cluster).dial(cluster, hello, timeout).await
 }
@@ -160,9 +166,13 @@ pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result
 /// Phase-1 quorum of that roster's acceptors has replied, or else for the replies that arrive
 /// within `timeout`. Returns `None` if no process knows a roster.
 ///
-/// If several clusters answer, a successor is preferred to its predecessor, then the cluster with
-/// the name in the cluster file, and then the cluster with more of the file's addresses. A tie also
-/// returns `None`.
+/// If several clusters answer, they are ranked by these criteria, in order:
+///
+/// 1. A successor is preferred to the cluster that it replaced.
+/// 2. A cluster with the name in the cluster file is preferred.
+/// 3. The cluster with more of the file's addresses is preferred.
+///
+/// If the best clusters tie, the result is `None`.
 pub async fn discover_members(cluster: &Cluster, from: NodeId, timeout: Duration) -> Option<Members> {
     Scope::of(cluster).discover_members(cluster, from, timeout).await
 }
@@ -180,9 +190,9 @@ pub async fn dial_member<'a>(
     affiliation.map_or(Scope::AnyCluster, Scope::Own).dial_member(file, current, (from, to), timeout).await
 }
 
-/// Returns the cluster `file` with the members of `rosters`. A member that answers at its address
-/// in `file` keeps that address. An acceptor must also answer there with the disk that the roster
-/// names.
+/// Returns a copy of the cluster `file` that lists the members of `rosters`. Each member gets its
+/// address from the rosters, unless it answers at its address in `file`. An answer is ignored if it
+/// comes from a formed acceptor whose disk isn't the one in the roster.
 pub async fn locate_members(file: &Cluster, rosters: &Rosters, from: ClientId, timeout: Duration) -> Cluster {
     Scope::of(file).locate_members(file, rosters, from, timeout).await
 }

@@ -19,10 +19,10 @@ const HEAD_START: Duration = Duration::from_millis(100);
 /// The cache entry of one `host:port`.
 #[derive(Default)]
 struct CacheEntry {
-    /// The last answer that had addresses.
+    /// The addresses from the last successful lookup.
     addresses: Vec<SocketAddr>,
-    /// The tasks that wait for the current lookup. Only one lookup runs at a time, because a lookup
-    /// can't be cancelled.
+    /// The tasks that wait for the current lookup. They share one lookup, because a lookup can't be
+    /// cancelled, and so stuck lookups would pile up.
     waiting: Vec<oneshot::Sender<Result<(), String>>>,
     /// The number of attempts to connect so far. It selects the address that is tried first.
     attempts: usize,
@@ -78,8 +78,8 @@ async fn resolve_with(
     };
 
     if is_first {
-        // Use a detached thread, because a runtime waits for its blocking threads when it shuts
-        // down.
+        // Use a detached thread instead of `spawn_blocking`. A runtime waits for its blocking
+        // threads when it shuts down, so a stuck lookup would delay the exit.
         let own = address.to_string();
         if let Err(error) = std::thread::Builder::new().spawn(move || store_answer(&own, server(&own))) {
             store_answer(address, Err(error));
@@ -111,8 +111,8 @@ fn store_answer(address: &str, answer: io::Result<Vec<SocketAddr>>) {
 /// If the name has never been resolved successfully, or connecting fails at every address.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
     let mut addresses = resolve(address).await?;
-    // Each attempt starts with a different address, because an address may accept connections but
-    // never answer.
+    // Each attempt starts with a different address. Otherwise an address that accepts connections
+    // but never answers on them could win every race.
     if let Some(entry) = cache().get_mut(address) {
         let first = entry.attempts % addresses.len();
         addresses.rotate_left(first);
@@ -129,7 +129,8 @@ async fn race<T>(mut attempts: impl Iterator<Item = impl Future<Output = io::Res
         in_flight.extend(attempts.next());
         match timeout(HEAD_START, in_flight.next()).await {
             Ok(Some(Ok(done))) => return Ok(done),
-            // A refusal is the most informative error: the host is up, and the process isn't.
+            // Once an address has refused the connection, keep that error. It is the most
+            // informative one: the host is up, but the process isn't.
             Ok(Some(Err(error))) if failed.kind() != ErrorKind::ConnectionRefused => failed = error,
             Ok(None) => return Err(failed),
             Ok(Some(Err(_))) | Err(_) => {}

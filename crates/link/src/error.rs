@@ -22,7 +22,7 @@ pub enum LinkError {
     /// Refused during the handshake, by either side.
     #[error("{0}")]
     Refused(HandshakeRefusal),
-    /// No hello in time.
+    /// The other side didn't send its hello (its first frame, which identifies it) in time.
     #[error("no hello within {0:?}")]
     NoHello(Duration),
     /// The other side closed the connection before it sent its hello.
@@ -33,7 +33,7 @@ pub enum LinkError {
     /// The other side closed the connection.
     #[error("closed by the other side")]
     Closed,
-    /// The other side sent a greeting that is invalid at this point.
+    /// The other side's first frame is of a kind that is invalid at this point of the handshake.
     #[error("the other side sent an unexpected greeting")]
     OutOfTurn,
     /// The other side is on another host, and the connection isn't encrypted.
@@ -52,15 +52,17 @@ pub enum LinkError {
     OtherName(NodeId),
 }
 
-/// The connecting peer has an external (etcd-style) certificate that names the peer's own IP
-/// address, but not the host of the member that it claims to be.
+/// The error for a connecting peer that claims to be a member, but runs on another host. Its
+/// external (etcd-style) certificate names the IP address from which it connects, but not that
+/// member's host.
 #[derive(Debug, thiserror::Error)]
 #[error("a caller says that it is {}, and its certificate doesn't name the host of such a member", .0.from)]
 pub(crate) struct UnlistedHost(pub(crate) Hello, pub(crate) Option<Introduction>);
 
 impl LinkError {
-    /// The hello and introduction of a refused peer whose certificate names its own IP address, but
-    /// not the host of the member that it claims to be. `None` for any other error.
+    /// If a peer was refused because it runs on a host that the roster doesn't list
+    /// (`UnlistedHost`), returns the peer's hello and its description of its cluster. `None` for
+    /// any other error.
     #[doc(hidden)]
     pub fn hello_of_unlisted_host(&self) -> Option<(&Hello, Option<&Introduction>)> {
         let LinkError::Io(error) = self else { return None };
@@ -70,9 +72,9 @@ impl LinkError {
             .map(|UnlistedHost(hello, introduction)| (hello, introduction.as_ref()))
     }
 
-    /// Like [`LinkError::is_mismatch`], for a client that can wait. Finding a different member at
-    /// an address doesn't count, because host names resolve to their former hosts for a while after
-    /// a restart.
+    /// Whether the error will persist even if the client waits. This is [`LinkError::is_mismatch`],
+    /// except that finding the wrong member at an address doesn't count. That may fix itself,
+    /// because host names resolve to their former hosts for a while after a restart.
     #[doc(hidden)]
     pub fn is_lasting(&self) -> bool {
         self.is_mismatch() && !matches!(self, LinkError::Refused(HandshakeRefusal::WrongAddress { .. }))

@@ -1,5 +1,6 @@
-//! The facts that an inbound peer presented in its handshake. A server in etcd mode uses them to
-//! decide whether the peer is a member, which a certificate alone may not show.
+//! The credentials that an inbound peer presented in its handshake. In etcd mode, a certificate
+//! alone may not show whether the peer is a member, so the server decides that from all of this
+//! evidence.
 
 use std::net::IpAddr;
 use std::sync::Weak;
@@ -16,10 +17,10 @@ use crate::socket::WriteHalf;
 pub struct Evidence {
     /// The local IP address that the peer connected to. `None` if the peer is in this process.
     pub dialed: Option<IpAddr>,
-    /// The member key that the peer sent after its hello.
+    /// The secret that the peer sent to prove that it can read a member's data directory.
     pub key: Option<MemberKey>,
-    /// The members whose hosts the peer's external certificate names. Empty if the certificate
-    /// didn't have to name any.
+    /// The members whose hosts appear in the peer's certificate, if that is an external
+    /// (etcd-style) certificate. Empty if the certificate wasn't required to name a member's host.
     pub named: Vec<NodeId>,
     pub(crate) socket: Weak<WriteHalf>,
 }

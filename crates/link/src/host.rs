@@ -45,7 +45,7 @@ struct World {
     random: StdRng,
     /// The number of hosts so far.
     hosts: u32,
-    /// The isolated hosts. They are also partitioned from every host that is added later.
+    /// The hosts that are partitioned from all others, including the hosts that are added later.
     isolated: BTreeMap<IpAddr, Host>,
     /// The duration of a disk sync on each host that has a slow disk.
     sync_times: BTreeMap<IpAddr, Duration>,
@@ -101,7 +101,8 @@ pub fn virtualize(seed: u64) {
         current,
     }));
 
-    // The runtime drops this task when it ends, and the world with it.
+    // Tie the world's lifetime to the network's task. When the runtime shuts down, it drops the
+    // task, and `EndsWorld` then clears `WORLD`.
     let ends_world = EndsWorld;
     tokio::spawn(async move {
         let _ends_world = ends_world;
@@ -109,9 +110,9 @@ pub fn virtualize(seed: u64) {
     });
 }
 
-/// Whether the single-threaded `runtime` is the current runtime. The test is whether a task spawned
-/// here raises its task count. `Handle::id` would be simpler, but would force tokio 1.49 on every
-/// program that uses the client.
+/// Whether the single-threaded `runtime` is the current runtime. To find out, this spawns a task on
+/// the current runtime, and checks whether the task count of `runtime` has risen. `Handle::id`
+/// would be simpler, but would force tokio 1.49 on every program that uses the client.
 fn is_current(runtime: &Handle) -> bool {
     let before = runtime.metrics().num_alive_tasks();
     tokio::spawn(async {});
@@ -135,7 +136,8 @@ pub fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<
     if is_virtual() { Host::current().spawn(future) } else { tokio::spawn(future) }
 }
 
-/// Ties a future to the current host, before it is spawned in a `JoinSet`.
+/// Ties a future to the current host. Use this for a future that is spawned by other means, such as
+/// a `JoinSet`.
 #[inline]
 pub fn inherit<F: Future<Output: Send> + Send + 'static>(
     future: F,
@@ -170,7 +172,7 @@ impl Spawner {
         }
     }
 
-    /// Spawns a task in `set`, which aborts the task when it is dropped.
+    /// Spawns a task in `set`. Dropping the set aborts the task.
     pub fn spawn_in<F: Future<Output: Send> + Send + 'static>(
         &self,
         set: &mut JoinSet<F::Output>,
@@ -189,9 +191,9 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     if is_virtual() { Host::current().spawn(async { work() }) } else { tokio::task::spawn_blocking(work) }
 }
 
-/// Shuts down a runtime before the process exits. The TLS library may abort if a handshake is still
-/// running after the library's exit handlers. So this waits briefly for blocking work, but doesn't
-/// hang on a terminal read or a stuck disk.
+/// Shuts down a runtime before the process exits. It waits for blocking work, because the TLS
+/// library may abort the process if a handshake is still running after the library's exit handlers.
+/// But it waits only briefly, so that a terminal read or a stuck disk can't make the exit hang.
 #[doc(hidden)]
 pub fn shut_down(runtime: tokio::runtime::Runtime) {
     runtime.shutdown_timeout(Duration::from_millis(250));
@@ -338,7 +340,7 @@ impl Host {
         with_world(|world| world.names.insert(name.into(), self.address)).expect(NOT_VIRTUAL);
     }
 
-    /// Makes this host's lookups fail for exactly these names.
+    /// Makes this host fail to resolve `names`. This replaces any earlier set of failing names.
     #[doc(hidden)]
     pub fn set_failing_names(&self, names: BTreeSet<String>) {
         with_world(|world| world.failing_names.insert(self.address, names)).expect(NOT_VIRTUAL);

@@ -1,6 +1,6 @@
-//! A TCP listener for a host name. It listens on each address of the name that this host has,
-//! including addresses that appear later. Earlier addresses stay open, because a peer may still
-//! have them cached.
+//! A TCP listener for a host name. The name may resolve to several IP addresses, and the listener
+//! binds each of them that belongs to this host. It resolves the name again periodically, and binds
+//! any new addresses. Old addresses stay bound, because a peer may still have them cached.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -27,10 +27,11 @@ pub struct Listener {
     name: Option<String>,
     resolved_at: Instant,
     sockets: Vec<(SocketAddr, TcpListener)>,
-    /// The number of calls to `accept` so far. For fairness, it rotates the socket that is polled
-    /// first.
+    /// The number of calls to `accept` so far. It selects the socket that is polled first, so that
+    /// the sockets take turns.
     accepts: usize,
-    /// The listener of a virtual host. If it is set, `sockets` is empty.
+    /// The listener of a virtual host (a simulated machine in a test). If it is set, `sockets` is
+    /// empty.
     in_memory: Option<MemoryListener>,
 }
 
@@ -77,7 +78,7 @@ impl Listener {
     /// Wraps a socket that is already listening.
     ///
     /// # Errors
-    /// If the system can't report its address.
+    /// If the operating system can't report the socket's address.
     pub fn from_listener(listener: TcpListener) -> io::Result<Listener> {
         let sockets = vec![(listener.local_addr()?, listener)];
         Ok(Listener { name: None, resolved_at: Instant::now(), sockets, accepts: 0, in_memory: None })
@@ -127,7 +128,8 @@ impl Listener {
 
             self.resolved_at = Instant::now();
             for address in found {
-                // An address that this host doesn't have yet is tried again at the next lookup.
+                // Binding fails if this host doesn't have the address yet. It is then tried again
+                // after the next lookup.
                 if self.add(address).await.unwrap_or(false) {
                     info!(%address, "its name has a new address: takes connections there too");
                 }
@@ -137,7 +139,8 @@ impl Listener {
 
     /// Listens at this address too. Returns whether it is new.
     async fn add(&mut self, mut address: SocketAddr) -> io::Result<bool> {
-        // Use the first socket's port, which the operating system may have chosen.
+        // All sockets use the same port as the first one, even if the operating system chose that
+        // port.
         address.set_port(self.sockets.first().map_or(address, |(first, _)| *first).port());
         if self.sockets.iter().any(|(own, _)| *own == address) {
             return Ok(false);

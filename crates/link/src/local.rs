@@ -1,8 +1,10 @@
 //! Connections to roles that run in the same process. They use an in-process pipe, without TLS.
 //!
 //! This lets the roles of a server reach each other even if their host's name doesn't resolve yet,
-//! or if the advertised address doesn't lead back to the host. Virtual hosts all share one process,
-//! so they use their in-memory network instead.
+//! or if the advertised address doesn't lead back to the host.
+//!
+//! Tests with virtual hosts (simulated machines) don't use these pipes. All such hosts share one
+//! process, so a pipe would bypass the simulated network.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,13 +18,13 @@ use crate::socket::Detached;
 use crate::stream::{self, Outgoing, Reader};
 
 tokio::task_local! {
-    /// Set within [`over_network`]. This is a task-local because a dial passes through released
-    /// functions, whose signatures have no parameter for it.
+    /// Set within [`over_network`]. This is a task-local and not a parameter, because a dial passes
+    /// through functions of the public API, whose signatures can't change.
     static USES_NETWORK: ();
 }
 
-/// Runs `dials` with in-process connections disabled. The dials reach whichever process has their
-/// address on the network, even if the role that they name runs in this process.
+/// Runs `dials` with in-process connections disabled. Each dial then goes over the network to
+/// whichever process listens at the address, even if the dialed role also runs in this process.
 pub fn over_network<F: Future>(dials: F) -> impl Future<Output = F::Output> {
     USES_NETWORK.scope((), dials)
 }

@@ -1,11 +1,12 @@
-//! The in-memory network that connects virtual hosts in tests. It has the behaviour of TCP that
-//! Synod relies on: bytes arrive in order, a full window blocks the writer, and a connection across
-//! a partition fails after [`DEAD_HOST_TIMEOUT`].
+//! The in-memory network that connects virtual hosts (simulated machines) in tests. It has the
+//! behaviour of TCP that Synod relies on: bytes arrive in order, a full window blocks the writer,
+//! and a connection across a partition fails after [`DEAD_HOST_TIMEOUT`].
 //!
 //! A connection consists of two pipes, one for each direction. Each pipe uses the route from one
 //! host to the other, which may be partitioned, delayed or limited in bandwidth. One task,
 //! [`Network::run`], moves the bytes as tokio's clock advances. Every packet takes at least a
-//! millisecond, so that virtual time advances even while a program sends requests without a pause.
+//! millisecond. Otherwise a program that sends requests without a pause would keep virtual time
+//! from advancing.
 
 mod socket;
 
@@ -27,8 +28,8 @@ use tokio::time::{Instant, sleep_until};
 pub use socket::MemorySocket;
 pub(crate) use socket::{MemoryListener, ReadHalf, WriteHalf};
 
-/// How long the other host may acknowledge nothing before the kernel closes the connection. A host
-/// that has lost power never answers, and is dialed again only after this timeout.
+/// How long the other host may stay silent before the kernel closes the connection. Real sockets
+/// use this timeout too. If a host loses power, its peers dial it again only after this time.
 pub(crate) const DEAD_HOST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The resolution of tokio's timers, and the minimum delay of a packet.
 const TICK: Duration = Duration::from_millis(1);
@@ -67,7 +68,7 @@ struct Route {
     senders: BTreeSet<u64>,
 }
 
-/// One direction of a connection. The ID of the opposite direction differs only in the lowest bit.
+/// One direction of a connection. The two pipes of a connection have the IDs `id` and `id ^ 1`.
 #[derive(Debug)]
 struct Pipe {
     hosts: Hosts,
@@ -129,7 +130,8 @@ struct State {
     start: Instant,
     random: SmallRng,
     routes: BTreeMap<Hosts, Route>,
-    /// The routes that have senders, or whose connections will time out.
+    /// The routes that need processing: they have bytes to send, or a partition whose timeout is
+    /// running.
     active: BTreeSet<Hosts>,
     pipes: BTreeMap<u64, Pipe>,
     /// When packets arrive, and in which pipes.
@@ -216,7 +218,8 @@ impl State {
                 route.busy_until = Some(sent_at);
             }
             let packet = pipe.unsent.split_to(bytes);
-            // A pipe that is shut down stays a sender until its empty last packet is out.
+            // The pipe leaves `senders` once it has nothing left to send. If it is shut down, it
+            // must first send the empty packet that marks the end of the stream.
             if packet.is_empty() || (pipe.unsent.is_empty() && !pipe.is_shut_down) {
                 route.senders.remove(&id);
             }

@@ -1,10 +1,12 @@
 //! A connection between two tasks of the same process. It needs no file descriptor, and no buffer
 //! while it is idle.
 //!
-//! Each direction has one bounded buffer (I14: queues stay within their limits), so a slow reader
-//! blocks its writer, as with a socket. The reader takes over the whole buffer instead of copying
-//! it. The only system call is the one with which the runtime wakes the other thread. tokio's
-//! `duplex` doesn't fit, because it has no non-blocking write and its buffer never shrinks.
+//! Each direction has one bounded buffer, so a slow reader blocks its writer, as with a socket. The
+//! reader takes over the whole buffer instead of copying it. So the only system call happens when
+//! the runtime wakes the other thread.
+//!
+//! tokio's `duplex` isn't suitable, because it has no non-blocking write and its buffer never
+//! shrinks.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +18,8 @@ use tokio::task::coop;
 
 /// The most bytes that may be written but not yet read.
 const WINDOW_BYTES: usize = 256 << 10;
-/// The buffer capacity that the outbox of a pipe keeps between messages.
+/// The capacity that a sender's own buffer (in `Outbox`) may keep while idle, if it writes to a
+/// pipe.
 pub(crate) const IDLE_BUFFER_BYTES: usize = 1 << 10;
 
 /// One end of a connection.
@@ -62,8 +65,8 @@ impl Direction {
     }
 }
 
-/// Releases the lock and then wakes the reader, because the reader's thread may preempt this
-/// thread.
+/// Releases the lock, and only then wakes the reader. The reader's thread may preempt this thread
+/// at once, and would otherwise block on the lock.
 fn wake_reader(mut state: MutexGuard<'_, State>) {
     let reader = state.reader.take();
     drop(state);
@@ -81,7 +84,8 @@ impl Pipe {
 impl ReadHalf {
     /// Takes up to `max` bytes. The result is empty only at the end of the stream.
     pub(crate) fn poll_take(&mut self, context: &mut Context<'_>, max: usize) -> Poll<BytesMut> {
-        // A writer that never pauses must not starve the other tasks of the reader's thread.
+        // Yield when the task's budget is used up. Otherwise a writer that never pauses would
+        // starve the other tasks on the reader's thread.
         let budget = ready!(coop::poll_proceed(context));
         let mut state = self.0.state();
         if state.unread.is_empty() && !state.is_closed {

@@ -1,12 +1,15 @@
-//! Seed discovery for clients without a cluster file. From the address of any one member, a client
-//! obtains all the information that it would need from that file.
+//! Lets a client without a cluster file connect. Given the address of any one member (the *seed*),
+//! the client obtains everything that it would need from that file, in two steps:
 //!
-//! The member sends its roster to any client. The client then connects to a member of that roster
-//! with [`UNKNOWN_LIMITS`], and requests the settings. With TLS, the cluster's name comes from the
-//! client's own certificate.
+//! 1. It asks the seed for the roster, which members send to any client.
+//! 2. It connects to a member of that roster, and requests the settings. Its handshake should carry
+//!    a hash of the cluster's limits, which it doesn't know yet, so it sends [`UNKNOWN_LIMITS`].
 //!
-//! The result is bound to the cluster that answered at the seed address, even if the roster's
-//! addresses lead to another cluster from this host (S13: only the intended cluster may answer).
+//! With TLS, the cluster's name comes from the client's own certificate.
+//!
+//! From the client's host, the roster's addresses may lead to a different cluster. So the result is
+//! tied to the ID of the cluster that answered at the seed (rule S13: only the intended cluster may
+//! answer).
 
 use std::io;
 use std::time::Duration;
@@ -44,7 +47,8 @@ pub async fn describe_cluster(
 }
 
 /// Like [`describe_cluster`], but calls `on_roster` as soon as `address` has sent the roster. Any
-/// later error comes from a member of that roster. The result has no affiliation attached.
+/// later error comes from a member of that roster. The returned `Cluster` isn't tied to a cluster
+/// ID: that ID is in the returned `Profile`.
 #[doc(hidden)]
 pub async fn describe_cluster_observed(
     address: &str,
@@ -60,7 +64,8 @@ pub async fn describe_cluster_observed(
         let cluster = blank.with_rosters(&known.rosters, None);
         on_roster(&cluster);
 
-        // If the roster spells the address differently, any member may answer.
+        // Request the settings from the members at `address`. If the roster doesn't list that
+        // address literally, try all members and take the first success.
         let is_listed = cluster.nodes().any(|(_, listed)| listed == address);
         let members = cluster.nodes().filter(|(_, listed)| !is_listed || *listed == address);
         let asked =
@@ -82,8 +87,9 @@ pub async fn members_at(
     Ok(known.rosters.now.is_known().then_some(known))
 }
 
-/// Asks the member at `address` for its public facts. `trailer` can add a request, for example to
-/// look for another member. Returns `None` if the member sends no facts, as earlier releases don't.
+/// Asks the member at `address` for its `PublicFacts`, such as the digest of its key. `trailer` can
+/// add a further request, for example that the member dial another member first. Returns `None` if
+/// the reply has no facts, as with earlier releases.
 pub async fn facts_at(
     cluster: &Cluster,
     address: &str,
@@ -108,7 +114,9 @@ pub async fn with_lineage(file: Cluster, other: Profile, timeout: Duration) -> P
     let ask = |learner: LearnerId| async move {
         let hello = Hello::new(ClientId(host::random()), learner, cluster);
         let mut link = exchange_hellos(cluster, &hello, timeout).await.ok()?;
-        // Releases that send no introduction may not understand `AskFreshness`.
+        // Skip a learner of another cluster. Also skip one that sends no introduction (a
+        // description of its cluster): it runs an old release, which may not understand
+        // `AskFreshness`.
         if link.reader.introduction()?.cluster != Some(id) {
             return None;
         }
@@ -140,7 +148,8 @@ fn blank_cluster(protection: &Protection) -> Result<Cluster, LinkError> {
     Ok(Cluster { protection: protection.clone(), ..cluster })
 }
 
-/// Completes `cluster` with the settings of the member `to`, which must belong to `own`.
+/// Fetches the settings from the member `to`, and returns `cluster` with them filled in. Fails if
+/// that member doesn't belong to the cluster `own`.
 async fn with_settings(
     mut cluster: Cluster,
     own: &Profile,
@@ -151,8 +160,9 @@ async fn with_settings(
     let hello = Hello::new(from, to, &cluster);
     let mut link =
         match exchange_hellos(&cluster, &Hello { limits: UNKNOWN_LIMITS, ..hello.clone() }, timeout).await {
-            // An earlier release refuses unknown limits and doesn't send its settings. A hello with
-            // the default limits shows whether it uses those.
+            // An earlier release refuses `UNKNOWN_LIMITS`, and can't send its settings. So try
+            // again with the default limits. If the member accepts them, the cluster uses the
+            // defaults.
             Err(LinkError::Refused(HandshakeRefusal::Limits { .. })) => {
                 return exchange_hellos(&cluster, &hello, timeout).await.map(|_| cluster);
             }

@@ -1,4 +1,5 @@
-//! A connected socket, which is either a real TCP socket or the in-memory socket of a virtual host.
+//! A connected socket: either a real TCP socket or, in tests, the in-memory socket of a virtual
+//! (simulated) host.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
@@ -69,7 +70,8 @@ impl Socket {
 
         loop {
             let has_ended = stream.ready(Interest::READABLE).await?.is_read_closed();
-            // `WouldBlock` clears the readiness, so the next round waits for new bytes.
+            // If nothing new has arrived, return `WouldBlock`. That clears tokio's readiness flag,
+            // so the next iteration waits for new bytes instead of spinning.
             let peeked = stream.try_io(Interest::READABLE, || {
                 let mut bytes = vec![0; max];
                 let (count, _) = recv(stream, &mut bytes[..], RecvFlags::PEEK)?;
@@ -131,9 +133,10 @@ impl Socket {
     }
 
     /// Sets `TCP_USER_TIMEOUT`, which detects a dead host while sent bytes are unacknowledged. TCP
-    /// keepalive doesn't run in that state. The timeout also closes the connection of a live peer
-    /// that reads nothing for that long. So it isn't set for a gateway's clients, which may pause a
-    /// download.
+    /// keepalive can't do that, because it only probes idle connections.
+    ///
+    /// The timeout also closes the connection of a live peer that stops reading. So don't set it
+    /// for a gateway's clients, which may pause a download.
     pub(crate) fn set_send_timeout(&self) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if let Socket::Tcp(stream) = self {
@@ -197,7 +200,8 @@ impl WriteHalf {
         }
     }
 
-    /// Unlike [`WriteHalf::poll_writable`], this may be awaited by several tasks.
+    /// Waits until a write wouldn't block. Unlike with [`WriteHalf::poll_writable`], several tasks
+    /// may wait at once.
     pub(crate) async fn writable(&self) -> io::Result<()> {
         match self {
             WriteHalf::Tcp(half) => half.writable().await,

@@ -1,5 +1,6 @@
-//! A survey asks every known address which cluster runs there, and with which roster. It passes the
-//! answers to the client's [`Affiliation`], which chooses the cluster (S13: only the intended
+//! A *survey* asks every address that a client knows which cluster runs there, and with which
+//! roster. It passes the answers to the client's [`Affiliation`], the state that records which
+//! cluster the client uses. The affiliation then chooses the cluster (rule S13: only the intended
 //! cluster may answer). The survey itself decides only which addresses to ask, and how long to
 //! wait.
 
@@ -23,20 +24,22 @@ use crate::socket::sockets_of;
 
 /// The minimum time between two surveys that are triggered by connections.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval at which `warn_of_other_clusters` polls a client's doubtful seeds.
+/// The time between two polls in `warn_of_other_clusters`.
 const SEED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The extra time to wait for a silent address. TCP retransmits a lost SYN after this time.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The deadline for addresses that are still silent, given that a sufficient answer to a request
-/// sent at `began` has just arrived. They get twice that answer's time, plus `GRACE`. For example,
-/// if the answer took 100 ms, the deadline is 1.2 s after `began`.
+/// The deadline for the addresses that haven't answered a request that was sent at `began`. Call
+/// this when a usable answer has just arrived from another address. The silent addresses get twice
+/// as long as that answer took, plus `GRACE`. For example, if the answer took 100 ms, the deadline
+/// is 1.2 s after `began`.
 pub fn last_call(began: Instant) -> Instant {
     Instant::now() + began.elapsed() + GRACE
 }
 
-/// Like `last_call`, when the answers so far would select `cluster`. The grace is only a quarter as
-/// long if `cluster` was recovered, because a recovery abandons hosts and silence is expected.
+/// Like `last_call`, for the case that the answers so far favour `cluster`. If `cluster` was
+/// created by a disaster recovery, only a quarter of `GRACE` is added. A recovery abandons hosts,
+/// so some addresses are expected to stay silent.
 pub fn last_call_for(cluster: &Profile, began: Instant) -> Instant {
     last_call(began) - if cluster.is_recovered() { GRACE * 3 / 4 } else { Duration::ZERO }
 }
@@ -46,11 +49,12 @@ pub fn last_call_for(cluster: &Profile, began: Instant) -> Instant {
 enum Goal {
     /// Which cluster the client should use.
     Cluster,
-    /// The cluster and its newest roster. Only a quorum of acceptors knows that roster for certain.
+    /// Which cluster the client should use, and also its newest roster. To be sure of that roster,
+    /// the survey needs answers from a quorum of acceptors.
     NewestRoster,
 }
 
-/// The unexpected cluster that a connection has reached, which triggers a survey.
+/// A connection that has reached an unexpected cluster, and so triggers a survey.
 pub(crate) struct Encounter {
     pub(crate) node: NodeId,
     pub(crate) address: String,
@@ -143,11 +147,13 @@ impl Survey {
             let chosen =
                 if let Verdict::Move(cluster, _) = verdict { Some(cluster) } else { self.affiliation.id() };
 
-            // Rosters name further addresses, at which a candidate may have its quorum.
+            // Also ask the members of each cluster that the client might choose. Its quorum may be
+            // at addresses that only its roster lists.
             let candidates = seen.clusters().filter(|it| Some(it.id) == chosen || self.is_candidate(it));
             places.extend(candidates.flat_map(members_of));
 
-            // A cluster that was passed over may be acceptable once its lineage is known.
+            // The client may accept a cluster that it has rejected so far, if that cluster turns
+            // out to be restored or recovered from the right source. So request its lineage.
             for other in verdict.lacking_sources().into_iter().filter(|it| lineage_requested.insert(it.id)) {
                 lineages.push(with_lineage(self.cluster.clone(), other, self.timeout));
             }
@@ -191,8 +197,8 @@ fn members_of(cluster: &Profile) -> impl Iterator<Item = (NodeId, String)> {
 fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<RosterReply, LinkError>) {
     match reply {
         Ok(RosterReply { cluster: Some(cluster), has_quorum, .. }) => {
-            // An acceptor's claim of a quorum doesn't count, because an acceptor only knows whether
-            // it hears from a leader.
+            // Only a proposer's or learner's report of a quorum counts. In an acceptor's reply,
+            // `has_quorum` only means that the acceptor hears from a leader.
             if has_quorum && matches!(node, NodeId::Proposer(_) | NodeId::Learner(_)) {
                 seen.record_quorum(cluster.id);
             }
@@ -203,9 +209,9 @@ fn record(seen: &mut Sightings, node: NodeId, address: &str, reply: Result<Roste
     }
 }
 
-/// Looks for foreign clusters at those addresses in the client's `file` or endpoints that don't
-/// belong to the `members` of its own cluster. Returns each such address with a description of the
-/// cluster there.
+/// Looks for foreign clusters at the client's configured addresses, which are those in `file` and
+/// its endpoints. Skips the addresses of `members`, the client's own cluster. Returns each address
+/// at which a foreign cluster answers, with a description of that cluster.
 pub async fn other_clusters(
     affiliation: Arc<Affiliation>,
     file: &Cluster,
@@ -226,9 +232,12 @@ pub async fn other_clusters(
     join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// If the client chose a cluster that has only a minority of its configured addresses, polls the
-/// remaining addresses and logs a warning when another cluster appears there. Never returns. If
-/// several tasks run this for one affiliation, only one of them polls at a time. Cancel-safe.
+/// Warns if the client may have chosen the wrong cluster. This applies if the chosen cluster has
+/// only a minority of the client's configured addresses. The function polls the remaining
+/// addresses, and logs a warning when another cluster appears there.
+///
+/// Never returns. If several tasks run this for one affiliation, only one of them polls at a time.
+/// Cancel-safe.
 pub async fn warn_of_other_clusters(affiliation: Arc<Affiliation>, cluster: Arc<Cluster>) {
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let survey = &Survey::new(affiliation, &cluster, ClientId(host::random()).into(), timeout);

@@ -1,15 +1,21 @@
 //! Mutual TLS: loads the certificates with which processes authenticate, and starts TLS sessions.
 //!
 //! A TLS directory contains `ca.pem`, and for each process a file with its certificate and private
-//! key, such as `a1.pem`. The stem of that file name is called the *holder*. All unrestricted
-//! clients share the holder `client`. A certificate contains no addresses, so processes can move.
-//! Both sides of a connection must have a certificate. Connections use TLS 1.3, without session
-//! resumption.
+//! key, such as `a1.pem`. The stem of that file name (`a1`) is called the *holder*. Clients with
+//! full access all share the holder `client`. A certificate names its holder and its cluster, but
+//! no addresses, so processes can move. Both sides of a connection must have a certificate.
+//! Connections use TLS 1.3, without session resumption.
 //!
-//! For etcd clients, a gateway may use certificates from another CA, such as those of the etcd that
-//! it replaces. A directory may also refer to [`external`] certificates.
+//! There are two ways to use certificates that Synod didn't generate, such as those of the etcd
+//! that it replaces:
+//!
+//! - The setting `gateway_tls` names a separate directory for a gateway's connections with etcd
+//!   clients.
+//! - A TLS directory may refer to [`external`] certificates, which name hosts instead of processes.
+//!   Their CA file for connections between members is called the *peer trust file*.
 
-/// Implements a verifier's handshake signature methods by delegating to its field `authority`.
+/// Implements the rustls verifier methods that check handshake signatures. They delegate to the
+/// verifier's field `authority`.
 macro_rules! signatures_by_authority {
     () => {
         fn verify_tls12_signature(
@@ -146,7 +152,7 @@ pub(crate) struct Credentials {
     source: Arc<Source>,
     /// The earliest expiry among this process's certificate chains and its trusted CAs.
     expiry: Option<Expiry>,
-    /// Like `expiry`, but without the trusted CAs that aren't in this process's own chains.
+    /// Like `expiry`, but counts a trusted CA only if it is part of this process's own chains.
     own_expiry: Option<Expiry>,
     /// Verifies servers by their host names, if the certificates are external.
     by_host: Option<ServerAt>,
@@ -154,13 +160,14 @@ pub(crate) struct Credentials {
     dialed: Option<String>,
     /// The CAs in effect, if they come from an external peer trust file.
     peer_trust: Option<Arc<Trust>>,
-    /// Whether the peer trust file has changed but isn't applied, because it would lock this member
-    /// out.
+    /// Whether the peer trust file has changed, but the old CAs are still in effect. That is so
+    /// while the new file would reject this member's own certificate.
     is_trust_deferred: bool,
     external: Option<Arc<ExternalCertificates>>,
 }
 
-/// The file that credentials are loaded from. It is also their key in the cache of `reload`.
+/// The file that credentials are loaded from. The module `reload` caches credentials by their
+/// source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Source {
     file: PathBuf,
@@ -221,9 +228,9 @@ pub fn certificate_expiry(cluster: &Cluster, node: NodeId) -> Result<Option<u64>
         .map(|expiry| expiry.at))
 }
 
-/// Like [`certificate_expiry`], but also includes the certificates of the gateway and of the
-/// clients that run in this process. Logs a warning for each of these whose earliest expiry is
-/// near.
+/// Like [`certificate_expiry`], but also considers the certificates of the gateway and of the
+/// clients that run in this process. Also logs a warning for each of these sets of credentials that
+/// expires soon.
 pub fn report_expiry(cluster: &Cluster, node: NodeId) -> Option<u64> {
     let beside = [Source::of(cluster, &holder(ClientId(0).into())), Source::of_gateway(cluster)];
     let in_use =
@@ -244,7 +251,8 @@ pub enum CertificateFault {
     /// The files load, but the other side of a new connection would refuse them.
     #[error("new connections would fail: {0}")]
     Refused(String),
-    /// The member stays connected only because it defers its new peer trust file.
+    /// The new peer trust file would reject this member's own certificate. The member stays
+    /// connected only because it still uses the old file's CAs.
     #[error("a restart would apply the new peer trust file, which doesn't accept this member's certificate")]
     DeferredTrust,
 }
@@ -273,7 +281,7 @@ pub fn refusal_by_own_rules(cluster: &Cluster, node: NodeId) -> Option<String> {
         Some(format!("{}: {}", file.display(), describe(&error)))
     };
 
-    // Without CAs, a handshake verifies nothing.
+    // If no CAs are configured, a peer verifies nothing, and so would refuse nothing.
     credentials.by_host.as_ref()?;
     let as_server = refusal(&external.identity, Some(cluster.address(node)?));
     if as_server.is_some() || !credentials.verifies_callers() {
@@ -288,8 +296,9 @@ pub fn gateway_certificate_fault(cluster: &Cluster) -> Option<CertificateFault> 
     let as_client = Source::of(cluster, &holder(ClientId(0).into()));
 
     as_client.into_iter().chain([client_port]).find_map(|source| match source.fault()? {
-        // Only the cluster's own certificates are verified when they are loaded, so their expiry
-        // would also make a restart fail.
+        // An expired certificate that the cluster itself has issued is reported as unloadable. Such
+        // certificates are verified when they are loaded, so a restart would fail. Other
+        // certificates load even if they have expired.
         expired @ CertificateFault::Expired(_)
             if source.name.is_some() && source.latest().is_ok_and(|it| it.external.is_none()) =>
         {
@@ -329,9 +338,11 @@ fn latest(source: &Source) -> Result<Credentials, CredentialsError> {
     source.latest()
 }
 
-/// Loads the certificate and key in `file`. `authority` is the CA file; without it, clients need no
-/// certificate. If `name` is given, the certificate must be for that DNS name or for a user under
-/// it, and must pass verification.
+/// Loads the certificate and key in `file`. `authority` is the CA file. Without it, clients need no
+/// certificate.
+///
+/// If `name` is given, the certificate must pass verification, and must be for the DNS name `name`
+/// or `USER.name`.
 fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Credentials, CredentialsError> {
     let refuse = CredentialsError::new;
     let own = |error: rustls::Error| refuse(file, describe(&error));
@@ -358,7 +369,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         None => WebPkiClientVerifier::no_client_auth(),
     };
 
-    // Refuse a certificate here that peers would refuse, because the error is clearer on this side.
+    // Fail here if peers would refuse the certificate, because this side can give a clearer error.
     let is_valid_for = |name: &str| has_name(&chain[0], name) || user_under(&chain[0], name).is_some();
     if let Some(name) = name.filter(|name| !is_valid_for(name)) {
         return Err(refuse(file, format!("it isn't the certificate of {name}")));
@@ -424,8 +435,8 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Credentials
     if all.is_empty() { Err(refuse("it has no certificate".into())) } else { Ok(all) }
 }
 
-/// The user named in the certificate that clients with this cluster file present. `None` if those
-/// clients are unrestricted.
+/// The user named in the certificate that clients with this cluster file present. `None` if the
+/// certificate names no user, in which case those clients have full access.
 ///
 /// # Errors
 /// If the client certificate can't be read.
@@ -456,8 +467,8 @@ pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError>
     found.ok_or_else(|| CredentialsError::new(&path, "it isn't a client's certificate".into()))
 }
 
-/// The user that a certificate names. `None` for the cluster's own client certificate, which is
-/// unrestricted.
+/// The user that a certificate names. `None` if it names no user. An example is the cluster's
+/// `client.pem`, which has full access.
 pub(crate) fn user(certificate: &CertificateDer<'_>, cluster: &str) -> Option<String> {
     user_under(certificate, &certified_name(&holder(ClientId(0).into()), cluster))
 }
@@ -470,7 +481,7 @@ fn dns_names(certificate: &[u8]) -> Vec<&str> {
     Fields::of(certificate).map(|fields| fields.names.valid_dns().collect()).unwrap_or_default()
 }
 
-/// The labels that precede `name` in the certificate's DNS name.
+/// If the certificate has a DNS name of the form `USER.name`, returns `USER`.
 fn user_under(certificate: &CertificateDer<'_>, name: &str) -> Option<String> {
     // DNS names are case-insensitive.
     let suffix = name.to_lowercase();
@@ -499,9 +510,9 @@ impl Credentials {
         })
     }
 
-    /// Verifies the peer's chain as a handshake would. If the peer is the server, `dialed` is its
-    /// address. An external certificate is then verified for server use, because it needn't be
-    /// valid for client use.
+    /// Verifies the peer's chain as a handshake would. If this process dialed the peer, `dialed` is
+    /// the peer's address. In that case an external certificate is verified as a server
+    /// certificate, because it may not be valid as a client certificate.
     fn verify_peer(
         &self,
         chain: &[CertificateDer<'_>],
@@ -520,9 +531,12 @@ impl Credentials {
         self.verifier.client_auth_mandatory()
     }
 
-    /// Checks whether a peer with this verified external certificate may connect as `from`. Returns
-    /// `None` if it may not. Otherwise returns the members whose hosts in the certificate entitle
-    /// the peer, or an empty list if the certificate needn't name a host.
+    /// Checks whether a peer with this verified external certificate may connect as the node
+    /// `from`. Normally the certificate must name that member's host, or any member's host if
+    /// `from` is a client.
+    ///
+    /// Returns `None` if the peer may not connect. Otherwise returns the members whose hosts
+    /// matched. The list is empty if the settings don't require the certificate to name a host.
     pub(crate) fn peers_rights(
         &self,
         certificate: &CertificateDer<'_>,
@@ -535,8 +549,8 @@ impl Credentials {
         Some(restrictions::nodes_named(certificate, cluster, from)).filter(|named| !named.is_empty())
     }
 
-    /// Starts a TLS session as the client, with the process that has this certified name and
-    /// address.
+    /// Starts a TLS session as the client. The server is at `address`, and `name` is the DNS name
+    /// of its holder (see `certified_name`).
     pub(crate) fn client_session(
         &self,
         name: String,

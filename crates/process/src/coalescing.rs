@@ -1,11 +1,13 @@
 //! Timer coalescing: routine timers fire on a grid of instants that all processes of a cluster
 //! share.
 //!
-//! In an idle cluster, nearly all CPU time goes into waking threads. On the grid, one wake-up
-//! serves a process's heartbeat, probes, subscriptions and pings, and most of those from its peers
-//! too. The grid follows the wall clock, so hosts need no messages to agree on it. If their clocks
-//! differ, only the shared wake-ups between hosts are lost. Election timeouts, backoffs and lease
-//! timers are never moved.
+//! In an idle cluster, nearly all CPU time goes into waking threads. On the grid, a process wakes
+//! once to send all of its routine messages, such as heartbeats and pings. Most routine messages
+//! from its peers arrive during the same wake-up.
+//!
+//! The grid follows the wall clock, so hosts need no messages to agree on it. If their clocks
+//! differ, the only cost is that each host is woken separately by its peers' messages. Election
+//! timeouts, backoffs and lease timers are never moved to the grid.
 
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grid {
     interval_us: u64,
-    /// The wall-clock time at the process's time zero.
+    /// The wall-clock time at which the process's own clock read zero.
     origin_us: u64,
 }
 
@@ -22,15 +24,19 @@ impl Grid {
         Grid { interval_us: (interval.as_micros() as u64).max(1), origin_us: origin.as_micros() as u64 }
     }
 
-    /// The grid instant that is nearest to `now + delay`, but at least half of `delay` away from
-    /// `now`. A timer whose period is a multiple of the grid's interval thus keeps its rate.
+    /// When to fire a timer that is set for `delay` from `now`. This is the grid instant nearest to
+    /// `now + delay`, but the timer always waits at least half of `delay`.
+    ///
+    /// Rounding to the nearest instant keeps a periodic timer from drifting. For example, a 100 ms
+    /// timer on a 50 ms grid keeps its rate even if it is always restarted a few milliseconds late.
     #[cold]
     pub(crate) fn nearest(self, now: Duration, delay: Duration) -> Duration {
         self.next(now + delay - delay.min(Duration::from_micros(self.interval_us)) / 2)
     }
 
-    /// The finest subgrid whose interval is longer than `interval`. For example, a 50 ms grid and
-    /// an `interval` of 120 ms give a 150 ms grid.
+    /// A grid that uses only every n-th instant of this grid, with the smallest n that makes its
+    /// interval longer than `interval`. For example, a 50 ms grid and an `interval` of 120 ms give
+    /// a 150 ms grid.
     pub(crate) fn coarser_than(self, interval: Duration) -> Grid {
         Grid { interval_us: (interval.as_micros() as u64 + 1).next_multiple_of(self.interval_us), ..self }
     }

@@ -1,5 +1,6 @@
-//! Keeps the public names of release 15f95a26 available, as re-exports and forwarding methods. No
-//! other code in Synod uses these names.
+//! Backward compatibility: keeps the old names of public items that were renamed after the release
+//! at commit 15f95a26. Each is a re-export or a forwarding method. No other code in Synod uses
+//! these names.
 
 use std::time::Duration;
 

@@ -17,7 +17,8 @@ pub struct ErrorCounters {
     pub refused: RateLimitedCounter,
     /// Connections closed because of bytes that aren't a message for this process.
     pub garbage: RateLimitedCounter,
-    /// Callbacks that revealed a duplicate: another process that dials with this process's ID.
+    /// How often this process has learned that another process dials its peers with this process's
+    /// ID.
     pub namesake: RateLimitedCounter,
     /// Connections closed because the peer didn't answer a ping.
     pub silent: u64,
@@ -53,14 +54,16 @@ impl RateLimitedCounter {
         })
     }
 
-    /// Counts an error that isn't logged, and so doesn't suppress the log line of the next error.
+    /// Counts an error without logging it. This doesn't use up the rate limit, so the next error
+    /// can still be logged.
     pub(crate) fn record_quietly(&mut self) {
         self.count += 1;
     }
 
-    /// Like [`RateLimitedCounter::record`], but allows one log line for each of up to `MAX_REASONS`
-    /// reasons, so that a frequent reason doesn't hide the others. Words that contain digits are
-    /// ignored when reasons are compared.
+    /// Like [`RateLimitedCounter::record`], but limits each reason separately, so that a frequent
+    /// reason doesn't hide the others. Up to `MAX_REASONS` different reasons are logged per
+    /// interval. Two reasons count as the same if they differ only in words with digits, such as
+    /// addresses.
     fn record_reason(&mut self, now: Duration, why: &str) -> Option<u64> {
         self.record(now);
         let words = String::from_iter(why.split(' ').filter(|word| !word.contains(char::is_numeric)));

@@ -1,9 +1,10 @@
 //! The interface between a process, which does no I/O, and its *host*: the daemon or the simulator
 //! that performs the I/O. The host passes events in, and executes the commands that come out.
 //!
-//! A connection begins with the dialing side's greeting and one reply. It carries messages only
-//! after [`HostCommand::Open`]. The host itself answers a peer's pings on every connection that has
-//! exchanged hellos, even if the connection isn't open yet.
+//! A connection begins with a handshake: the dialing side sends one frame, its *greeting*, and gets
+//! one reply. The usual greeting is a *hello*, which identifies the sender. The connection carries
+//! messages only after [`HostCommand::Open`]. But once hellos have been exchanged, the host answers
+//! the peer's pings by itself, even if the connection isn't open yet.
 
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ pub enum HostEvent<M> {
     Start,
     /// A message has arrived.
     Message { connection: ConnectionId, message: M },
-    /// An inbound connection from this address has sent its greeting. With TLS, the host has
-    /// checked that the certificate has the id in the greeting.
+    /// An inbound connection from the address `from` has sent its greeting. With TLS, the host has
+    /// checked that the peer's certificate matches the node ID that the greeting claims.
     Called { connection: ConnectionId, from: SocketAddr, greeting: Box<Greeting> },
     /// The reply to a [`HostCommand::Call`].
     Replied { connection: ConnectionId, greeting: Box<Greeting> },
@@ -54,7 +55,7 @@ pub enum HostCommand {
     /// Dial: resolve `address`, connect, and send the greeting. With TLS, the peer must present the
     /// certificate of `to`.
     Call { connection: ConnectionId, to: NodeId, address: String, greeting: Box<Greeting> },
-    /// Accept an inbound connection with this hello. `Open` follows.
+    /// Accept an inbound connection, and reply with the hello in `greeting`. `Open` follows.
     Welcome { connection: ConnectionId, greeting: Box<Greeting> },
     /// Reply to an inbound connection, and close it.
     Reply { connection: ConnectionId, greeting: Box<Greeting> },
@@ -69,12 +70,13 @@ pub enum HostCommand {
     HangUp(NodeId),
 }
 
-/// The output of one step of the event loop. The step's records are already durable.
+/// The output of one step of the event loop. Any records that the step wrote to disk are already
+/// durable.
 #[derive(Debug)]
 #[must_use]
 pub struct StepOutput {
-    /// The messages to send, each on the open connection of its node if there is one. Send them
-    /// after executing [`Process::commands`](crate::Process::commands).
+    /// The messages to send. Send each on the open connection of its node, or drop it if there is
+    /// none. Execute [`Process::commands`](crate::Process::commands) first.
     pub messages: Vec<(NodeId, Message)>,
     /// The reason why the process must exit, if it must.
     pub halt: Option<String>,

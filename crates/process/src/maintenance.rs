@@ -1,8 +1,8 @@
 //! The hooks through which a process does background work on its disk, between steps of the event
 //! loop.
 //!
-//! Any error ends the process (S3: a failed write or sync is never retried). Messages that were
-//! waiting for the disk are not sent.
+//! An error from any hook ends the process, because a failed write or sync must never be retried
+//! (rule S3). Messages that were waiting for the disk are not sent.
 
 use std::fmt::Display;
 
@@ -13,34 +13,37 @@ use synod_protocol::{ClientId, ClusterVersion, Defragmentation, MemoryReport, Sl
 /// A disk that makes a role's records durable, and has hooks for background work. A hook may pass
 /// its outcome to the role.
 pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
-    /// Called after a batch was handled and its messages were sent off. Use it for one short step
-    /// that can't wait until the process is idle.
+    /// Called after a batch of events was handled and the resulting messages were sent. Use it for
+    /// one short step that can't wait until the process is idle.
     fn after_batch(&mut self, _role: &mut R) -> Result<(), Self::Error> {
         Ok(())
     }
 
-    /// Called when nothing was persisted for `seal_ms`. Does one bounded step of work, and returns
-    /// true if more work remains. Messages are handled between two steps.
+    /// Called when nothing has been persisted for the time in the setting `seal_ms`. Does one
+    /// bounded step of work, and returns true if more work remains. The process handles messages
+    /// between two steps.
     fn on_idle(&mut self, _role: &mut R) -> Result<bool, Self::Error> {
         Ok(false)
     }
 
-    /// Called instead of `on_idle` while the disk is slow, because each step would then delay the
-    /// next batch. Does only the work that can't wait for a longer idle period.
+    /// Called instead of `on_idle` shortly after a slow sync. On a slow disk, each step of
+    /// background work would delay the next batch. So this hook should do only the work that can't
+    /// wait for a longer idle period.
     #[doc(hidden)]
     fn on_pause(&mut self, role: &mut R) -> Result<bool, Self::Error> {
         self.on_idle(role)
     }
 
-    /// Converts the data to a format that releases without this cluster version refuse to open.
-    /// Returns false if that isn't durable yet, in which case the host calls this again later.
+    /// Records `version` in the role's data, so that a release that doesn't support this cluster
+    /// version refuses to open the data. Returns false if the version isn't durable yet. The hook
+    /// is then called again later.
     fn keep_cluster_version(&mut self, _role: &mut R, _version: ClusterVersion) -> Result<bool, Self::Error> {
         Ok(true)
     }
 
-    /// Called once all messages so far are written or queued. `local_queues` has the bytes that are
-    /// still queued for each client in this process whose connection is new, or whose queue may
-    /// have changed.
+    /// Called once all messages so far are written to their connections or queued. `local_queues`
+    /// tells how many bytes are still queued for clients that run inside this process. It lists a
+    /// client only if its connection is new, or its queue may have changed.
     #[doc(hidden)]
     fn on_flushed(&mut self, _role: &mut R, _local_queues: &[(ClientId, u64)]) {}
 
@@ -54,20 +57,23 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
         None
     }
 
-    /// Whether the disk is full, and the preallocated space may not hold the next record.
+    /// Whether the disk is full, and even the space that was preallocated may be too small for the
+    /// next record.
     #[doc(hidden)]
     fn is_exhausted(&self) -> bool {
         false
     }
 
-    /// The files that a restart would need.
+    /// The files that a scrub (a background check for corruption) should verify. These are the
+    /// files that a restart would need.
     #[doc(hidden)]
     fn scrub_targets(&mut self, _role: &R) -> Vec<ScrubTarget> {
         Vec::new()
     }
 
-    /// Called when a scrub has found the named target corrupt or missing. Begins the repair, or
-    /// returns false if the file has gone out of use since it was listed.
+    /// Called when a scrub has found that the file `name` is corrupt or missing. Begins the repair
+    /// and returns true. Returns false if the file has gone out of use since `scrub_targets` listed
+    /// it.
     #[doc(hidden)]
     fn on_corrupt_file(&mut self, _role: &mut R, _name: &str) -> Result<bool, Self::Error> {
         Ok(false)
@@ -79,8 +85,8 @@ pub trait Maintenance<R: Role>: Persist<R::Record, Error: Display> {
         Vec::new()
     }
 
-    /// Begins to reclaim the disk space of data that was superseded up to this slot, or reports the
-    /// progress of that work.
+    /// Begins to reclaim the disk space of data that was overwritten or deleted up to this slot. If
+    /// that work is already running, reports its progress.
     #[doc(hidden)]
     fn defragment(&mut self, _role: &R, _slot: Slot) -> Defragmentation {
         Defragmentation::Done

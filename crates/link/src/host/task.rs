@@ -1,8 +1,9 @@
-//! The tasks of a virtual host, which can be paused and dropped together.
+//! The tasks of a virtual host, which is a simulated machine in a test. They can be paused or
+//! dropped all together.
 //!
-//! The host owns each future, and tokio's task only polls it. When a task wakes other tasks, they
-//! are scheduled in the order of their creation. That keeps runs repeatable, although tokio's
-//! `watch` wakes its receivers in a random order.
+//! The host owns each future, and a tokio task only polls it. To keep runs repeatable, wake-ups are
+//! deferred until the current poll ends, and then happen in the order in which the woken tasks were
+//! created. Otherwise tokio's `watch` would wake its receivers in a random order.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 thread_local! {
     static LAST_ID: Cell<u64> = const { Cell::new(0) };
-    /// The wakers of the tasks that the currently polled task has woken, by task ID. `None` between
+    /// The deferred wake-ups of the current poll, by the ID of the task to wake. `None` between
     /// polls.
     static WOKEN: RefCell<Option<BTreeMap<u64, Waker>>> = const { RefCell::new(None) };
 }
@@ -45,8 +46,9 @@ struct Task {
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
         let mut waker = lock(&self.waker).clone();
-        // `WOKEN` is unavailable while the thread exits. In that case, and between polls, the waker
-        // isn't deferred, and is woken below.
+        // During a poll, move the waker into `WOKEN`, which defers the wake-up. Between polls, or
+        // if `WOKEN` is already destroyed because the thread exits, the waker is woken at once
+        // below.
         let _ = WOKEN.try_with(|woken| {
             if let Some(woken) = &mut *woken.borrow_mut() {
                 woken.extend(waker.take().map(|waker| (self.id, waker)));
@@ -109,7 +111,8 @@ impl Tasks {
         let is_pending =
             future.as_mut().poll(&mut Context::from_waker(&Arc::clone(task).into())).is_pending();
 
-        // A task may crash its own host.
+        // If the task has just crashed its own host, it is no longer in `all`, and its future must
+        // be dropped.
         if is_pending && lock(&self.all).contains_key(&task.id) {
             *lock(&task.future) = Some(future);
         }

@@ -1,5 +1,5 @@
-//! The sockets of the in-memory network that virtual hosts use: listening, connecting, and the read
-//! and write halves of a connection.
+//! The sockets of the in-memory network, which connects simulated hosts in tests: listening,
+//! connecting, and the read and write halves of a connection.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
@@ -135,7 +135,8 @@ impl MemorySocket {
         state.pipes.insert(outbound ^ 1, Pipe::new((other, host)));
         drop(state);
 
-        // Dropping a socket locks the state, so none is made while the lock is held.
+        // The lock is released before the sockets are created. Dropping a socket takes the same
+        // lock, and would otherwise deadlock.
         let end = |pipe, address, peer| MemorySocket {
             peer,
             read: ReadHalf { network: network.clone(), pipe: pipe ^ 1, buffer: BytesMut::new() },

@@ -15,8 +15,9 @@ use super::dns_names;
 
 #[derive(Debug)]
 pub(super) struct AnyMember {
-    /// Verifies chains and signatures. A verifier for clients works here, because members dial each
-    /// other, so their certificates are valid for client use too.
+    /// Verifies chains and signatures. This is a verifier for client certificates, although the
+    /// peer is a server. That works because members also dial each other, so their certificates are
+    /// valid for both uses.
     authority: Arc<dyn ClientCertVerifier>,
     /// The part of a member's DNS name after the node ID, in lower case.
     suffix: String,

@@ -1,8 +1,9 @@
 //! Selects the cryptography provider for TLS, according to this crate's Cargo features.
 //!
-//! If a program enables two providers, rustls has no default provider, and the program's own TLS
-//! code panics. So a program must be able to choose which provider this crate uses. This crate
-//! never installs a default.
+//! Cargo features apply to a whole program. If this crate enabled one provider and the program
+//! another, rustls would have no default provider, and the program's own TLS code would panic. So
+//! the program can choose which provider this crate uses. This crate never installs a default
+//! provider.
 
 use std::sync::Arc;
 

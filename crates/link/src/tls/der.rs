@@ -12,7 +12,7 @@ use x509_cert::der::{AnyRef, Decode, Encode, Reader, SliceReader, Tag, TagNumber
 
 pub(super) const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
 pub(super) const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
-/// The content of the version field: the integer 2.
+/// The content of the version field for X.509 version 3, which is encoded as the integer 2.
 pub(super) const VERSION_3: &[u8] = &[2, 1, 2];
 
 /// The tag of an implicitly tagged primitive.
@@ -76,7 +76,8 @@ impl<'a> Parts<'a> {
             return None;
         };
 
-        // Version 1 needs no version field, and then begins with the serial number.
+        // A version 1 certificate may omit the version field, and then begins with the serial
+        // number.
         let all = sequence(&signed)?;
         let (version, rest) = match content(all.first()?, VERSION_TAG) {
             None => (1, &all[..]),

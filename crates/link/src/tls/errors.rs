@@ -17,7 +17,7 @@ impl From<Mismatch> for io::Error {
     }
 }
 
-/// The error for a certificate that breaks a rule for which rustls has no name.
+/// The error for refusing a certificate when rustls has no error variant for the reason.
 pub(super) fn refusal(why: String) -> rustls::Error {
     CertificateError::Other(OtherError(Arc::new(Mismatch(why)))).into()
 }
@@ -36,7 +36,7 @@ pub(crate) fn to_io_error(error: &rustls::Error) -> io::Error {
     }
 }
 
-/// Describes a TLS error from the point of view of the side that gets it.
+/// Describes a TLS error from the point of view of the process in which it occurred.
 pub(crate) fn describe(error: &rustls::Error) -> String {
     use rustls::Error as Tls;
     let description = match error {

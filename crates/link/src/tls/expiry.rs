@@ -1,10 +1,13 @@
 //! Finds the certificate that expires first among those that a process relies on, and warns about
 //! it.
 //!
-//! A process relies on its own certificates, on their issuers, and on each CA in its trust file,
-//! because any of those CAs may have signed a peer's certificate. Trust files accumulate leftovers.
-//! So a CA is ignored if it was renewed, or if it expired before the process started and isn't in
-//! the process's own chains.
+//! A process relies on its own certificates and on their issuers. It also relies on each CA in its
+//! trust file, because any of those CAs may have signed a peer's certificate. But trust files
+//! accumulate obsolete CAs, which shouldn't cause warnings. So two kinds of CA are ignored:
+//!
+//! - A CA that was renewed: the file also has a later certificate with the same name and key.
+//! - A CA that had already expired when the process started, unless the process's own certificates
+//!   depend on it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -30,7 +33,8 @@ pub(super) struct Expiry {
     /// The certificate's `notAfter` time, in seconds since 1970.
     pub(super) at: u64,
     common_name: String,
-    /// The file that contains the certificate, or contains a certificate that depends on it.
+    /// The file to name in warnings. It contains this certificate, or a certificate that this one
+    /// has signed directly or indirectly.
     file: PathBuf,
 }
 
@@ -56,8 +60,8 @@ impl Expiry {
         }
     }
 
-    /// The earliest expiry among the first certificate of `chain` and its issuers, as far as they
-    /// are found in `chain` and `trusted`.
+    /// The earliest expiry among the first certificate of `chain` and its issuers. The issuers are
+    /// looked up in `chain` and `trusted`, and missing ones are ignored.
     pub(super) fn of_chain(
         file: &Path,
         chain: &[CertificateDer<'_>],
@@ -84,8 +88,9 @@ impl Expiry {
         path.map(|one| Expiry::new(file, &one.original)).min()
     }
 
-    /// The earliest expiry among the CAs in `file`, ignoring CAs that were renewed or had expired
-    /// when the process started. If all had expired, returns the latest expiry.
+    /// The earliest expiry among the CAs in `file`. Ignores the CAs that were renewed, and those
+    /// that had already expired when the process started. If all of them had expired by then,
+    /// returns the latest expiry.
     pub(super) fn of_authorities(file: &Path, trusted: &[CertificateDer<'_>]) -> Option<Expiry> {
         static BEGAN: LazyLock<UnixTime> = LazyLock::new(UnixTime::now);
         let all = Vec::from_iter(trusted.iter().filter_map(|one| Fields::of(one)));

@@ -59,8 +59,8 @@ pub struct ExternalCertificates {
     pub refuses_tls12: bool,
     /// Whether TLS 1.3 is refused.
     pub refuses_tls13: bool,
-    /// Whether an inbound connection counts as a peer regardless of the hosts in its certificate
-    /// (`--peer-skip-client-san-verification`). Release 0.1.2 rejects this key.
+    /// Whether to accept an inbound connection as a member's without checking the hosts in its
+    /// certificate (`--peer-skip-client-san-verification`). Release 0.1.2 rejects this key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub skips_callers_hosts: bool,
 }
@@ -93,18 +93,22 @@ impl ExternalCertificates {
         }
     }
 
-    /// Whether the verified certificate of an inbound connection must name a member's host to count
-    /// as a peer's. A certificate without any host is exempt if common names are restricted: that
-    /// restriction also distinguishes peers from clients, and etcd accepts such a certificate.
+    /// Whether the certificate `caller` of an inbound connection must name a member's host. That
+    /// check keeps out etcd clients whose certificates come from the same CA. It is skipped in two
+    /// cases:
+    ///
+    /// - `skips_callers_hosts` is set.
+    /// - The certificate names no host at all, and `allowed_common_names` is set. That list already
+    ///   keeps out clients, and etcd accepts such a certificate.
     pub(super) fn must_name_host(&self, caller: &CertificateDer<'_>) -> bool {
         !self.skips_callers_hosts
             && (self.allowed_common_names.is_empty()
                 || Fields::of(caller).is_none_or(|it| it.names.has_hosts()))
     }
 
-    /// Explains why peers would reject the certificates of the member at `address`. Only defects
-    /// that don't depend on a peer's CAs or clock are reported, because those may differ from this
-    /// member's.
+    /// Explains why peers would reject the certificates of the member at `address`. `None` if no
+    /// defect is found. A peer's CAs and clock may differ from this member's, so defects that
+    /// depend on them aren't reported.
     pub fn defect_for_peers(&self, address: &str) -> Option<String> {
         let trust = Trust::read(self.authority.as_ref()?, &*crypto::provider().ok()?).ok()?;
         let host = host_of(address);
@@ -112,8 +116,9 @@ impl ExternalCertificates {
             let chain = certificates(file).ok()?;
             let why = match trust.verify(&chain[0], &chain[1..], side, UnixTime::now()) {
                 Err(error @ rustls::Error::InvalidCertificate(CertificateError::Other(_))) => describe(&error),
-                // Check the host only in a separate client certificate. Peers report it themselves
-                // if the server certificate lacks the host.
+                // Check the host only if there is a separate client certificate. If the server
+                // certificate lacks the host, the peers that dial this member report that
+                // themselves.
                 _ if *file != self.identity[0] && self.must_name_host(&chain[0]) && !has_name(&chain[0], host) => format!(
                     "the certificate doesn't name the host {host}, so it could be a client's: add that name, or give all members \
                      --peer-cert-allowed-cn if it names no host, or --peer-skip-client-san-verification"
@@ -129,7 +134,8 @@ impl ExternalCertificates {
     /// # Errors
     /// If a file is unusable, or the certificate isn't currently valid.
     pub fn check_as_gateway(&self) -> Result<(), CredentialsError> {
-        // If the certificate is generated at startup, only the other files can be checked.
+        // An empty path means that the certificate will be generated at startup, so only the other
+        // files can be checked.
         let checked = if self.identity[0].as_os_str().is_empty() {
             self.check_without_identity()
         } else {
@@ -190,8 +196,8 @@ impl ExternalCertificates {
         [(&self.identity[0], Side::Server), (&as_caller[0], Side::Client)]
     }
 
-    /// Whether the CAs in `new` refuse one of this member's own certificates that the CAs in `old`
-    /// accept.
+    /// Whether switching from the `old` CAs to the `new` ones would lock this member out. That is
+    /// so if `old` accepts one of the member's own certificates, and `new` refuses it.
     fn is_locked_out(&self, old: &Trust, new: &Trust) -> bool {
         self.own_certificates().into_iter().any(|(file, side)| {
             let Ok(chain) = certificates(file) else { return false };
@@ -207,8 +213,8 @@ impl ExternalCertificates {
         identities.chain(&self.authority).chain(&self.revoked).chain(system).map(PathBuf::as_path)
     }
 
-    /// Loads the files into credentials. The `previous` CAs stay in effect if the trust file would
-    /// lock this member out.
+    /// Loads the files into credentials. `previous` holds the CAs that were trusted so far. They
+    /// stay in effect if the current trust file would lock this member out (see `is_locked_out`).
     pub(super) fn load(
         &self,
         source: Source,
@@ -217,7 +223,8 @@ impl ExternalCertificates {
         let refuse = |why: String| CredentialsError::new(&self.identity[0], why);
         let (provider, versions) = self.algorithms().map_err(refuse)?;
 
-        // Only the source of a gateway's certificate for etcd clients has no name.
+        // A source has no name only if it is the certificate that a gateway presents to etcd
+        // clients.
         let is_gateway = source.name.is_none();
         let trust = match &self.authority {
             Some(authority) => Some(Trust::read(authority, &provider)?),
@@ -233,8 +240,8 @@ impl ExternalCertificates {
 
         let trusted = trust.as_deref().map_or(&[][..], Trust::certificates);
         let own_expiry = self.own_expiry(trusted)?;
-        // The system's CAs count only if they are in this process's own chains, which `own_expiry`
-        // covers.
+        // Without a trust file, don't track the expiry of all the system's CAs. Only those in this
+        // process's own chains matter, and `own_expiry` covers them.
         let of_authorities = self.authority.as_ref().and_then(|file| Expiry::of_authorities(file, trusted));
         let expiry = own_expiry.clone().into_iter().chain(of_authorities).min();
 

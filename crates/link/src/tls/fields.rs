@@ -14,7 +14,8 @@ use super::policies::{self, Policies};
 const KEY_USAGES: usize = 9;
 const KEY_CERT_SIGN: usize = 5;
 
-/// The extensions that may be critical, besides policies and name constraints.
+/// The extensions that a certificate may mark as critical. The policy extensions and name
+/// constraints are handled separately.
 const UNDERSTOOD: [ObjectIdentifier; 5] = [
     rfc5280::ID_CE_BASIC_CONSTRAINTS,
     rfc5280::ID_CE_KEY_USAGE,
@@ -33,10 +34,11 @@ pub(super) enum Side {
 #[derive(Debug)]
 pub(super) struct Fields<'a> {
     pub(super) parts: Parts<'a>,
-    /// The start of the validity period, in seconds since 1970. An earlier time counts as 0.
+    /// The start of the validity period, in seconds since 1970. A time before 1970 is stored as 0.
     pub(super) not_before: u64,
     pub(super) not_after: u64,
-    /// The last common name in the subject, as in Go. `None` if that name is missing or empty.
+    /// The subject's common name. If there are several, the last one counts, as in Go. `None` if
+    /// that name is missing or empty.
     pub(super) common_name: Option<String>,
     pub(super) names: Names<'a>,
     pub(super) policies: Policies<'a>,
@@ -86,14 +88,16 @@ fn seconds(time: &AnyRef<'_>) -> Option<u64> {
 
     let in_year = |year: u16| DateTime::new(year, month, day, hour, minute, second).ok();
     match u16::from(century) * 100 + u16::from(year) {
-        // Validate the date in a leap year, which has every possible day.
+        // A date before 1970 becomes 0, but must still be a valid date. `DateTime` can't represent
+        // such years, so check the day in 1972, a leap year.
         0..1970 => in_year(1972).and(Some(0)),
         year => Some(in_year(year)?.unix_duration().as_secs().saturating_add_signed(to_utc)),
     }
 }
 
-/// Whether an arc (a number) of this object identifier exceeds Go's limit of 31 bits. Each byte
-/// encodes seven bits.
+/// Whether an arc (one of the dot-separated numbers) of this object identifier exceeds Go's limit
+/// of 31 bits. Each byte encodes seven bits, so the largest allowed arc has five bytes and begins
+/// with 0x87.
 fn has_large_arc(id: &[u8]) -> bool {
     id.split_inclusive(|byte| *byte < 0x80).any(|arc| (arc.len(), arc[0]) > (5, 0x87))
 }
@@ -118,8 +122,8 @@ fn common_name(subject: &AnyRef<'_>) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Explains why this extension must not be critical. The text completes a sentence that begins with
-/// "the certificate".
+/// Explains why a certificate is refused if it marks this extension as critical. `None` if the
+/// extension may be critical. The text completes a sentence that begins with "the certificate".
 fn defect_of_critical(id: &[u8], value: &[u8]) -> Option<String> {
     if id == rfc5280::ID_CE_NAME_CONSTRAINTS.as_bytes() {
         let defect = "has critical name constraints that are empty, or not only for DNS, IP, email and URI: make them non-critical";
@@ -169,8 +173,8 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Explains why this certificate can never be in a chain for `side`, regardless of the time.
-    /// The text completes a sentence that begins with "the certificate".
+    /// Explains why this certificate can't be part of a chain that `side` presents. The validity
+    /// period isn't checked. The text completes a sentence that begins with "the certificate".
     pub(super) fn defect(&self, side: Side) -> Option<String> {
         let (purpose, name) = match side {
             Side::Client => (rfc5280::ID_KP_CLIENT_AUTH, "clientAuth"),
@@ -194,8 +198,9 @@ impl<'a> Fields<'a> {
         critical.find_map(|(id, extension)| defect_of_critical(id, extension.value))
     }
 
-    /// Explains why this certificate may not sign others when `below` intermediates are below it.
-    /// The text completes a sentence whose subject is the certificate.
+    /// Explains why this certificate may not act as a CA in a chain. `below` is the number of
+    /// intermediates between it and the leaf. The text completes a sentence whose subject is the
+    /// certificate.
     pub(super) fn defect_as_signer(&self, below: usize) -> Option<&'static str> {
         if self.parts.version == 3 && !self.is_authority {
             Some("lacks CA:TRUE in its basic constraints")

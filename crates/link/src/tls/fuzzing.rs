@@ -15,7 +15,8 @@ use super::trust::Trust;
 pub fn walk_der(chain: &[CertificateDer<'_>], authority: &CertificateDer<'_>) -> bool {
     for one in chain {
         serials_in(one);
-        // Call these directly, because a verifier reaches them only after a valid signature.
+        // Call these directly. A verifier reaches them only after a valid signature, which fuzzed
+        // input won't have.
         if let Some(fields) = Fields::of(one) {
             fields.names.cover("etcd-1.etcd");
             fields.policies.satisfy([&fields.policies; 2].into_iter());

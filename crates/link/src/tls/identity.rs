@@ -1,7 +1,8 @@
 //! Determines the identity of a gateway's client from its certificate.
 //!
-//! Synod's DNS names, such as those of users, count only in certificates from Synod's own CA.
-//! Another CA may sign any DNS name without intending it to identify a user.
+//! A certificate can identify a Synod user by a special DNS name. Such a name counts only if
+//! Synod's own CA issued the certificate. Another CA may sign any DNS name without intending it to
+//! identify a user.
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use synod_protocol::rights::Actor;
@@ -16,13 +17,15 @@ use super::{GATEWAY, certificates, certified_name, common_name, credentials, has
 pub enum ClientIdentity {
     /// The port doesn't require a certificate.
     NoCertificate,
-    /// The client has this cluster's `client.pem`.
+    /// The client has this cluster's `client.pem`, which grants full access.
     Operator,
     /// The client has the certificate of this user of the cluster.
     User(String),
-    /// The client has a certificate from the CA in `gateway_tls`, with this common name.
+    /// The client's certificate is from the separate CA for etcd clients (the setting
+    /// `gateway_tls`), and has this common name.
     Subject(Option<String>),
-    /// The cluster's CA signed the client's certificate, but for a process or for another cluster.
+    /// The cluster's CA signed the client's certificate, but the certificate is for a Synod process
+    /// or for another cluster.
     Foreign,
 }
 
@@ -45,8 +48,8 @@ impl ClientIdentity {
         }
     }
 
-    /// The actor that the certificate names. A foreign certificate maps to a user that can't exist,
-    /// and so has no permissions.
+    /// The identity under which the client's permissions are checked, if the certificate names a
+    /// user. A `Foreign` certificate maps to a user that can't exist, and so has no permissions.
     pub(crate) fn actor(self) -> Option<Actor> {
         match self {
             ClientIdentity::NoCertificate | ClientIdentity::Operator | ClientIdentity::Subject(None) => None,
@@ -57,8 +60,11 @@ impl ClientIdentity {
     }
 }
 
-/// Whether a verified chain comes from Synod's own CA. That is the cluster's CA, or the issuer of
-/// the gateway's certificate if that certificate has Synod's name for a gateway.
+/// Whether a verified chain comes from a CA that Synod created. That is so in either of two cases:
+///
+/// - The cluster's own CA has issued the chain.
+/// - The chain has the same issuer as the gateway's certificate, and Synod generated that
+///   certificate, as its DNS name shows.
 fn is_of_own_authority(chain: &[CertificateDer<'_>], cluster: &Cluster) -> bool {
     let Some(directory) = &cluster.gateway_tls else { return true };
     if let Ok(Some(own)) = credentials(cluster, &holder(ClientId(0).into()))

@@ -32,7 +32,9 @@ pub fn names_and_addresses(file: &Path) -> Option<Vec<String>> {
     Some(names.valid_dns().map(String::from).chain(addresses).collect())
 }
 
-/// The earliest relevant expiry in a certificate chain file or in `ca.pem`, in seconds since 1970.
+/// The earliest expiry in `file`, in seconds since 1970. The file is either a certificate chain or
+/// `ca.pem`. In `ca.pem`, CAs that were renewed or have already expired are ignored, unless all
+/// have expired.
 #[doc(hidden)]
 pub fn first_expiry(file: &Path) -> Option<u64> {
     let all = certificates(file).ok()?;

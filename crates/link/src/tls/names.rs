@@ -1,8 +1,8 @@
 //! Matches host names against a certificate's subject alternative names, by the rules of Go's
 //! `VerifyHostname`. Also parses a CA's name constraints.
 //!
-//! webpki can't do the matching, because it follows the rules of the public web. It rejects a name
-//! such as `*.etcd`, which would cover a top-level domain.
+//! webpki can't do the matching, because it follows the rules of the public web. For example, it
+//! rejects the name `*.etcd`, because that wildcard would cover a whole top-level domain.
 
 use std::net::IpAddr;
 
@@ -26,8 +26,8 @@ pub(super) struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    /// Parses the subject alternative names. `None` if the extension isn't a list. A malformed
-    /// name, which Go would reject, just matches nothing.
+    /// Parses the subject alternative names. `None` if the extension isn't a list. Go would reject
+    /// a certificate with a malformed name, but here such a name just matches nothing.
     pub(super) fn of(parts: &Parts<'a>) -> Option<Names<'a>> {
         let mut names = Names::default();
         for name in parts.list(rfc5280::ID_CE_SUBJECT_ALT_NAME)? {
@@ -71,7 +71,8 @@ impl<'a> Names<'a> {
 /// A CA's name constraints (RFC 5280, 4.2.1.10), as far as Go enforces them.
 #[derive(Debug)]
 pub(super) struct Constraints {
-    /// The extension's value, without the kinds of names that Go ignores, such as directory names.
+    /// The extension's value, reduced to the constraints that Go enforces. Constraints on directory
+    /// names, for example, are removed.
     pub(super) enforced: Vec<u8>,
     /// Whether there is at least one constraint, and Go enforces all of them. Only then may the
     /// extension be critical.
@@ -111,8 +112,8 @@ fn is_pattern(name: &str) -> bool {
 }
 
 fn matches_host(name: &str, host: &str) -> bool {
-    // If either side is malformed as a host name, compare them literally. An example is a wildcard
-    // in the list of allowed hosts.
+    // If either side isn't a well-formed name, compare them literally. For example, `host` may be
+    // `*.example.com`, from the list of allowed hosts. It then matches only that same wildcard.
     let relative = host.strip_suffix('.').unwrap_or(host);
     if !is_pattern(name) || !is_host_name(relative) {
         return !relative.is_empty() && name.eq_ignore_ascii_case(host);

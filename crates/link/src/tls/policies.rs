@@ -1,9 +1,11 @@
-//! Validates the certificate policies along a certification path (RFC 5280, 6.1), as Go does since
-//! release 1.24.
+//! Validates the certificate policies along a certification path (RFC 5280, 6.1), as Go's
+//! `crypto/x509` does since Go 1.24. Synod must accept the same certificates as etcd, which uses
+//! that library.
 //!
-//! etcd requires no particular policy. So the only question is whether any policy is valid down to
-//! the leaf certificate, and only the deepest level of the RFC's policy tree is kept. The policies
-//! and constraints of the trusted CA itself are ignored.
+//! etcd requires no particular policy, but a CA may require that there is one. So the only question
+//! is whether any policy stays valid all the way down to the leaf certificate. For that, it is
+//! enough to keep the deepest level of the RFC's policy tree. The policies and constraints of the
+//! trusted CA itself are ignored.
 
 use std::collections::BTreeSet;
 
@@ -39,9 +41,12 @@ pub(super) struct Policies<'a> {
 }
 
 impl<'a> Policies<'a> {
-    /// Parses a certificate's policy extensions. Go rejects malformed ones, but here they get the
-    /// strictest reading: the certificate asserts no policy, and a policy constraints extension
-    /// requires a policy. Returns `None` if they are malformed and any of them is critical.
+    /// Parses a certificate's policy extensions.
+    ///
+    /// Go rejects a certificate if these extensions are malformed. This function does so (returns
+    /// `None`) only if one of them is critical. Otherwise it assumes the strictest meaning: the
+    /// certificate has no policy, and if it has a policy constraints extension, it requires a
+    /// policy.
     pub(super) fn of(parts: &Parts<'a>) -> Option<Policies<'a>> {
         Policies::well_formed(parts).or_else(|| {
             if EXTENSIONS.into_iter().any(|id| parts.is_critical(id)) {
@@ -97,8 +102,8 @@ impl<'a> Policies<'a> {
             }
             let valid = signer.valid_among(&expected, until_no_any > 0 || signer.is_self_issued);
 
-            // A mapped policy continues under its new identifiers, or is dropped if mappings are
-            // inhibited.
+            // Replace each mapped policy by the policies that it maps to. If mappings are
+            // inhibited, the mapped policy is just dropped.
             expected = &valid - &signer.mappings.iter().map(|[from, _]| *from).collect();
             if until_no_mapping > 0 {
                 let mapped = signer.mappings.iter().filter(|[from, _]| covers(&valid, from));
@@ -125,8 +130,7 @@ impl<'a> Policies<'a> {
     }
 }
 
-/// Parses an optional count of certificates. An absent count means no limit, and so does a negative
-/// count, as in Go.
+/// Parses an optional count of certificates. As in Go, an absent or negative count means no limit.
 fn limit(item: Option<AnyRef<'_>>, tag: Tag) -> Option<u64> {
     let Some(item) = item else { return Some(UNLIMITED) };
     Some(u64::try_from(integer(&item, tag)?).unwrap_or(UNLIMITED))

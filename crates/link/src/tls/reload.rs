@@ -4,9 +4,11 @@
 //! good credentials stay in effect. A connection is closed when the peer's CA is removed from
 //! `ca.pem`.
 //!
-//! etcd reads its trust file only at startup, so playbooks written for etcd may copy a new trust
-//! file before the new certificates. An external peer trust file is therefore deferred for as long
-//! as it would lock this member out.
+//! In etcd mode, members may use *external* certificates, which an operator made for etcd. Their
+//! CAs are in a *peer trust file*. etcd reads that file only at startup, so a playbook written for
+//! etcd may install a new trust file before the new certificates. Reloading the file at once would
+//! then lock the member out. So the new file is *deferred*: the old CAs stay in effect for as long
+//! as the new ones would reject this member's own certificate.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -30,7 +32,8 @@ use crate::socket::WriteHalf;
 
 /// Time between two checks of the files, while connections are open.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two attempts to apply a deferred trust file, whose CA may not have been valid yet.
+/// The time between two attempts to apply a deferred trust file. Retrying can succeed even if no
+/// file has changed, because the new CA's validity period may have begun meanwhile.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A file's inode, length and ctime (seconds and nanoseconds). It changes whenever the file does.
@@ -68,7 +71,7 @@ impl Source {
             return Some(CertificateFault::Unloadable(error.to_string()));
         }
 
-        // An external certificate loads even if it isn't valid yet.
+        // An external certificate loads even if it isn't valid yet, so check its dates separately.
         let error = credentials.external?.check_dates().err()?;
         Some(CertificateFault::Refused(error.external().to_string()))
     }
@@ -99,8 +102,8 @@ impl Source {
             .map_err(CredentialsError::external);
         }
 
-        // A gateway's clients need no certificate if the gateway has never seen a CA file. A CA
-        // file that disappears doesn't turn verification off, because it may be in the middle of
+        // A gateway's clients need no certificate, but only if the gateway has never had a CA file.
+        // If a CA file disappears, verification stays on, because the file may be in the middle of
         // being replaced.
         let authority = self.file.with_file_name(CA_FILE);
         let was_anonymous = self.name.is_none()
@@ -125,13 +128,15 @@ impl Source {
         external: &ExternalCertificates,
         all: &BTreeMap<Source, Loaded>,
     ) -> Result<Credentials, CredentialsError> {
-        // Only a peer trust file can be deferred.
+        // Only a peer trust file can be deferred. A gateway's trust file and the system's CAs take
+        // effect at once.
         if self.name.is_none() || external.authority.is_none() {
             return external.load(self.clone(), None);
         }
 
-        // A member's roles share their files, and a role may start while a trust file is deferred.
-        // So take the CAs in effect from the role that loaded most recently.
+        // Find the CAs that are in effect. Take them from whichever role of this member loaded the
+        // files most recently, because this role may be starting just now, while a trust file is
+        // deferred.
         let directory = self.directory();
         let roles = all.iter().filter(|(source, _)| source.directory() == directory && !source.is_client());
         let newest = roles.map(|(_, loaded)| loaded).max_by_key(|loaded| loaded.loaded_at);
@@ -143,7 +148,8 @@ impl Source {
 
         let credentials = external.load(self.clone(), previous)?;
         if let Some(trust) = &credentials.peer_trust {
-            // Only the `synod` command needs the copy, so a full disk must not prevent the reload.
+            // Save the CAs in effect for the `synod` command, which runs in another process. Ignore
+            // errors, because a full disk must not prevent the reload.
             let _ = trust_copy::write(&directory, trust);
         }
 
@@ -192,7 +198,8 @@ struct Watched {
 }
 
 impl Credentials {
-    /// Closes `socket` once the CA of `chain` is no longer trusted.
+    /// Arranges for a background thread to close `socket` if the peer's `chain` stops being
+    /// trusted.
     pub(crate) fn watch(self, socket: &Arc<WriteHalf>, chain: &[CertificateDer<'static>]) -> io::Result<()> {
         static WATCHER: Mutex<Option<Sender<Watched>>> = Mutex::new(None);
         let mut watcher = WATCHER.lock().unwrap_or_else(PoisonError::into_inner);
@@ -255,9 +262,12 @@ impl Watched {
 
         self.credentials = Credentials { dialed: self.credentials.dialed.take(), ..credentials.clone() };
 
-        // A connection may outlive its certificate, so verify the chain as of the connection's
-        // start. A renewed CA wasn't valid yet at that time, so also try the latest time at which
-        // the certificate was valid.
+        // An open connection may outlive the peer's certificate, so don't simply verify the chain
+        // at the current time. Accept the chain if it is valid at either of two times:
+        //
+        // - When the connection began.
+        // - Now, or when the certificate expired if that is earlier. This is needed for a renewed
+        //   CA, which wasn't valid yet when the connection began.
         let expiry = self.chain.first().and_then(|own| Fields::of(own)).map_or(0, |own| own.not_after);
         let latest = UnixTime::since_unix_epoch(Duration::from_secs(expiry.min(UnixTime::now().as_secs())));
         let dialed = self.credentials.dialed.as_deref();

@@ -1,9 +1,11 @@
-//! The checks that an external certificate must pass in addition to its CA's signature.
+//! The checks that an *external* certificate (one that an operator made for etcd) must pass, in
+//! addition to having a trusted CA's signature.
 //!
-//! One CA may sign the certificates of both members and etcd clients, as kubeadm's does. So a
-//! member's certificate must name the member's host. Allowed names and revocation lists add further
-//! restrictions. As in etcd, a revocation list is treated as a plain set of serial numbers: its
-//! signature and its expiry aren't checked.
+//! One CA may sign the certificates of both members and etcd clients, as kubeadm's CA does. To keep
+//! a client from posing as a member, a member's certificate must name the member's host. The
+//! operator may also restrict the allowed names, and supply a revocation list. As in etcd, a
+//! revocation list is treated as a plain set of serial numbers: its signature and its expiry aren't
+//! checked.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,8 +24,9 @@ use super::errors::refusal;
 use super::fields::Fields;
 use super::{CredentialsError, common_name, has_name};
 
-/// Returns `node` if the certificate names that member's host. If `node` is a client, returns all
-/// members whose hosts the certificate names.
+/// Checks the hosts in the certificate of a peer that claims to be `node`, and returns the members
+/// that match. If `node` is a member, only that member's own host can match. If `node` is a client,
+/// any member's host can match.
 pub(crate) fn nodes_named(certificate: &CertificateDer<'_>, cluster: &Cluster, node: NodeId) -> Vec<NodeId> {
     let named = cluster.nodes().chain(cluster.observers()).filter(|(member, address)| {
         (*member == node || matches!(node, NodeId::Client(_))) && has_name(certificate, host_of(address))
@@ -54,7 +57,8 @@ pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, Credenti
 /// libraries can't parse version 1.
 pub(super) fn serials_in(list: &[u8]) -> Option<Vec<Vec<u8>>> {
     let fields = items(items(&AnyRef::from_der(list).ok()?)?.first()?)?;
-    // Some fields are optional. The entries are the first sequence after the time of issue.
+    // Some fields are optional, so the list of revoked certificates has no fixed index. It is the
+    // first sequence after the time of issue.
     let issued =
         fields.iter().position(|field| matches!(field.tag(), Tag::UtcTime | Tag::GeneralizedTime))?;
     let Some(entries) = fields[issued..].iter().find(|field| field.tag() == Tag::Sequence) else {
@@ -125,8 +129,8 @@ impl ClientCertVerifier for RestrictedClients {
     signatures_by_authority!();
 }
 
-/// Verifies a server's certificate against the host that was dialed. The session's server name
-/// (SNI) isn't verified, because it only selects the role on that host.
+/// Verifies a server's certificate against the host that was dialed. The TLS server name (SNI)
+/// isn't checked against the certificate, because Synod uses it only to select a role on that host.
 #[derive(Clone, Debug)]
 pub(super) struct ServerAt {
     authority: Arc<dyn ServerCertVerifier>,

@@ -1,12 +1,14 @@
 //! Stand-ins: simplified copies of certificates, which let webpki and rustls work with certificates
 //! that they can't parse.
 //!
-//! Those libraries reject version 1, a path length above 255 and critical policies, all of which Go
-//! accepts. A stand-in is a version 3 certificate with the original's names, dates, key and
-//! signature. It omits the parts that only [`Fields`] checks, and is never sent to a peer.
+//! Those libraries reject version 1 certificates, path lengths above 255, and critical policies.
+//! Go, and therefore etcd, accepts all of these. So the libraries are given a stand-in: a version 3
+//! certificate with the original's names, dates, key and signature. It omits the parts that Synod
+//! checks itself (in [`Fields`]), and is never sent to a peer.
 //!
-//! When webpki checks a stand-in's signature, the cryptography provider is given the signed bytes
-//! of the original. So a stand-in passes only if the issuer has signed the original.
+//! The copied signature doesn't match the stand-in's own bytes. So when webpki checks that
+//! signature, `OnOriginals` substitutes the signed bytes of the original. A stand-in thus passes
+//! only if the issuer has signed the original.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +28,8 @@ use super::der::{EXTENSIONS_TAG, VERSION_3, VERSION_TAG, encode};
 use super::fields::Fields;
 use super::names::Constraints;
 
-/// The extensions that are copied to a stand-in, minus the content that Go ignores.
+/// The extensions that are copied to a stand-in. Content that Go would ignore is left out of the
+/// copy.
 const KEPT: [ObjectIdentifier; 4] = [
     rfc5280::ID_CE_EXT_KEY_USAGE,
     rfc5280::ID_CE_SUBJECT_ALT_NAME,
@@ -53,9 +56,11 @@ fn extension(id: ObjectIdentifier, value: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl<'a> StandIn<'a> {
-    /// Builds the stand-in for a certificate. `None` if the certificate is malformed. Its
-    /// `position` in the chain becomes the serial number, so that no two stand-ins of a chain are
-    /// equal, and none can pass with the signature of another.
+    /// Builds the stand-in for a certificate. `None` if the certificate is malformed.
+    ///
+    /// `position` is the certificate's index in its chain, and becomes the stand-in's serial
+    /// number. That makes the stand-ins of a chain distinct, so `OnOriginals` can't mistake one for
+    /// another and verify the wrong original.
     pub(super) fn new(certificate: &'a [u8], position: u64) -> Option<StandIn<'a>> {
         let original = Fields::of(certificate)?;
         let parts = &original.parts;

@@ -1,10 +1,12 @@
-//! Verifies certificate chains against a trust file, as strictly as Go's `crypto/x509` does for
-//! etcd.
+//! Verifies certificate chains against a file of trusted CAs. It is as strict as Go's
+//! `crypto/x509`, which etcd uses.
 //!
 //! webpki builds the paths and checks their signatures. But it treats a trusted certificate as a
-//! bare key that may sign anything and never expires. So this module checks each signer's own
+//! bare key that may sign anything and never expires. So this module also checks each signer's
 //! constraints and dates. As in Go, a certificate that is itself in the trust file needs no issuer.
-//! webpki sees only [stand-ins](StandIn).
+//!
+//! webpki can't parse some certificates that Go accepts, so it is given simplified copies, called
+//! [stand-ins](StandIn).
 
 use std::cell::Cell;
 use std::fs;
@@ -89,8 +91,9 @@ impl Trust {
         provider: &CryptoProvider,
     ) -> Option<Trust> {
         let parse = |one: CertificateDer<'static>| {
-            // Keep a malformed CA if webpki can read it, so that a refusal can give the true
-            // reason.
+            // If a CA has no stand-in because it is malformed, keep it as long as webpki can read
+            // it. A certificate from that CA is then refused because its CA is malformed, and not
+            // because its CA is unknown.
             let readable = StandIn::new(&one, 0).map_or_else(|| one.clone(), |stand_in| stand_in.der);
             let anchor = anchor_from_trusted_cert(&readable).ok()?.to_owned();
             Some((anchor, one))
@@ -172,8 +175,8 @@ impl Trust {
         side: Side,
         now: UnixTime,
     ) -> Result<(), String> {
-        // Find the anchor by its address, because a renewed CA has an equal anchor but different
-        // dates.
+        // Find the anchor by pointer, not by equality. A CA and its renewal have equal anchors, but
+        // different dates.
         let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let root = &self.certificates[index.ok_or("the certificate's authority is unknown")?];
         let root = Fields::of(root).ok_or("the certificate's authority is malformed: issue it again")?;

@@ -1,5 +1,8 @@
-//! Saves a copy of the peer CAs that a member currently trusts. While the member defers a new trust
-//! file (see `reload`), the `synod` command on its host needs the old CAs to connect to the member.
+//! Saves a copy of the CAs that a member currently trusts for its peers.
+//!
+//! These may differ from the CAs in the member's trust file: the member keeps its old CAs while a
+//! new trust file would reject its own certificate (see `reload`). The `synod` command on that host
+//! then needs the old CAs to connect to the member, and reads them from this copy.
 
 use std::path::Path;
 use std::{fs, io};
@@ -29,6 +32,7 @@ pub(super) fn write(directory: &Path, trust: &Trust) -> io::Result<()> {
         return Ok(());
     }
 
-    // Overwrite the file in place, so that a full disk can't leave a removed CA in it.
+    // Overwrite the file in place, instead of renaming a new file over it. On a full disk, a new
+    // file could fail to be written, and the old copy would keep listing a CA that was removed.
     fs::write(path, bytes)
 }

@@ -1,14 +1,18 @@
-//! Admission of inbound connections: decides which are accepted, and what the refused ones are
-//! sent. The dialing side of an inbound connection is called the *caller* here.
+//! Decides which inbound connections are accepted, and what the refused ones are sent. In this
+//! file, a *caller* is the process that dialed, and its *hello* is the first frame, in which it
+//! claims an ID. There are two kinds of caller:
 //!
-//! A member is admitted once its ID is authenticated, by its certificate or by a callback
-//! (`callback.rs`). Its new connection replaces its older one. *Guests*, which are clients and
-//! unlisted observers, may only make requests. Each guest ID can have only one connection at a
-//! time, so that a caller can't close another guest's connection by claiming its ID.
+//! - A *listed* caller is a member, or an observer that the cluster file names. It is admitted once
+//!   its ID is authenticated. With TLS, its certificate does that. Without TLS, this process makes
+//!   a *callback*: it dials the member's known address, and asks whether the connection is really
+//!   that member's (`callback.rs`). A listed caller's new connection replaces its older one.
+//! - A *guest* is a client or any other observer, and may only make requests. A guest is refused if
+//!   its ID is already connected. Otherwise a caller could close a guest's connection by claiming
+//!   that guest's ID.
 //!
-//! A refused caller is sent the reason, but only information that is public anyway. The details go
-//! to this process's log. Refusing callers from other clusters upholds S12 (each process knows
-//! which cluster it belongs to).
+//! A refused caller is sent the reason, which contains only information that is public anyway. The
+//! details go to this process's log. A caller whose hello names another cluster is refused (rule
+//! S12: each process knows which cluster it belongs to).
 
 use std::time::Duration;
 
@@ -27,7 +31,7 @@ use super::{Network, Notification};
 use crate::host::{ConnectionId, HostCommand};
 
 impl Network {
-    /// Handles the greeting of an inbound connection.
+    /// Handles the first frame of an inbound connection.
     pub(crate) fn on_inbound(
         &mut self,
         now: Duration,
@@ -57,7 +61,9 @@ impl Network {
     }
 
     fn on_hello(&mut self, now: Duration, caller: Caller) {
-        // This process sent a hello to look for a duplicate of itself, and has reached itself.
+        // A process sometimes dials its own ID, to find out whether a duplicate of it is running
+        // (`send_self_check`). If this hello is from such a check, it has only come back to its
+        // sender.
         if caller.hello.from == self.node && self.handshakes.has_dialed(caller.hello.call, self.node) {
             return self.close(caller.connection);
         }
@@ -72,9 +78,9 @@ impl Network {
         }
     }
 
-    /// Warns if a running cluster dials this acceptor although its disk is empty. A cluster dials
-    /// an acceptor only after a formation or a reconfiguration has prepared the acceptor's disk, so
-    /// the acceptor must have lost that disk.
+    /// Warns if this acceptor's disk is empty although a proposer of a running cluster dials it. A
+    /// cluster dials an acceptor only after a formation or a reconfiguration has prepared the
+    /// acceptor's disk. So the acceptor must have lost that disk.
     fn warn_if_disk_is_lost(&mut self, now: Duration, hello: &Hello) {
         if let (NodeId::Acceptor(id), NodeId::Proposer(caller)) = (self.node, hello.from)
             && hello.to == self.node
@@ -100,8 +106,8 @@ impl Network {
         let dials = self.cluster().dials(from, self.node);
         let is_served = match from {
             NodeId::Learner(_) => dials,
-            // A proposer's certificate is issued only to a process that is meant to be a member, so
-            // with TLS it needn't be listed yet.
+            // With TLS, the caller needn't be listed yet. Its certificate is proof enough, because
+            // a proposer's certificate is issued only to a process that is meant to be a member.
             NodeId::Acceptor(_) | NodeId::Proposer(_) => {
                 dials && (self.is_listed(from) || self.has_certificates())
             }
@@ -126,7 +132,7 @@ impl Network {
         }
     }
 
-    /// Queues a caller until a callback has asked the member that the caller claims to be.
+    /// Holds back a caller that claims to be a member, until that member has answered a callback.
     fn await_callback(&mut self, now: Duration, caller: Caller) {
         let addresses = self.membership.addresses(&self.file, caller.hello.from);
         let wake_at = self.callbacks.enqueue(now, caller, addresses, now + self.hello_timeout());
@@ -188,8 +194,9 @@ impl Network {
         self.wake_by(next_at);
     }
 
-    /// Answers a peer's callback with those of the listed dial attempts that this process made. Any
-    /// other attempt is logged, because two processes may be running with the same ID.
+    /// Answers a callback. The peer sends some dial attempts that it has received under this
+    /// process's ID, and this returns the numbers of those that this process really made. Any other
+    /// attempt is logged, because it suggests that a second process runs with the same ID.
     fn confirm_dials(&mut self, now: Duration, request: &CallbackRequest) -> Vec<u64> {
         let node = self.node;
         if request.to != node {
@@ -198,7 +205,8 @@ impl Network {
 
         let is_own = |attempt: &&DialAttempt| self.handshakes.has_dialed(attempt.number, request.from);
         let (own, others): (Vec<&DialAttempt>, Vec<_>) = request.calls.iter().partition(is_own);
-        // Shortly after startup, the attempt may come from an earlier incarnation of this process.
+        // Don't warn shortly after startup, because the attempt may come from this process's
+        // previous run.
         if let Some(other) = others.first()
             && now > self.started_at + self.hello_timeout()
         {
@@ -236,7 +244,8 @@ impl Network {
     fn refuse(&mut self, now: Duration, caller: &Caller, why: HandshakeRefusal) {
         let Caller { connection, address, hello, .. } = caller;
         if why.is_routine() {
-            // The caller logs a warning itself if the refusals continue.
+            // Log this only at debug level. If the refusals continue, the caller logs a warning
+            // itself.
             self.complaints.refused.record_quietly();
             debug!(caller = %hello.from, %address, %why, "doesn't serve a caller yet");
         } else if let Some(total) = self.complaints.refused.record(now) {
@@ -255,8 +264,9 @@ impl Network {
         );
         let is_foreign = matches!(why, HandshakeRefusal::OtherCluster { .. });
         if is_foreign || (is_unknown && self.is_newer_roster(None, hello.known.0)) {
-            // The caller may have joined or moved in a reconfiguration that this process missed, or
-            // its cluster may have been recovered from this one.
+            // This process's roster may be outdated, so ask all known addresses for theirs. The
+            // caller may have joined or moved in a reconfiguration that this process missed. Or the
+            // caller's cluster may be a successor of this one.
             self.look_around(now);
         }
 
@@ -265,7 +275,7 @@ impl Network {
     }
 }
 
-/// The fields of a hello that must be equal on both sides.
+/// Formats the fields of a hello that must be equal on both sides, for the log.
 fn describe(hello: &Hello) -> String {
     let cluster = hello.standing.cluster.map_or_else(|| "none yet".into(), |cluster| cluster.to_string());
     format!("limits {:016x}, cluster {cluster}", hello.limits)

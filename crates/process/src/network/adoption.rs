@@ -1,25 +1,35 @@
-//! Cluster adoption and rollback detection: determines which cluster a proposer or learner belongs
-//! to, and which acceptors' disks it may trust (S12: a disk that has lost votes isn't counted, and
-//! each process knows its cluster).
+//! Determines which cluster a proposer or learner belongs to, and which acceptors' disks it may
+//! trust. This upholds rule S12: each process knows its cluster, and a disk that has lost votes
+//! isn't counted. The evidence comes from each acceptor's *hello*, its first frame on a connection,
+//! which names its cluster, its disk and its disk position.
 //!
-//! At each start, a proposer or learner *adopts* the cluster that it intends to join
-//! (`neighbours.rs`). It does so once a Phase-1 quorum of acceptors, according to that cluster's
-//! newest roster, claims to belong to the cluster. Until then, the process takes part in nothing.
-//! The threshold is a Phase-1 quorum because the process needs such a quorum for anything it does,
-//! and because two formations of the same acceptors can't both have a majority.
+//! # Adoption
 //!
-//! A process that already knows its cluster from its data also adopts the cluster when an acceptor
-//! reports that it hears from a leader, because a leader has such a quorum. This lets the process
-//! keep serving through a relay after a restart.
+//! After each start, a proposer or learner takes part in nothing until it has *adopted* a cluster.
+//! `neighbours.rs` says which cluster it intends to join. The process adopts that cluster once a
+//! Phase-1 quorum of the cluster's newest roster claims to belong to it. The process needs such a
+//! quorum for anything it does anyway. Also, if the same acceptors were formed twice, only one of
+//! the two clusters can have a majority.
 //!
-//! A client that connects before adoption is *early*: the hello that it receives names no cluster.
-//! If the client has outlived a restore, it holds a session of the former cluster, and that
-//! session's ID may belong to another client in this cluster. So an early client must reconnect
-//! before it uses a session here.
+//! There is a shortcut for a process whose data already names its cluster. It adopts that cluster
+//! as soon as one acceptor reports a live leader, because a leader has such a quorum. So a learner
+//! that restarts during a partial partition can still serve, with a peer relaying for it.
 //!
-//! This module also remembers the highest journal position of each disk, as reported by the disk's
-//! acceptor or by other processes. A hello with a lower position comes from a disk that was rolled
-//! back. For example, if a2 once reported position 500 and reconnects with 400, it has lost votes.
+//! # Early clients
+//!
+//! A client that connects before adoption is *early*. It isn't told the cluster's ID, so it can't
+//! notice if the cluster was restored since it opened its session. Its session ID may then belong
+//! to another client in the restored cluster. So an early client must reconnect before it uses a
+//! session here.
+//!
+//! # Rolled-back disks
+//!
+//! This module remembers the highest position of each disk, as reported by the disk's acceptor or
+//! by other processes. A hello with a lower position comes from a disk that was rolled back. For
+//! example, if a2 once reported position 500 and reconnects with 400, it has lost votes.
+//!
+//! Copies of a data directory have the same disk ID. They are told apart by their *starts*: each
+//! time that a server starts, it adds a random ID to a list in its directory.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +49,7 @@ pub(super) enum Verdict {
     Member,
     /// Like `Member`, but the cluster has only just been adopted, with these rosters.
     Adopted(ClusterId, Rosters),
-    /// The acceptor's cluster can't be adopted yet. Keep the link parked.
+    /// The acceptor's cluster can't be adopted yet. Keep the connection, but don't use it for now.
     Waiting,
     /// The acceptor isn't formed, so it doesn't vote.
     NotFormed,
@@ -49,24 +59,24 @@ pub(super) enum Verdict {
     RolledBack { disk: DiskId, from: u64, to: u64 },
 }
 
-/// The adoption state of a process that dials acceptors, and the history of their disks.
+/// The adoption state of a proposer or learner, and what it knows about the acceptors' disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Adoption {
     adopted: Option<ClusterId>,
     /// Until a cluster is adopted: the newest rosters of each cluster, and the acceptors that claim
     /// to belong to it.
     candidates: BTreeMap<ClusterId, (Rosters, BTreeMap<AcceptorId, DiskId>)>,
-    /// The candidates that must not be adopted, because they aren't this process's intended cluster
-    /// (S13).
+    /// The candidates that must not be adopted, because this process doesn't intend to join them.
     barred: Vec<ClusterId>,
-    /// The cluster of this process's data, once an acceptor has reported that the cluster has a
-    /// leader.
+    /// The cluster that this process's data belongs to. It is set only once an acceptor has
+    /// reported that this cluster has a leader.
     cluster_with_leader: Option<ClusterId>,
-    /// The IDs of the recent starts from each acceptor's directory, as sent with its latest hello.
+    /// The starts that each acceptor sent with its latest hello.
     starts: BTreeMap<NodeId, Starts>,
     /// The journal positions that have been seen for each disk.
     seen: BTreeMap<DiskId, DiskHistory>,
-    /// The highest disk positions that the role has known at any time when a peer was dialed.
+    /// The highest position of each disk that the role has learned of. It is updated before each
+    /// dial.
     positions: DiskPositions,
     /// The connected early clients, and whether each has referred to a session.
     early_clients: BTreeMap<NodeId, bool>,
@@ -76,9 +86,10 @@ pub(super) struct Adoption {
 struct DiskHistory {
     /// The highest position reported.
     highest: u64,
-    /// Each copy of the disk that was found rolled back: its starts, and its position at that time.
-    /// A copy stays refused, because new records don't bring back the votes that it forgot. Only a
-    /// directory whose starts show that it doesn't continue such a copy may return.
+    /// For each copy of the disk that was found to be rolled back: its starts, and its position at
+    /// that time. Such a copy stays refused even if its position catches up, because new records
+    /// don't bring back the lost votes. A directory is accepted again only if its starts prove that
+    /// it doesn't descend from any of these copies.
     rolled_back: Vec<(Starts, u64)>,
 }
 
@@ -102,8 +113,9 @@ impl Adoption {
         !self.early_clients.is_empty()
     }
 
-    /// Records that `peer` has referred to a session, and returns whether that is allowed. An early
-    /// client may do so only before adoption, when no session exists here yet.
+    /// Records that `peer` has sent a message with a session ID, and returns whether that is
+    /// allowed. It isn't allowed for an early client after adoption. Before adoption it is
+    /// harmless, because no session exists here yet.
     pub(super) fn on_session(&mut self, peer: NodeId) -> bool {
         let Some(has_named) = self.early_clients.get_mut(&peer) else { return true };
         *has_named = true;
@@ -128,8 +140,8 @@ impl Adoption {
     }
 
     /// Call this before an acceptor is dialed. Returns the positions against which to verify its
-    /// hello. A higher position that is learned later may have been reached only after the hello
-    /// was sent.
+    /// hello. Positions that are learned later must not be used: the disk may have reached them
+    /// after it sent the hello, and would wrongly look rolled back.
     pub(super) fn positions_before_dial(&mut self, reported: Option<&DiskPositions>) -> DiskPositions {
         reported.into_iter().flat_map(DiskPositions::all).for_each(|disk| _ = self.positions.record(disk));
         self.positions.clone()
@@ -140,7 +152,7 @@ impl Adoption {
         self.cluster_with_leader = Some(own);
     }
 
-    /// Records the starts of the directory from which the next hello of `node` comes.
+    /// Records the starts of `node`, which `verify` will use for that node's next hello.
     pub(super) fn expect_starts(&mut self, node: NodeId, starts: Starts) {
         self.starts.insert(node, starts);
     }
@@ -163,8 +175,9 @@ impl Adoption {
                 seen.rolled_back.iter().find(|(copy, _)| starts.may_continue(copy)).map(|(_, to)| *to);
             let is_behind = position < seen.highest;
             if earlier.is_none() && is_behind {
-                // Bound the list (I14). An entry without starts matches every copy, so no further
-                // entry is ever added.
+                // Keep the list bounded. When it is full, add an entry with empty starts. That
+                // entry matches every directory, so all later hellos of this disk are refused, and
+                // the list stops growing.
                 let copy = if seen.rolled_back.len() < MAX_COPIES { starts } else { Starts::default() };
                 seen.rolled_back.push((copy, position));
             }
@@ -190,7 +203,7 @@ impl Adoption {
         }
     }
 
-    /// Bars exactly those candidates that `may_adopt` refuses.
+    /// Bars the candidates for which `may_adopt` is false, and allows all others.
     pub(super) fn restrict(&mut self, may_adopt: impl Fn(ClusterId) -> bool) {
         self.barred = self.candidates.keys().copied().filter(|id| !may_adopt(*id)).collect();
     }

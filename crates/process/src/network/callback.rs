@@ -1,12 +1,15 @@
-//! Authentication by callback, for clusters without TLS (like XMPP's server dialback). When an
-//! inbound connection (a *caller*) claims to be a member, this process asks that member, at each of
-//! its known addresses, whether it made the dial attempt.
+//! Authentication by callback, for clusters without TLS (like XMPP's server dialback). A *caller*
+//! is a process that has dialed this one. If a caller claims to be a member, this process makes a
+//! *callback*: it dials each known address of that member, and asks whether the member made this
+//! dial attempt. A random number in the caller's hello (its first frame) identifies the attempt.
 //!
-//! Without TLS, any caller can claim any ID. Messages from proposers and learners change votes and
-//! truncate the log, so they must count only if they come from a process at the member's address.
-//! All callers with the same ID share one request to each address, and those requests are
-//! rate-limited. So a flood of impostors can't cause a flood of callbacks, and can't delay the real
-//! member's attempt.
+//! This is needed because without TLS, any caller can claim any ID. Messages from proposers and
+//! learners change votes and truncate the log, so they must count only if they come from a process
+//! at the member's address.
+//!
+//! All callers with the same ID share one callback to each address, and callbacks are rate-limited.
+//! So a flood of impostors can't cause a flood of callbacks, and can't delay the real member's
+//! attempt.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +31,8 @@ pub(super) struct Caller {
     pub(super) connection: ConnectionId,
     pub(super) address: SocketAddr,
     pub(super) hello: Hello,
-    /// Set if the caller only orders this acceptor to stop.
+    /// Set if the caller has connected only to order this acceptor to stop, because its disk was
+    /// rolled back.
     pub(super) stop: Option<StopOrder>,
 }
 
@@ -37,7 +41,8 @@ struct Waiting {
     caller: Caller,
     /// When the caller times out.
     deadline: Duration,
-    /// The addresses that may still confirm the attempt.
+    /// The member's addresses whose callback hasn't ended yet. Any of them may still confirm the
+    /// attempt.
     addresses: Vec<String>,
     /// Whether a process has denied making the attempt.
     is_denied: bool,
@@ -73,7 +78,7 @@ pub(super) struct Callbacks {
 }
 
 impl Callbacks {
-    /// Queues a caller until the member that it claims to be has been asked at `addresses`. Returns
+    /// Queues a caller until the callbacks to `addresses` have confirmed or denied its ID. Returns
     /// when the process must next wake up.
     pub(super) fn enqueue(
         &mut self,
@@ -154,7 +159,8 @@ impl Callbacks {
     ) -> Option<(Caller, Verification)> {
         let mut one = self.waiting.remove(&connection)?;
         one.addresses.retain(|other| other != address);
-        // Any reply counts as a denial, unless it confirms the attempt below.
+        // Assume that a reply is a denial. If the reply does confirm the attempt, the flag isn't
+        // used.
         one.is_denied |= confirmed.is_some();
 
         if confirmed.is_some_and(|confirmed| confirmed.contains(&one.caller.hello.call)) {

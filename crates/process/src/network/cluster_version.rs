@@ -1,10 +1,16 @@
-//! Gossip of the cluster version: the first step of an upgrade ([`ClusterVersion`]).
+//! Spreads the cluster version among the processes by gossip. This is the first step of an upgrade,
+//! and happens before any slot uses the new version (see [`ClusterVersion`]).
 //!
 //! The version only increases, so the highest version that any member knows is the correct one. A
-//! process sends its version as the first message on each connection with a daemon, to all daemons
-//! when the version increases, and in reply to a lower version. So a process knows a version before
-//! any slot of that version reaches it (S7: a slot never reaches a learner that doesn't support its
-//! version). The host stores the version, and refuses peers whose release is too old for it.
+//! process sends its version:
+//!
+//! - as the first message on each connection, except to clients;
+//! - to all peers except clients when the version increases;
+//! - in reply to a lower version.
+//!
+//! So a process learns of a version before any slot of that version reaches it. The daemon then
+//! stores the version, and refuses peers whose release is too old for it. That upholds rule S7: a
+//! slot never reaches a learner that doesn't support the slot's version.
 
 use synod_protocol::ClusterVersion;
 
@@ -18,7 +24,7 @@ pub(super) enum Reaction {
     Unsupported(ClusterVersion),
     /// The version is lower than the known version, so send the known version back.
     Correct,
-    /// Raise the known version to this version, unless they are equal.
+    /// Make this the known version. It is at least as high as the version known so far.
     Raise(ClusterVersion),
     Ignore,
 }

@@ -1,20 +1,27 @@
-//! Outbound connections: keeps one connection to each node that this process dials
-//! ([`synod_protocol::Cluster::dials`]), and reconnects with exponential backoff.
+//! Outbound connections: keeps one *link* (a connection that carries messages) to each node that
+//! this process dials ([`synod_protocol::Cluster::dials`]), and reconnects with exponential
+//! backoff. A link begins with a handshake, in which each side identifies itself with a *hello*.
 //!
-//! A node may have several addresses. The address in the cluster file is dialed first, and the
-//! other addresses are only asked for their roster. If one of them replies, the pending hello's
-//! timeout is shortened, and that address is dialed next. So a dead address costs little time. Only
-//! one hello is pending at a time, because two addresses may lead to the same process, whose second
-//! connection would replace the first.
+//! # Addresses and timeouts
 //!
-//! A roster reply from the hello's own address shortens the timeout too. A host that loses power
-//! forgets the hellos that it has received, and their senders aren't notified. So while a hello is
-//! overdue, each round of member discovery queries all addresses of that node, even if other links
-//! appear to be up.
+//! A node may have several addresses. Only one of them gets a hello at a time, beginning with the
+//! address in the cluster file. Two addresses may lead to the same process, and its second
+//! connection would replace the first. The other addresses only get a request for their roster, to
+//! see whether they are alive. If one of them replies, the pending hello's timeout is shortened,
+//! and the address that replied is dialed next. So a dead address costs little time.
 //!
-//! A peer's state is logged when it changes, not at each attempt. This module upholds S12: no link
-//! is opened before the cluster is adopted, and none to an acceptor that isn't formed, belongs to
-//! another cluster, or has a disk that was rolled back.
+//! A hello may also be lost at a live address: a host that loses power forgets the hellos that it
+//! has received, without notifying their senders. So while a hello is overdue, this process
+//! regularly requests the roster from all addresses of that node, including the hello's own
+//! address. A reply shortens the timeout.
+//!
+//! # Which peers are used
+//!
+//! No link is opened until this process has *adopted* its cluster, which normally takes a quorum of
+//! acceptors that confirm the cluster's ID (`adoption.rs`). No link is opened to an acceptor that
+//! isn't formed, belongs to another cluster, or has a disk that was rolled back (rule S12).
+//!
+//! A peer's state is logged when it changes, not at each attempt.
 
 use std::time::Duration;
 
@@ -33,10 +40,11 @@ use super::handshakes::{Handshake, Purpose, Reply, failure_reason};
 use super::{Network, Notification};
 use crate::host::{ConnectionId, HostCommand};
 
-/// The minimum timeout of a hello that is shortened because the node has answered another request.
+/// The timeout of a hello is never shortened to less than this.
 pub(super) const HEAD_START: Duration = Duration::from_millis(250);
-/// The round trips that a handshake takes. A hello and its callback each need one to connect, and
-/// one for the greeting.
+/// The round trips that a handshake takes. The hello needs two: one to connect, and one for the
+/// exchange. Without TLS, the peer dials back to verify the sender's ID (a *callback*), which needs
+/// two more.
 pub(super) const HELLO_ROUND_TRIPS: u32 = 4;
 
 /// The state of the outbound connection to one node.
@@ -48,9 +56,10 @@ pub(super) struct Dial {
     /// A different address to dial next, because the node has moved there or a process has replied
     /// there.
     next_address: Option<String>,
-    /// The number of failed attempts since a connection last stayed up for `reconnect_max_ms`.
+    /// The number of failed attempts, which determines the backoff. It is reset when a connection
+    /// has stayed up for `reconnect_max_ms`.
     failures: u32,
-    /// The number of hellos whose timeout was shortened since a connection was last opened.
+    /// How many hellos have had their timeout shortened since the last successful connection.
     shortened_hellos: u32,
     /// The last logged reason why the node isn't connected.
     logged_error: Option<(Level, String)>,
@@ -73,9 +82,10 @@ enum State {
     BackingOff {
         until: Duration,
     },
-    /// A hello or a stop order waits for its reply.
+    /// This process has sent a hello, or an order to stop, and waits for the reply.
     Handshaking,
-    /// The node's hello refers to a newer roster, which is fetched before the hello is verified.
+    /// The node's hello shows that it knows a newer roster. This process fetches that roster before
+    /// it verifies the hello.
     FetchingRoster {
         connection: ConnectionId,
         identity: NodeIdentity,
@@ -92,7 +102,8 @@ enum State {
 }
 
 impl State {
-    /// The *parked* connection: it has exchanged hellos, but isn't open yet.
+    /// The *parked* connection, if any. A connection is parked if it has exchanged hellos, but
+    /// doesn't carry messages yet.
     fn parked(&self) -> Option<ConnectionId> {
         match self {
             State::FetchingRoster { connection, .. } | State::AwaitingAdoption { connection, .. } => {
@@ -118,14 +129,15 @@ enum DialError {
 
 /// Outbound handshakes.
 impl Network {
-    /// The other members that this process couldn't find at their addresses in `file`. `file`
-    /// defaults to the cluster file with which the process started.
+    /// The other members for which `file` has no address, or a wrong one. `file` defaults to the
+    /// cluster file with which the process started.
     #[doc(hidden)]
     pub fn unlisted_members(&self, file: Option<&synod_protocol::Cluster>) -> Vec<NodeId> {
         let is_listed = |node: NodeId, recorded: &str| {
             let Some(listed) = file.unwrap_or(&self.file).address(node) else { return false };
-            // If the file and the roster differ, either may be outdated. So for a node that this
-            // process dials, only a connection at another address proves the file wrong.
+            // If the file and the roster have different addresses, either may be outdated. So if
+            // this process dials the node, it trusts the file unless it is connected to the node at
+            // another address.
             let may_work = |dial: &Dial| dial.address == listed || !self.is_connected(node);
             listed == recorded || self.dials.get(&node).is_some_and(may_work)
         };
@@ -139,11 +151,13 @@ impl Network {
         Hello { standing: self.identity(), known, ..Hello::new(self.node, to, &self.file) }
     }
 
-    /// The hello for a new dial attempt. This process confirms the attempt if `to` calls back.
+    /// The hello for a new dial attempt. The attempt is remembered, so that this process can
+    /// confirm it if `to` makes a callback.
     pub fn outbound_hello(&mut self, to: NodeId) -> Hello {
         let mut hello = Hello { call: self.handshakes.new_dial_number(to), ..self.hello(to) };
-        // Name the server's cluster even before adoption. Otherwise an unrelated cluster with the
-        // same certificates would accept this process as its own member.
+        // In a server, put the ID of the server's cluster into the hello even before adoption.
+        // Otherwise an unrelated cluster with the same certificates would accept this process as
+        // its own member.
         hello.standing.cluster = hello.standing.cluster.or(self.neighbours.of_server());
         hello
     }
@@ -162,7 +176,8 @@ impl Network {
         purpose: Purpose,
     ) {
         let timeout = match purpose {
-            // The callers that wait for a callback must get their reply within their own timeout.
+            // A callback verifies inbound connections whose senders are waiting with the normal
+            // timeout. So the callback must end well before that.
             Purpose::Callback(_) => self.hello_timeout() / 2,
             Purpose::Link(_) | Purpose::Stop | Purpose::SelfCheck | Purpose::Members => self.hello_timeout(),
         };
@@ -186,7 +201,8 @@ impl Network {
             }
             Ok(Greeting::Rosters(members)) => self.neighbours.record(to, &address, Profile::of(members)),
             Err(_) => self.neighbours.record(to, &address, None),
-            // Only an introduction shows which cluster a refusal comes from. See `on_introduction`.
+            // Other replies, such as refusals, don't name a cluster. `on_introduction` records the
+            // cluster if the peer described it separately.
             Ok(_) => {}
         }
 
@@ -215,8 +231,8 @@ impl Network {
         }
     }
 
-    /// Stores a report of slow syncs that arrives on a parked connection. The report takes effect
-    /// once the connection opens.
+    /// Stores an acceptor's report that its disk syncs are slow, if the report arrives on a parked
+    /// connection. The report affects the timeouts once the connection opens.
     pub(crate) fn on_early_sync_time(&mut self, connection: ConnectionId, sync: Duration) {
         let parked = self.dials.iter().find(|(_, dial)| dial.state.parked() == Some(connection));
         if let Some((from @ NodeId::Acceptor(_), _)) = parked {
@@ -257,8 +273,8 @@ impl Network {
     /// Dials the nodes whose backoff is over.
     pub(super) fn dial_due_peers(&mut self, now: Duration, positions: Option<&DiskPositions>) {
         for to in self.dials.keys().copied().collect::<Vec<_>>() {
-            // Until a cluster is adopted, dial only acceptors, because only they can prove which
-            // cluster they belong to.
+            // Until a cluster is adopted, dial only acceptors, because only their hellos count
+            // towards the adoption.
             let may_dial = matches!(to, NodeId::Acceptor(_)) || self.adoption.adopted().is_some();
             match self.dials[&to].state {
                 State::BackingOff { until } if now < until => self.wake_by(until),
@@ -278,7 +294,8 @@ impl Network {
         dial.state = State::Handshaking;
         dial.address = address.clone();
 
-        // A reply without an introduction must not inherit the starts from an earlier reply.
+        // Forget the acceptor's `Starts`, which identify the copy of its data directory. If the
+        // next reply doesn't include any, the old ones must not be used to verify it.
         self.adoption.expect_starts(to, Starts::default());
         let hello = self.outbound_hello(to);
         let known = self.adoption.positions_before_dial(positions);
@@ -309,7 +326,8 @@ impl Network {
                     HandshakeRefusal::OtherCluster { .. } | HandshakeRefusal::Certificate { .. }
                 ))
         {
-            // Only the peer's roster shows whether its cluster is a successor or is unrelated.
+            // The peer seems to belong to another cluster. Fetch its roster, because only that
+            // shows whether its cluster is a successor of this one, or is unrelated.
             self.fetch_members(now, to, address);
             if let Some(why) = foreign {
                 return self.fail(now, to, connection, DialError::Severe(why));
@@ -318,7 +336,8 @@ impl Network {
 
         let error = match reply {
             Ok(Greeting::Hello(theirs)) => {
-                // This hello has no cluster id, since `verify_peer` compares the clusters.
+                // Check the reply against a hello without a cluster ID, so that this check ignores
+                // the clusters. `verify_peer` compares them later.
                 let own = Hello::new(self.node, to, &self.file);
                 let identity = theirs.standing;
                 match handshake::check_reply(&own, &theirs) {
@@ -367,8 +386,8 @@ impl Network {
                 if address != dial.address {
                     dial.next_address = Some(address);
                 }
-                // The hello may merely be slow, so each further shortened hello gets twice the
-                // time.
+                // The node is alive, so stop waiting long for the pending hello. But the hello may
+                // merely be slow, so double the shortened timeout each time that this happens.
                 let timeout = Backoff::new(HEAD_START + 3 * took, hello_timeout).delay(dial.shortened_hellos);
                 dial.shortened_hellos += u32::from(self.handshakes.shorten_hello(to, timeout));
                 self.wake_by(now);
@@ -432,7 +451,8 @@ impl Network {
         self.fail(now, to, connection, DialError::Refused(why));
     }
 
-    /// Whether a replaced acceptor still runs at this address, while the member is at another.
+    /// Whether the process at `address` is an old acceptor that was replaced but still runs. That
+    /// is so if the member has another address, and no known roster has this process's disk.
     fn is_replaced_acceptor(&self, node: NodeId, address: &str, identity: NodeIdentity) -> bool {
         let (NodeId::Acceptor(id), Some(disk)) = (node, identity.disk) else { return false };
         let reported = self.adoption.rosters_of(identity.cluster);
@@ -558,19 +578,20 @@ impl Network {
     }
 }
 
-/// Yielding to another process that has this process's ID (M10: a removed process must stop taking
-/// part).
+/// Yielding to a *duplicate*, which is another process with this process's ID.
 ///
-/// The proposer and learner of a replaced host have the same IDs as their replacements, and the
-/// duplicates would keep displacing each other's connections. So the process that isn't at the
-/// roster's address stays disconnected from all members. It doesn't exit, because it may be the
+/// When a host is replaced, its proposer and learner have the same IDs as their replacements. If
+/// the old ones still run, the duplicates would keep displacing each other's connections. So the
+/// process that isn't at the roster's address *yields*: it stays disconnected from all members
+/// (rule M10: a removed process must stop taking part). It doesn't exit, because it may be the
 /// replacement, which the roster is about to list.
 impl Network {
-    /// Checks for a duplicate after a link to `peer` has opened, because the link may have
-    /// displaced that of the process that the roster lists.
+    /// Checks for a duplicate after a link to `peer` has opened. If there is a duplicate, the new
+    /// link may have displaced the duplicate's own link to `peer`.
     fn check_for_duplicate(&mut self, now: Duration, peer: NodeId) {
-        // Skip a copy of a whole cluster. It reaches its acceptors at addresses that differ from
-        // the roster's, and doesn't compete with the original.
+        // Check only if `peer` is an acceptor at its address in the roster. Otherwise this process
+        // may belong to a copy of the whole cluster that runs at other addresses. Such a copy
+        // doesn't compete with the original, and so needn't yield.
         let dialed = &self.dials[&peer].address;
         if matches!(peer, NodeId::Acceptor(_))
             && self.membership.rosters().now.addresses.get(&peer) == Some(dialed)
@@ -580,9 +601,10 @@ impl Network {
         }
     }
 
-    /// Sends a hello to this process's address in the roster, if that differs from its address in
-    /// the cluster file. A process doesn't answer its own hello, so it does no harm if both
-    /// addresses lead to this process.
+    /// Looks for a duplicate by sending a hello to the address that the roster has for this
+    /// process's ID. Sends nothing if the cluster file has the same address. If the hello reaches
+    /// this process itself, it is left unanswered, so the process doesn't mistake itself for a
+    /// duplicate.
     pub(super) fn send_self_check(&mut self, now: Duration) {
         let in_file = self.file.address(self.node);
         let Some(listed) = self.cluster().address(self.node).filter(|listed| Some(*listed) != in_file) else {
@@ -624,20 +646,20 @@ impl Network {
         }
     }
 
-    /// Whether the process at `address` has introduced itself as a part of the adopted cluster.
+    /// Whether the process at `address` has said that it belongs to the adopted cluster.
     fn is_introduced_member(&self, node: NodeId, address: &str) -> bool {
         self.adoption.adopted().is_some_and(|own| self.neighbours.introduced_at(node, address) == Some(own))
     }
 }
 
-/// Distinguishing this process's intended cluster from other clusters (S13). See `neighbours.rs`.
+/// Keeping this process out of other clusters that answer at its addresses. See `neighbours.rs`.
 impl Network {
     pub(crate) fn tie_to_data(&mut self, cluster: ClusterId) {
         self.neighbours.tie_to_data(cluster);
     }
 
-    /// A server calls this before the first step, with the cluster's name, and with the cluster
-    /// that its data belongs to, if it has data.
+    /// Tells this role which cluster its server belongs to. A server calls this before the first
+    /// step. `cluster` is the cluster of the server's data, or `None` if it has no data.
     #[doc(hidden)]
     pub fn tie_to_server(&mut self, name: ClusterName, cluster: Option<Profile>) {
         // An acceptor's cluster is determined only by its own disk.
@@ -661,8 +683,8 @@ impl Network {
         self.neighbours.foreign_cluster_at(self.chosen_cluster()?, node, address)
     }
 
-    /// The layout of the members in this process's current roster, or in its cluster file if it
-    /// knows no roster.
+    /// A compact summary of the members and their addresses. It is based on this process's current
+    /// roster, or on its cluster file if it knows no roster.
     fn layout(&self) -> Layout {
         let roster = &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now;
         if roster.is_known() {
@@ -676,8 +698,9 @@ impl Network {
         self.membership.has_reached(address) || self.layout().has(address)
     }
 
-    /// The introduction that follows this process's hello to the address `dialed`. If `dialed` is
-    /// `None`, the introduction follows a reply to an inbound connection.
+    /// The *introduction*: a description of this process's cluster, which it sends along with its
+    /// first frame. `dialed` is the address of an outbound connection, or `None` for an inbound
+    /// connection.
     #[doc(hidden)]
     pub fn introduction(&self, dialed: Option<&str>) -> Introduction {
         Introduction {
@@ -690,8 +713,8 @@ impl Network {
         }
     }
 
-    /// Records the introduction in a reply. The host calls this before it passes on the reply
-    /// itself.
+    /// Records the introduction that came with a peer's reply. Call this before passing on the
+    /// reply itself.
     #[doc(hidden)]
     pub fn on_introduction(&mut self, connection: ConnectionId, introduction: &Introduction) {
         if let Some(handshake) = self.handshakes.get(connection) {
@@ -709,9 +732,9 @@ impl Network {
         }
     }
 
-    /// Adopts `cluster` if the conditions are met. Otherwise reports the parked links that lead to
-    /// the wrong cluster's acceptors. Such a link is closed if the node has further addresses,
-    /// where the right cluster may be.
+    /// Adopts `cluster` if the conditions are met. Otherwise logs an error for each parked link
+    /// that leads to an acceptor of the wrong cluster. If that node has further addresses, the link
+    /// is also closed, because the right cluster may be at one of them.
     pub(super) fn try_adopt(&mut self, now: Duration, cluster: Option<ClusterId>) {
         self.adoption.restrict(|id| self.neighbours.may_adopt(&self.file, id));
         if let Some(Verdict::Adopted(cluster, rosters)) = cluster.map(|id| self.adoption.try_adopt(id)) {

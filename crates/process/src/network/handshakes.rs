@@ -1,6 +1,9 @@
-//! Tracks this process's outbound handshakes. Each handshake sends one greeting to one address, and
-//! waits a limited time for one reply. The latest dial attempts are remembered, because the peer
-//! may call back to verify them.
+//! Tracks this process's outbound handshakes. Each handshake sends one frame, the *greeting*, to
+//! one address, and waits a limited time for one reply.
+//!
+//! The usual greeting is a *hello*, which identifies this process and has a random *dial number*.
+//! Without TLS, the peer verifies a hello with a *callback*: it dials back, and asks whether this
+//! process really sent that number. So the latest dial numbers are remembered.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -11,10 +14,11 @@ use synod_protocol::{DiskPositions, NodeId};
 
 use crate::host::ConnectionId;
 
-/// The number of dial attempts that are remembered. This is more than are made within any timeout.
+/// The number of dial attempts that are remembered. A process makes fewer attempts than this within
+/// any timeout, so none is forgotten too early.
 const MAX_RECENT_DIALS: usize = 1_024;
-/// How long this process's hellos keep reporting a duplicate: another process that uses the same
-/// ID.
+/// After this process has learned that another process uses its ID, it reports that duplicate in
+/// its hellos for this long.
 const DUPLICATE_REPORT_TIME: Duration = Duration::from_secs(10);
 
 /// The reply to a greeting, or the reason why there is none.
@@ -24,16 +28,16 @@ pub(super) type Reply = Result<Greeting, String>;
 #[derive(Debug, PartialEq)]
 pub(super) enum Purpose {
     /// To open a connection for messages. Holds the disk positions that were known before the
-    /// handshake started.
+    /// handshake started, against which an acceptor's reply is checked for a rollback.
     Link(DiskPositions),
     /// To order an acceptor to stop.
     Stop,
-    /// To find out whether another process with this process's ID runs at its address in the
-    /// roster.
+    /// To find out whether a duplicate of this process runs at the address that the roster has for
+    /// this process's ID.
     SelfCheck,
     /// To fetch the roster.
     Members,
-    /// To ask whether the node has dialed these inbound connections.
+    /// To ask the node whether these inbound connections really come from it.
     Callback(Vec<ConnectionId>),
 }
 
@@ -61,8 +65,8 @@ pub(super) struct Handshakes {
     secret: u128,
     /// The number and the target of the latest dial attempts.
     recent_dials: VecDeque<(u64, NodeId)>,
-    /// The source address and the time of the latest dial by another process with this process's
-    /// ID.
+    /// The latest dial by a duplicate of this process: its source address, and when this process
+    /// learned of it.
     duplicate: Option<(SocketAddr, Duration)>,
 }
 
@@ -110,7 +114,8 @@ impl Handshakes {
         earlier.filter(|it| matches!(it.handshake.purpose, Purpose::Link(_))).map(|it| it.handshake.to)
     }
 
-    /// Whether a roster request to `to` at `address` is pending that started at `since` or later.
+    /// Whether a request for the roster of `to` is pending at `address`. Requests that started
+    /// before `since` are ignored.
     pub(super) fn is_fetching_members(&self, to: NodeId, address: &str, since: Duration) -> bool {
         self.pending.values().filter(|it| it.started_at >= since).any(|Pending { handshake, .. }| {
             handshake.to == to && handshake.purpose == Purpose::Members && handshake.address == address
@@ -127,10 +132,11 @@ impl Handshakes {
         hello.map(|pending| pending.timeout = timeout).is_some()
     }
 
-    /// The number for a new dial attempt to `to`, which is remembered for its callback.
+    /// Returns the dial number for a new attempt to dial `to`, and remembers it for the callback.
     pub(super) fn new_dial_number(&mut self, to: NodeId) -> u64 {
         self.count += 1;
-        // Don't use `Random`, because an observer of one of its numbers can compute the next.
+        // Don't use the generator `Random`: a peer that sees one of its numbers could compute the
+        // next one.
         let number = BuildHasherDefault::<DefaultHasher>::new().hash_one((self.secret, self.count));
         self.recent_dials.push_back((number, to));
         if self.recent_dials.len() > MAX_RECENT_DIALS {

@@ -1,14 +1,19 @@
 //! Tracks the members and their addresses, and the state of member discovery.
 //!
-//! A process may have been down or partitioned during a reconfiguration. It notices that when
-//! unknown nodes dial it, or when it reaches no quorum of the acceptors that it knew. An acceptor
-//! that was removed meanwhile isn't dialed at all. Such a process asks every address that it knows
-//! for the roster, and a reply from one live process is enough. Unknown nodes that dial in aren't
-//! asked, because they could name any members. This is how a removed process learns of its removal,
-//! and stops (M10).
+//! A process may miss a reconfiguration while it is down or partitioned. It suspects that in any of
+//! these cases:
 //!
-//! A roster lists a member's new address before the member is started there. So the member's former
-//! addresses stay valid until it has answered at the new address.
+//! - Unknown nodes dial it.
+//! - It reaches no quorum of the acceptors that it knew.
+//! - It is an acceptor, and no member dials it any more.
+//!
+//! It then runs a round of *discovery*: it asks every address that it knows for the roster. A reply
+//! from one live process is enough. The unknown nodes that dialed it aren't asked, because they
+//! could name any members. Discovery is also how a removed process learns of its removal, and
+//! stops.
+//!
+//! When a member moves, the roster lists its new address before the member is started there. So its
+//! former addresses stay valid until it has answered at the new address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +21,7 @@ use std::time::Duration;
 
 use synod_protocol::{AcceptorId, Cluster, NodeId, Roster, Rosters};
 
-/// Time between two rounds of discovery while this process is isolated.
+/// The time between two rounds of discovery, unless a newer roster is suspected.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two rounds, however many inbound peers claim to know a newer roster.
 const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_millis(20);
@@ -27,19 +32,20 @@ pub(super) struct Membership {
     cluster: Cluster,
     /// The rosters that the role knows.
     rosters: Rosters,
-    /// Another roster whose members the role must reach.
+    /// A further roster whose members the role must reach, because they are about to join or have
+    /// just left.
     other: Option<Arc<Roster>>,
     /// The addresses from earlier rosters, for members that haven't answered at their new address
     /// yet.
     former_addresses: BTreeMap<NodeId, Vec<String>>,
-    /// The address at which an operator has said that a member runs. It is kept until the member
-    /// answers at its address in the roster.
+    /// For each member, the address at which an operator has said that it runs. The entry is kept
+    /// until the member answers at its address in the roster.
     expected: BTreeMap<NodeId, String>,
     /// The address at which each member last answered. That may be the cluster file's address
     /// instead of the roster's.
     reached: BTreeMap<NodeId, String>,
-    /// For each other acceptor, the number of the newest roster that it has reported as in effect
-    /// and that leaves out this acceptor.
+    /// Used when this acceptor is being removed. For each other acceptor: the number of the newest
+    /// roster without this acceptor that the other has reported as being in effect.
     confirmed_removals: BTreeMap<AcceptorId, u64>,
     /// Whether this process has been a member since its start.
     was_member: bool,
@@ -83,8 +89,8 @@ impl Membership {
         self.rosters != *rosters || self.other.as_ref() != other
     }
 
-    /// Stores the role's rosters, and the `cluster` that has their members. Returns whether the
-    /// node `own` has been removed.
+    /// Stores the role's rosters, and `cluster`, which is the cluster file updated with their
+    /// members. Returns whether this process (`own`) has been removed.
     pub(super) fn update(
         &mut self,
         own: NodeId,
@@ -107,8 +113,8 @@ impl Membership {
         self.was_member && !self.all().any(|roster| roster.contains(own))
     }
 
-    /// Sets the nodes to dial before a cluster is adopted: those in the `reported` roster, and
-    /// those in `file`.
+    /// Sets the nodes to dial while this process isn't yet sure which cluster it belongs to. These
+    /// are the nodes in the `reported` roster, and those in `file`.
     pub(super) fn set_candidates(&mut self, file: &Cluster, reported: &Roster) {
         let mut union = reported.clone();
         for (node, address) in file.nodes() {
@@ -117,9 +123,9 @@ impl Membership {
         self.cluster = file.with_rosters(&Rosters::formed(union), None);
     }
 
-    /// The addresses at which a listed node may be, starting with the cluster file's. Any of them
-    /// may be wrong. The file's address is wrong after a move, and the roster's is wrong during a
-    /// move or after all hosts got new addresses.
+    /// All addresses at which `node` may be, starting with the one in the cluster file. Any of them
+    /// may be wrong. The file's address is wrong after the node has moved. The roster's address is
+    /// wrong during a move, or after all hosts got new addresses.
     pub(super) fn addresses(&self, file: &Cluster, node: NodeId) -> Vec<String> {
         let in_force = self.rosters.now.addresses.get(&node).map(String::as_str);
         let current = [file.address(node), self.cluster.address(node), in_force];
@@ -135,8 +141,9 @@ impl Membership {
         addresses
     }
 
-    /// Records that a member has answered at `address`. If that is its address in the roster, its
-    /// move is complete, and any process at a former address is a duplicate.
+    /// Records that a member has answered at `address`. If that is its address in the roster, any
+    /// move is complete. Its former addresses are then forgotten, because a process that still runs
+    /// there is a duplicate.
     pub(super) fn on_reached(&mut self, node: NodeId, address: &str) {
         self.reached.insert(node, address.into());
         if self.rosters.now.addresses.get(&node).is_some_and(|in_force| in_force == address) {
@@ -157,8 +164,9 @@ impl Membership {
         self.reached.iter().any(|(node, at)| at == address && self.rosters.now.contains(*node))
     }
 
-    /// Records that `from` reports `roster`, which leaves out this acceptor, as in effect. Returns
-    /// the acceptors of that roster that haven't yet reported it or a later roster.
+    /// Records that `from` has confirmed this acceptor's removal: it reports that `roster`, which
+    /// leaves out this acceptor, is in effect. Returns the acceptors of `roster` whose confirmation
+    /// is still missing. A confirmation of a later roster counts too.
     pub(super) fn confirm_removal(&mut self, from: NodeId, roster: &Roster) -> Vec<AcceptorId> {
         if let NodeId::Acceptor(from) = from {
             let confirmed = self.confirmed_removals.entry(from).or_default();
@@ -178,8 +186,8 @@ impl Membership {
         self.last_round_at + if self.is_suspected_stale { MIN_DISCOVERY_INTERVAL } else { DISCOVERY_INTERVAL }
     }
 
-    /// Starts a round of discovery if one is due, and returns whether the roster was suspected to
-    /// be stale. Returns `None` if no round is due.
+    /// Starts a round of discovery if one is due. Returns `None` if none is due, and otherwise
+    /// whether `suspect_stale` was called since the last round.
     pub(super) fn start_discovery_round(&mut self, now: Duration) -> Option<bool> {
         if now < self.discovery_due_at() {
             return None;

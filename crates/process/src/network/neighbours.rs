@@ -1,5 +1,7 @@
-//! Tracks which clusters this process has seen at which addresses, and which cluster it intends to
-//! join before it has adopted one. That keeps it out of other clusters at the same addresses (S13).
+//! Tracks which clusters this process has seen at which addresses. Several clusters may answer
+//! there, for example after hosts were reused. At startup, these observations determine which
+//! cluster a proposer or learner intends to join, and keep it out of the others. It *adopts*
+//! (joins) that cluster once a quorum of the acceptors has answered (`adoption.rs`).
 //!
 //! This module only holds the observations. `synod_protocol::policy` makes the choice.
 
@@ -45,7 +47,7 @@ impl Neighbours {
         }
     }
 
-    /// The cluster that the data of this process's server belongs to.
+    /// If this role runs in a server that has data, the cluster that this data belongs to.
     pub(super) fn of_server(&self) -> Option<ClusterId> {
         if let Tie::Server(id) = self.tie { Some(id) } else { None }
     }
@@ -58,8 +60,8 @@ impl Neighbours {
         self.sightings.describe(cluster);
     }
 
-    /// If a cluster other than `own` answers for `node` at `address`, explains why the node counts
-    /// as down.
+    /// If the process at `address` belongs to a cluster other than `own`, returns a message that
+    /// explains why `node` counts as down.
     pub(super) fn foreign_cluster_at(&self, own: ClusterId, node: NodeId, address: &str) -> Option<String> {
         let other = self.sightings.at(node, address).filter(|other| other.id != own)?;
         let own = Profile { name: Some(self.name.clone()), ..Profile::new(own) };
@@ -69,8 +71,9 @@ impl Neighbours {
         ))
     }
 
-    /// The cluster that answers for `node` at `address`, if that cluster's processes send
-    /// introductions. A refusal without an introduction doesn't show which cluster it comes from.
+    /// The cluster that answers for `node` at `address`, provided that the cluster's name is known.
+    /// The name arrives only in an *introduction*, a description of the cluster that older releases
+    /// don't send. Without one, a refused connection doesn't show which cluster refused it.
     pub(super) fn introduced_at(&self, node: NodeId, address: &str) -> Option<ClusterId> {
         self.sightings.at(node, address).filter(|cluster| cluster.name.is_some()).map(|cluster| cluster.id)
     }

@@ -1,8 +1,12 @@
 //! Tracks the open connections, at most one for each node, and detects failures on them.
 //!
-//! Listed nodes are pinged regularly ([`Keepalive`]), and the role's timeouts follow the measured
-//! round trips. Guests (clients, and observers that aren't in the cluster file) send pings
-//! themselves. [Transfers](synod_protocol::transport#transfers) are tracked for both kinds of peer.
+//! This process regularly pings the *listed* nodes, which are the members and the observers in the
+//! cluster file ([`Keepalive`]). The role's timeouts are derived from the measured round trips. It
+//! doesn't ping clients and other observers, which send pings themselves.
+//!
+//! This module also tracks the [transfers](synod_protocol::transport#transfers) of all peers. A
+//! *transfer* is a large message that is still arriving over a slow link. It counts as a sign of
+//! life, and pings may wait behind it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +22,12 @@ use crate::host::ConnectionId;
 
 /// If a poll is late by more than this, this process itself was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(50);
-/// The time allowed for reading the data that arrived during a stall, before any peer counts as
-/// silent.
+/// After a stall, this process gets this long to read what arrived meanwhile. Only then may a peer
+/// count as silent.
 const STALL_GRACE: Duration = Duration::from_millis(10);
 
-/// With each pong, the recorded shortest round trip may grow by this much. So after a route has
-/// become longer, the record catches up within an hour or so.
+/// With each pong, the recorded shortest round trip may grow by this much. So if the network path
+/// becomes permanently slower, the recorded value catches up within an hour or so.
 const SHORTEST_TRIP_DRIFT: Duration = Duration::from_micros(20);
 
 #[derive(Debug, Default)]
@@ -42,12 +46,13 @@ pub(super) struct Peers {
     queued_at: BTreeMap<NodeId, Duration>,
     /// How long the latest answered ping took, if it waited behind a transfer.
     queued_trips: BTreeMap<NodeId, Duration>,
-    /// The peers with a transfer in progress, and when each transfer counts as ended unless it
-    /// makes further progress.
+    /// The peers with a transfer in progress. The value is the time at which the transfer will
+    /// count as ended, unless it makes further progress.
     transfers: BTreeMap<NodeId, Duration>,
     /// When the next keepalive is due, or a transfer ends.
     poll_at: Duration,
-    /// The grid on which keepalives are polled, if the host coalesces timers.
+    /// If timers are coalesced, the shared instants to which the polls are delayed, so that one
+    /// wake-up serves many timers.
     grid: Option<Grid>,
     /// The round trips that the role's timeouts were computed from.
     round_trips: RoundTrips,
@@ -138,7 +143,7 @@ impl Peers {
         let mut silent = Vec::new();
         if now > self.poll_at + STALL_THRESHOLD {
             // A slow disk or a pause has stalled this process, so it hasn't yet read what its peers
-            // sent meanwhile.
+            // sent meanwhile. Poll again shortly, instead of declaring them silent.
             self.poll_at = now + STALL_GRACE;
             return silent;
         }
@@ -214,11 +219,12 @@ impl Peers {
         if let Some(grid) = self.grid
             && keepalive.next_poll() >= now + STEADY_PING_INTERVAL
         {
-            // Ping all steady links in one wake-up, but no link later than it would be pinged on
-            // its own.
+            // This link's round trips are steady, so it is pinged at the long interval. Align all
+            // such links to one coarse grid, so that a single wake-up pings them all. This never
+            // delays a ping.
             let round = grid.coarser_than(STEADY_PING_INTERVAL).next(now);
-            // `next_poll` rounds up to the first grid instant strictly after this time, which is
-            // `round`.
+            // Subtract 1 µs, because `next_poll` rounds up to the first grid instant strictly after
+            // the given time. The result is then exactly `round`.
             keepalive.set_next_ping(round - Duration::from_micros(1));
         }
 

@@ -1,9 +1,10 @@
 //! Measures and reports slow disk syncs, so that peers extend their timeouts instead of treating a
 //! slow acceptor as failed.
 //!
-//! An acceptor can't reply while it syncs. Pings detect that only under steady writes, and late. So
-//! the acceptor measures its syncs, and reports a slow sync before it sends the votes that waited
-//! for that sync. A disk that hangs reports nothing, and so extends no timeout.
+//! An acceptor can't reply while it syncs. Its peers could measure that delay with their pings, but
+//! only under steady writes, and too late. So the acceptor measures its own syncs. After a slow
+//! sync, it first reports the duration, and then sends the votes that waited for that sync. A disk
+//! that hangs never finishes its sync, so it causes no report, and no timeout is extended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,10 +12,10 @@ use std::time::Duration;
 use synod_protocol::NodeId;
 use synod_protocol::transport::timeouts::MAX_DISK_DELAY;
 
-/// How long a slow sync is remembered although faster syncs have followed. Throttled disks are slow
-/// in bursts.
+/// The longest sync is remembered for this long, even if faster syncs follow, because a throttled
+/// disk is slow in bursts.
 const PEAK_RETENTION: Duration = Duration::from_secs(5);
-/// After a slow sync, deferrable work leaves the disk alone for this many times the sync's
+/// After a slow sync, background work that can wait is postponed by this many times the sync's
 /// duration.
 const REST_SYNCS: u32 = 32;
 
@@ -22,8 +23,8 @@ const REST_SYNCS: u32 = 32;
 /// process.
 #[derive(Debug, Default)]
 pub(super) struct SyncTimes {
-    /// The granularity. Shorter syncs count as zero, and longer syncs are rounded up to a multiple
-    /// of this.
+    /// The granularity of the durations. A sync that is shorter than this counts as zero. A longer
+    /// sync is *slow*, and is rounded up to a multiple of this.
     unit: Duration,
     /// The duration of the latest sync. It remains the best estimate while nothing is written.
     latest: Duration,
@@ -79,7 +80,7 @@ impl SyncTimes {
         self.latest
     }
 
-    /// The earliest time at which the disk may do deferrable work.
+    /// The earliest time at which postponed background work may use the disk again.
     pub(super) fn rested_at(&self) -> Duration {
         self.latest_at + REST_SYNCS * self.latest
     }
