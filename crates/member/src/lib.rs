@@ -15,6 +15,17 @@
 //! | `gateway` | the traits through which a server controls its gateway |
 //! | `member_list` | etcd's member list, which is replicated in the roster |
 //! | `port`, `syntax` | listening sockets; URLs and durations in etcd's syntax |
+//!
+//! The crate uses these terms in addition to those of the manual's glossary:
+//!
+//! | term | meaning |
+//! |---|---|
+//! | voter | A member whose roles are in the roster. A *sole voter* is a cluster's only voter. |
+//! | announced | In the member list, but not yet in the roster. |
+//! | home | The directory with a member's data in etcd mode, normally `member` in the data directory. |
+//! | member record | The file `member.json` in the home, which includes the member list. |
+//! | seed | Another member in `--initial-cluster`, which is asked for the running cluster. |
+//! | load | Filling a new cluster from a snapshot, or from old data with `--force-new-cluster`. |
 
 #[doc(hidden)]
 pub mod composition;

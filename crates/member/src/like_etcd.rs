@@ -1,13 +1,18 @@
-//! A server in etcd's place: it takes etcd's flags, and treats its data directory as etcd would.
+//! etcd mode, in which a server is a drop-in replacement for etcd. It accepts etcd's flags, and
+//! treats its data directory as etcd would.
 //!
-//! | the directory has | the member |
+//! | data directory | what the member does |
 //! |---|---|
-//! | nothing | forms a cluster with those of `--initial-cluster`, or joins a running one |
-//! | a state of Synod's | goes on with it; with `--force-new-cluster`, alone |
-//! | what `etcdutl snapshot restore` has made | loads it into a new cluster |
-//! | what etcd has served from | refuses to start |
+//! | empty | Forms a cluster with the members of `--initial-cluster`, or joins a running one. |
+//! | Synod's data | Resumes with that data. With `--force-new-cluster`, drops the other members. |
+//! | the output of `etcdutl snapshot restore` | Loads the snapshot into a new cluster. |
+//! | data that etcd has served from | Refuses to start. |
 //!
-//! The crate's machine decides which of these it is. This file has the tasks that it asks for.
+//! The state machine in `machine` chooses among these cases. This file has the tasks that the state
+//! machine requests.
+//!
+//! In these modules, a *home* is the directory with a member's data, normally `member` in the data
+//! directory. The *member record* is the file `member.json` in the home.
 
 pub mod certificates;
 pub mod check;
@@ -61,42 +66,47 @@ use legacy::FORMING_FILE;
 use load::Source;
 use roles::MemberRoles;
 
-/// Where a member's home comes from.
+/// How a starting member gets its home directory.
 #[derive(Debug)]
 pub(crate) enum Origin {
-    /// It is a founder of `--initial-cluster`.
+    /// The member is an initial member in `--initial-cluster`, and creates a new home.
     Flags,
-    /// The cluster at `seed` has announced it, or lists it as a voter, with this number.
+    /// The member joins the cluster at `seed`, and creates a new home. That cluster has announced
+    /// the member, or lists it as a voter, under this `number`.
     Announced {
         seed: String,
         number: u16,
         known: Known,
     },
+    /// The member resumes with its existing home.
     Home(Box<Home>),
-    /// It loads a new cluster, perhaps in a home that it has begun.
+    /// The member loads a new cluster from this source. The home is present if an interrupted load
+    /// is being resumed.
     Load(Source, Option<Box<Home>>),
 }
 
-/// A server whose first roles run.
+/// The description of a server that has started its first roles.
 #[derive(Debug, Default)]
 pub(crate) struct Started {
-    /// Absent with a cluster file.
+    /// The member's home directory. `None` for a server with a cluster file.
     pub(crate) home: Option<Box<Home>>,
-    /// Whether it forms its cluster, unless that exists.
+    /// Whether the server must form its cluster, unless that cluster turns out to exist.
     pub(crate) needs_formation: bool,
+    /// Whether the cluster must be loaded, from a snapshot or from the member's own old state.
     pub(crate) is_load: bool,
-    /// Within this time a running peer would dial it. Absent if none could.
+    /// The time within which a running peer would connect to this server. `None` if no peer could
+    /// connect to it.
     pub(crate) listening_time: Option<Duration>,
-    /// The setting, if this server could replace its acceptor's disk.
+    /// The setting `heal_after`, or `None` if this server can't replace its acceptor's disk.
     pub(crate) heal_after: Option<Duration>,
 }
 
-/// The tasks of a member, for one run of its roles.
+/// The tasks of a member in etcd mode, for one run of its roles.
 pub(crate) struct Member<'a> {
     config: &'a MemberConfig,
     ports: &'a dyn ClientPorts,
     directory: &'a DataDirectory,
-    /// The home that this run has begun.
+    /// The path of the new home that this run creates, if any.
     new_home: OnceLock<PathBuf>,
     seeds: OnceCell<Seeds>,
     source: OnceLock<Source>,
@@ -117,6 +127,7 @@ impl<'a> Member<'a> {
         self.roles.get().expect("the machine starts the roles first")
     }
 
+    /// Carries out `chore`, if any, and then reads the data directory.
     pub(crate) fn observe(&self, chore: Option<Chore>) -> Result<Found> {
         let directory = self.directory;
         match chore {
@@ -133,8 +144,8 @@ impl<'a> Member<'a> {
         Ok(directory.observe(self.config))
     }
 
-    /// Whether the directory no longer holds what this start was decided on. Before the roles run,
-    /// that is an empty directory.
+    /// Whether the data directory has changed since the member chose how to start. Before the roles
+    /// run, only a member that found an empty directory calls this, so any content is a change.
     pub(crate) async fn has_directory_changed(&self) -> bool {
         if self.directory.is_replaced() {
             return true;
@@ -149,7 +160,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Probes get `why` from here on.
+    /// Registers `path` as this run's new home. From this point on, health probes report `why` as
+    /// the reason that the member isn't ready.
     async fn begin_home(&self, path: PathBuf, why: &'static str) -> Result<&Path> {
         let path = self.new_home.get_or_init(|| path);
         self.ports.on_starting(path, why).await?;
@@ -169,7 +181,9 @@ impl<'a> Member<'a> {
         self.seeds.get_or_try_init(begin).await
     }
 
-    /// Asks as the member that has `home`, or else as one that joins.
+    /// Asks the members of `--initial-cluster` for their cluster. `home` is this member's
+    /// directory, or `None` if it joins without data. Returns a seed's address and its report, or
+    /// the reason to wait.
     pub(crate) async fn ask_seeds(&self, home: Option<&Home>) -> Result<Result<(String, Report), Wait>> {
         let Some(home) = home else {
             let seeds = self.seeds_of_joiner().await?;
@@ -186,7 +200,7 @@ impl<'a> Member<'a> {
         })
     }
 
-    /// Opens the peer ports, and starts the acceptor.
+    /// Creates or opens the home, opens the peer ports, and starts the acceptor.
     pub(crate) async fn start(&self, origin: Origin) -> Result<Result<Started, Wait>> {
         let Member { config, directory, .. } = *self;
         let home = match origin {
@@ -244,8 +258,9 @@ impl<'a> Member<'a> {
         }))
     }
 
-    /// Each founder prepares its own acceptor, so all must agree on members, token and snapshot.
-    /// Release 0.1.1 formed as a server with a cluster file does.
+    /// This member's part in a formation. Each initial member prepares only its own acceptor, so
+    /// all must agree on the members, the token and the snapshot. A directory from release 0.1.1 is
+    /// instead formed like that of a server with a cluster file.
     pub(crate) fn founder(&self) -> Founder<'_> {
         let MemberRoles { cluster, settings, home: Home { record, is_legacy, .. }, .. } = self.roles();
         let mut founder = Founder { list: Some(&record.known.list), ..Founder::of_file(cluster, settings) };
@@ -265,7 +280,8 @@ impl<'a> Member<'a> {
         founder
     }
 
-    /// How far the formation is. Its end is recorded, unless a load has to follow.
+    /// Determines the progress of the formation. A completed formation is recorded on disk, unless
+    /// a load must follow it.
     pub(crate) async fn survey(&self) -> Result<Founding> {
         let roles = self.roles();
         let founding = if roles.home.is_legacy {
@@ -296,6 +312,7 @@ impl<'a> Member<'a> {
         serving::serve(self.config, self.ports, self.roles()).await
     }
 
+    /// Runs the background work for the peer port, for moved members and for the member record.
     pub(crate) async fn tend_peers(&self) -> Infallible {
         let roles = self.roles();
         tokio::select! {
@@ -308,9 +325,10 @@ impl<'a> Member<'a> {
         }
     }
 
+    /// Saves `stage` in the member record, for the next start.
     pub(crate) async fn record_stage(&self, stage: Stage) {
-        // A removed member's directory may be wiped already, and must not be made again. A volume
-        // that was mounted meanwhile must keep its own record.
+        // A removed member's directory may have been wiped already, and must not be recreated. A
+        // volume that was mounted meanwhile must keep its own record.
         if let Some(roles) = self.roles.get()
             && !self.has_directory_changed().await
             && let Err(error) = roles.update(|record| record.stage = stage).await
@@ -319,7 +337,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Stops the roles. A refused start leaves nothing behind.
+    /// Stops the roles. Removes a new home in which no role has run, so that a refused start leaves
+    /// no files behind.
     pub(crate) async fn finish(self, mut ended: Result<()>) -> Result<()> {
         if let Some(roles) = self.roles.into_inner() {
             if ended.is_ok() {
@@ -332,7 +351,7 @@ impl<'a> Member<'a> {
         ended
     }
 
-    /// Stops the roles without touching the directory, which isn't the one that they started in.
+    /// Stops the roles without writing to the data directory, which has changed since they started.
     pub(crate) async fn abandon(self) -> Result<()> {
         match self.roles.into_inner() {
             Some(roles) => roles.server.finish(Ok(())).await,

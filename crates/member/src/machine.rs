@@ -17,9 +17,9 @@
 //!
 //! The server can also stop in any state, for a [`Reason`]. A server with a cluster file begins in
 //! `Starting`, because its operator has specified which roles it runs.
-//!
 //! With `heal_after`, a voter passes through `Healing` before `Serving`. A member that has lost its
 //! whole directory first waits in `Joining` or `Forming`, where it would otherwise exit. It then
+//! creates a new *home*, the directory with its data, under its old identity.
 //! creates a new member directory (`Home`) with its old identity.
 //!
 //! A volume may be mounted while a server waits in `Joining`, `Forming` or `Healing`. Each round of
@@ -75,6 +75,7 @@ pub(crate) enum Event {
     Seed(String, Report),
     /// A task can't make further progress yet, for this reason.
     Blocked(Wait),
+    /// The first roles have started.
     Started(Started),
     Surveyed(Founding),
     /// A running cluster regards this empty server as one of its members.
@@ -84,6 +85,7 @@ pub(crate) enum Event {
     Listed(Known, Option<Formation>),
     /// The member list that a quorum has confirmed, or `None` after a timeout.
     Settled(Option<Known>),
+    /// This server's cluster has turned out to be an accidental second cluster.
     Twin(Box<Twin>),
     /// A peer has a roster that proves this sole voter's directory to be outdated.
     Forgotten,
@@ -135,7 +137,7 @@ pub(crate) enum Task {
     Propose,
     /// Reads the member list once its roster number differs from this one, or after a timeout.
     Look(Option<u64>),
-    /// Waits at most this long for a quorum to confirm the member list.
+    /// Waits for a quorum to confirm the member list. Slow disks extend the given timeout.
     Settle(Duration),
     /// Makes all roles ask their peers for the current roster.
     LookAround,
@@ -162,7 +164,7 @@ pub(crate) enum Task {
 /// Why the roles are stopped.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// The load of the new member directory is complete, and the server starts again.
+    /// The new home has been loaded completely, and the server starts again.
     Loaded,
     /// The server starts again, to force a new cluster or to rejoin its cluster.
     Retry,
@@ -175,8 +177,8 @@ pub(crate) enum End {
 #[derive(Debug)]
 enum State {
     Observing,
-    /// Has the time at which the member first found itself listed as a voter, without a quorum to
-    /// confirm that.
+    /// Holds the time at which the member first found itself listed as a voter, in a report that no
+    /// quorum had confirmed.
     Joining(Option<Duration>),
     Checking(Box<Home>),
     Starting,
@@ -190,12 +192,11 @@ enum State {
     Ended,
 }
 
-/// The state of a formation. It tracks connections from a running cluster, of which this server
-/// would otherwise form an empty twin (S13).
+/// The state of a formation. It tracks *claims*: connections from a running cluster that lists this
+/// server, and of which the server would otherwise form an empty duplicate (S13).
 #[derive(Debug, Default)]
 struct Forming {
-    /// Until this time, the server only listens for such connections, and doesn't begin a
-    /// formation.
+    /// Until this time, the server only listens for claims, and doesn't begin a formation.
     listens_until: Duration,
     /// The latest claim by a running cluster that hasn't been handled yet.
     claim: Option<Box<Claim>>,
@@ -346,9 +347,10 @@ impl Machine {
         })
     }
 
-    /// Handles a seed's report for a member without data. The member may join only if it is
-    /// announced and has never voted, because a disk that has lost votes must not count (S12). The
-    /// exception is a voter that may replace its disk because `heal_after` is set.
+    /// Handles the report that a member without data has received from `seed`, a member in
+    /// `--initial-cluster`. The member may join only if it was added to the list and has never
+    /// voted, because a disk that has lost votes must not count (S12). The exception is a voter
+    /// that may replace its disk because `heal_after` is set.
     fn on_seed_of_joiner(&mut self, now: Duration, seed: String, report: Report) -> Vec<Action> {
         let wanted = self.intent().entry();
         let listed = report.known.list.at(&wanted.peer_urls).max_by_key(|member| member.is_admitted).cloned();
@@ -504,11 +506,12 @@ impl Machine {
         }
     }
 
-    /// Waits instead of forming a cluster, because members outside `--initial-cluster` may have one.
+    /// Waits instead of forming a cluster, because members outside `--initial-cluster` may already
+    /// run one.
     fn refuse_formation(&mut self) -> Vec<Action> {
         let State::Forming(forming) = &mut self.state else { unreachable!("the caller has matched it") };
 
-        // The only initial member knows no other member that it could ask, so waiting can't help.
+        // A sole initial member knows no other member to ask, so waiting can't help.
         let is_sole_voter = self.roles.home.as_ref().is_some_and(|home| home.record.is_sole_voter());
         match forming.claim.take() {
             Some(claim) if is_sole_voter => {
@@ -528,9 +531,9 @@ impl Machine {
             return tasks([if left.is_zero() { Task::Form } else { Task::Sleep(left) }]);
         };
 
-        // A claimed member in etcd mode exits, but first gives any other initial members time to
-        // report the running cluster. With `heal_after`, it waits for that report indefinitely. A
-        // server with a cluster file never exits, because its acceptor must run to be replaced.
+        // In etcd mode, a claimed member exits. If there are other initial members, it first gives
+        // them time to report the running cluster, without a time limit if `heal_after` is set. A
+        // server with a cluster file keeps waiting, because its acceptor must run to be replaced.
         let may_heal = self.intent.as_ref().is_some_and(|intent| intent.heal_after.is_some());
         let has_waited = !may_heal && now > *forming.claimed_since.get_or_insert(now) + QUORUM_WAIT;
         if self.roles.home.as_ref().is_some_and(|home| has_waited || home.record.is_sole_voter()) {
@@ -591,8 +594,9 @@ impl Machine {
             return tasks([look]);
         }
 
-        // The acceptor has stopped as removed. Either the member is being removed, or it has
-        // replaced this disk with a newer one. The confirmed list shows which is the case.
+        // The acceptor has stopped because its disk isn't in the roster. Either the member is being
+        // removed, or it has replaced this disk with a newer one. The confirmed list shows which is
+        // the case.
         if self.acceptor_stop.is_some() && record.known.is_replicated {
             return tasks([Task::Settle(Duration::MAX)]);
         }

@@ -1,7 +1,7 @@
-//! etcd's flags for TLS, as the directories of certificates that links read.
+//! Translates etcd's TLS flags into the certificate directories that Synod's connections read.
 //!
-//! The operator's certificates stay where they are: a directory only refers to them, so they are
-//! reloaded when they change. A flag that can't be obeyed is refused.
+//! The operator's certificate files aren't copied. A directory only refers to them, so they are
+//! reloaded when they change. A flag that can't be enforced prevents the start.
 
 use std::env;
 use std::fs::{self, File};
@@ -24,12 +24,13 @@ use super::plan::exposed_url;
 use crate::member_list::{Entry, MemberList};
 use crate::syntax::{address, is_https};
 
-/// The directories of the certificates, beside the cluster file.
+/// The directory with the certificates for client ports, next to the cluster file.
 pub const CLIENT_TLS_DIR: &str = "client-tls";
+/// The directory with the certificates for peers, next to the cluster file.
 pub(super) const PEER_TLS_DIR: &str = "peer-tls";
 /// The PKCS #8 prefix before the 32 bytes of an Ed25519 private key (RFC 8410, 7).
 const ED25519_KEY: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-/// The flags that say which peers are let in.
+/// The flags that restrict which peers may connect.
 const RESTRICTING_FLAGS: [&str; 5] = [
     "peer-trusted-ca-file",
     "peer-client-cert-auth",
@@ -37,10 +38,11 @@ const RESTRICTING_FLAGS: [&str; 5] = [
     "peer-cert-allowed-cn",
     "peer-cert-allowed-hostname",
 ];
-/// The flags that say what a member shows its peers.
+/// The flags that specify the certificates and keys that a member presents to its peers.
 const IDENTITY_FLAGS: [&str; 4] =
     ["peer-cert-file", "peer-key-file", "peer-client-cert-file", "peer-client-key-file"];
-/// Where Linux distributions keep the system's authorities. Only the first file that exists counts.
+/// The files in which Linux distributions keep the system's CA certificates. Only the first one
+/// that exists is used.
 const SYSTEM_FILES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -54,24 +56,26 @@ const SYSTEM_DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 /// How the members protect their connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PeerSecurity {
-    /// No TLS, and so no other hosts.
+    /// No TLS, so only connections within this host are allowed.
     OwnHost,
+    /// No TLS, even between hosts, because the operator trusts the network.
     Insecure,
-    /// TLS with a random authority, so nobody else can connect.
+    /// TLS with a randomly generated CA, so no other member can connect.
     Private,
-    /// TLS that accepts any authority, as etcd's `--peer-auto-tls` does. Its own follows from this
-    /// token, since members of release 0.1.2 accept no other.
+    /// TLS that accepts any CA, as etcd's `--peer-auto-tls` does. This member's own CA key is
+    /// derived from this cluster token, because members of release 0.1.2 accept no other CA.
     FromToken(String),
-    /// TLS with the operator's certificates. Without a trust file, only dialed hosts are verified.
+    /// TLS with the operator's certificates. Without `--peer-trusted-ca-file`, only the peers of
+    /// outbound connections are verified.
     External(Box<ExternalCertificates>),
 }
 
 impl PeerSecurity {
-    /// What the flags ask of the member with this number.
+    /// Determines the peer security that the flags request for the member with this `number`.
     pub(super) fn of(flags: &Flags, list: &MemberList, number: u16) -> Result<PeerSecurity> {
         let is_alone = list.is_sole_voter(number);
         let own = list.by_number(number);
-        // The addresses that release 0.1.1 has given its roles are in no certificate.
+        // Release 0.1.1 gave each role its own address, and no certificate names those addresses.
         let is_separate = own.is_some_and(|own| own.separate.is_some());
 
         let own_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
@@ -104,7 +108,8 @@ impl PeerSecurity {
             })));
         }
 
-        // A flag that restricts peers is never ignored: a sole voter then lets nobody in.
+        // A flag that restricts peers is never ignored. If it can't be enforced, a sole voter
+        // accepts no peers, and any other member refuses to start.
         if let Some(flag) = restriction.or(flags.first_in_use(&IDENTITY_FLAGS)) {
             ensure!(
                 is_alone || !is_separate,
@@ -148,12 +153,13 @@ impl PeerSecurity {
         }
     }
 
-    /// Whether the operator's authority vouches for each caller.
+    /// Whether inbound peers must present a certificate from the operator's CA.
     pub(super) fn has_authority(&self) -> bool {
         matches!(self, PeerSecurity::External(external) if external.authority.is_some())
     }
 
-    /// Warns if the operator's certificates protect less than they seem to.
+    /// Warns if the member uses the operator's certificates, but doesn't authenticate inbound
+    /// peers.
     pub(super) fn warn_of_forgery(&self) {
         if matches!(self, PeerSecurity::External(_)) && !self.has_authority() {
             warn!(
@@ -164,7 +170,8 @@ impl PeerSecurity {
         }
     }
 
-    /// Warns if the list has members that this one will never let in. Returns whether it has.
+    /// Warns if `list` has other members, although this member accepts no peers. Returns whether it
+    /// warned.
     pub(super) fn warn_if_closed_to(&self, list: &MemberList) -> bool {
         let is_closed = *self == PeerSecurity::Private && list.members.len() > 1;
         if is_closed {
@@ -176,7 +183,7 @@ impl PeerSecurity {
         is_closed
     }
 
-    /// Fails if the others would refuse the certificates of the member `own`.
+    /// Fails if the other members would reject the peer certificates of the member `own`.
     pub(super) fn check_for_peers(&self, own: &Entry) -> Result<()> {
         if let PeerSecurity::External(external) = self
             && let Some(defect) = external.defect_for_peers(address(&own.peer_urls[0]))
@@ -196,7 +203,8 @@ impl PeerSecurity {
         }
     }
 
-    /// Fills the directory of a cluster with this protection. Generated certificates are renewed.
+    /// Writes the peer certificate directory of `cluster`, if it uses TLS. Generated certificates
+    /// are renewed.
     pub(super) fn install(&self, cluster: &Cluster) -> Result<()> {
         let Protection::Tls(directory) = &cluster.protection else { return Ok(()) };
         if let PeerSecurity::External(external) = self {
@@ -224,8 +232,8 @@ impl PeerSecurity {
     }
 }
 
-/// Where Go looks for authorities. The member records that, since the `synod` command may run with
-/// other variables.
+/// The paths at which Go looks for the system's CA certificates. The member records them, because
+/// the `synod` command may run with different environment variables.
 fn system_authorities() -> Vec<PathBuf> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let usual_file = || SYSTEM_FILES.into_iter().map(PathBuf::from).find(|file| file.exists());
@@ -234,13 +242,15 @@ fn system_authorities() -> Vec<PathBuf> {
     file.into_iter().chain(env::split_paths(&directories)).flat_map(std::path::absolute).collect()
 }
 
-/// The URL of a voter, or of the member with this number, that may be on another host.
+/// The first peer URL that isn't a loopback address, among the voters and the member with this
+/// `number`.
 fn remote_url(list: &MemberList, number: u16) -> Option<&String> {
     let members = list.voters().chain(list.by_number(number)).filter(|member| member.separate.is_none());
     members.filter_map(|member| member.peer_urls.first()).find(|url| !is_loopback(address(url)))
 }
 
-/// The certificates for etcd's clients. With `--auto-tls`, their identity is left empty.
+/// The certificates for the client ports. If `--auto-tls` is to generate the server's certificate,
+/// the paths in `identity` are empty.
 pub fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
     let identity = identity(flags, "", flags.cert_file.as_deref(), flags.key_file.as_deref())?;
     ensure!(
@@ -264,7 +274,8 @@ pub fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
     })
 }
 
-/// Fills the directory that the gateway reads.
+/// Writes the certificate directory that the gateway reads. With `--auto-tls` and no certificate
+/// file, generates a self-signed certificate.
 pub fn install_for_clients(flags: &Flags, directory: &Path) -> Result<()> {
     let mut external = for_clients(flags)?;
     if external.identity[0].as_os_str().is_empty() {
@@ -277,12 +288,13 @@ pub fn install_for_clients(flags: &Flags, directory: &Path) -> Result<()> {
     refer_to(&external, directory)
 }
 
+/// Writes a file into `directory` that refers to the operator's certificate files.
 fn refer_to(external: &ExternalCertificates, directory: &Path) -> Result<()> {
     let text = external.text().context("the paths of certificates must be UTF-8")?;
     write_private(&directory.join(ExternalCertificates::FILE), &text)
 }
 
-/// The file that a flag names. It must be readable.
+/// The absolute path of the `file` that `flag` names. Fails if the file isn't readable.
 fn path(flags: &Flags, flag: &str, file: Option<&str>) -> Result<Option<PathBuf>> {
     let check = |path| {
         File::open(path)
@@ -292,6 +304,7 @@ fn path(flags: &Flags, flag: &str, file: Option<&str>) -> Result<Option<PathBuf>
     file.map(check).transpose()
 }
 
+/// The paths of a certificate and its key, if both flags with this `prefix` are given.
 fn identity(
     flags: &Flags,
     prefix: &str,
@@ -302,7 +315,7 @@ fn identity(
     Ok(certificate.zip(path(flags, &format!("{prefix}key-file"), key)?).map(Into::into))
 }
 
-/// The versions of TLS and the cipher suites, for clients and peers alike.
+/// The TLS versions and cipher suites, which apply to both clients and peers.
 fn algorithms(flags: &Flags) -> Result<ExternalCertificates> {
     Ok(ExternalCertificates {
         cipher_suites: flags.cipher_suites.checked()?.unwrap_or_default().0,

@@ -88,7 +88,7 @@ fn check_ports(flags: &Flags, record: &Record) -> Result<()> {
         ("listen-client-http-urls", flags.listen_client_http_urls.0.clone()),
         ("listen-metrics-urls", flags.listen_metrics_urls.0.clone()),
     ] {
-        // One socket serves an address that a flag lists twice.
+        // An address that one flag lists twice is no conflict, because one socket serves both URLs.
         let by_address = BTreeMap::from_iter(urls.into_iter().map(|url| (plan::listen_address(&url), url)));
         for url in by_address.into_values() {
             if let Some(other) = bound.iter().find(|other| plan::share_port(other, &url)) {

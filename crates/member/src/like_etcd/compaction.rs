@@ -1,4 +1,5 @@
-//! `--auto-compaction-*`: the history is kept for a time or a number of revisions, and no longer.
+//! Implements etcd's `--auto-compaction-*` flags, which compact the history once it exceeds a given
+//! age or number of revisions.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -13,10 +14,10 @@ use super::flag_types::{CompactionMode, Retention};
 use super::flags::Flags;
 use crate::gateway::Gateway;
 
-/// The longest time between two compactions, which is etcd's for a number of revisions.
+/// The maximum interval between two compactions. etcd uses this interval in revision mode.
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
 const HOUR_NS: u64 = 3_600_000_000_000;
-/// Stands for "until it is compacted".
+/// A retention time that in effect means "until the history is compacted".
 const TEN_YEARS_S: u64 = 10 * 365 * 24 * 3_600;
 
 /// How much history is retained.
@@ -27,7 +28,8 @@ pub(super) enum AutoCompaction {
 }
 
 impl AutoCompaction {
-    /// As in etcd, a plain number means hours or revisions, and 0 switches it off.
+    /// Reads the compaction flags. As in etcd, a plain number means hours or revisions, depending
+    /// on the mode, and 0 disables compaction.
     pub(super) fn of(flags: &Flags) -> Result<Option<AutoCompaction>> {
         let counts_revisions =
             || flags.auto_compaction_mode.checked().map(|mode| mode == Some(CompactionMode::Revision));
@@ -46,7 +48,8 @@ impl AutoCompaction {
         }))
     }
 
-    /// Seconds for which learners keep changes that aren't compacted, however large they are.
+    /// The number of seconds for which learners must keep uncompacted changes, regardless of their
+    /// size.
     pub(super) fn history_s(self) -> u64 {
         match self {
             AutoCompaction::Periodic(time) => (time + MAX_INTERVAL).as_secs(),
@@ -54,7 +57,8 @@ impl AutoCompaction {
         }
     }
 
-    /// Compacts from time to time, while this member is reported as the leader.
+    /// Compacts the history periodically. Every member samples the current revision, but only the
+    /// member that is reported as the leader compacts.
     pub(super) async fn run(self, client: &Client, gateway: &dyn Gateway) -> Infallible {
         let (age, revisions, pause) = match self {
             AutoCompaction::Periodic(time) => (time, 0, MAX_INTERVAL.min(time / 10)),
@@ -70,7 +74,7 @@ impl AutoCompaction {
 
             let due = samples.iter().take_while(|(at, _)| at.elapsed() >= age).count();
             let Some((_, revision)) = samples.drain(..due).next_back() else { continue };
-            // After a failure, the next sample is tried.
+            // If the compaction fails, the next sample is tried in a later round.
             if revision > compacted && gateway.is_leader() && client.compact(revision).await.is_ok() {
                 compacted = revision;
             }

@@ -1,4 +1,5 @@
-//! All that a member's flags and variables say, checked before anything is started.
+//! The configuration of a member in etcd mode, which is read from its flags and environment
+//! variables, and validated before anything starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -26,18 +27,18 @@ const MAX_ELECTION_MS: usize = 10_000;
 #[derive(Debug)]
 pub struct MemberConfig {
     pub flags: Flags,
-    /// What the log must say of flags that aren't obeyed.
+    /// The warnings to log about flags that are ignored or adjusted.
     pub warnings: Vec<String>,
     pub(super) data_dir: PathBuf,
     /// Whether a member without data joins a running cluster.
     pub(super) joins: bool,
-    /// The URLs at which the flags say that the others reach it.
+    /// The peer URLs at which other members reach this member, according to the flags.
     pub(super) peer_urls: Vec<String>,
-    /// The tuning of `SYNOD_*` variables.
+    /// The tuning overrides, from `SYNOD_*` variables and from etcd's flags.
     pub(super) overrides: Vec<Override>,
     pub(super) engine: Engine,
     pub(super) max_learners: usize,
-    /// The size quota, or 0 for none.
+    /// The storage quota in bytes, or 0 for none.
     pub(super) quota_bytes: u64,
     pub(super) compaction: Option<AutoCompaction>,
     pub(super) heal_after: Option<Duration>,
@@ -60,7 +61,8 @@ impl MemberConfig {
                 warnings.push(flags.cite("election-timeout", capped));
             }
 
-            // Synod's own variable comes later, and so takes precedence.
+            // This override goes first, so that a `SYNOD_*` variable for the same key takes
+            // precedence.
             overrides.insert(
                 0,
                 Override {
@@ -71,7 +73,7 @@ impl MemberConfig {
             );
         }
 
-        // etcd logs a request that exceeds either threshold, and takes 0 for the default.
+        // etcd logs a request that exceeds either threshold, and treats 0 as the default.
         let thresholds = [&flags.warning_apply_duration, &flags.warning_unary_request_duration];
         let thresholds = thresholds.into_iter().filter_map(|flag| flag.or_warn(&mut warnings));
         if let Some(threshold) = thresholds.filter(|threshold| !threshold.is_zero()).min() {
@@ -110,7 +112,7 @@ impl MemberConfig {
         })
     }
 
-    /// Starts the log of the process.
+    /// Initializes logging for the process.
     pub fn begin_logging(&mut self, variables: &BTreeMap<String, String>) -> Result<()> {
         let level = match self.flags.log_level.or_warn(&mut self.warnings) {
             Some(LogLevel::Info) | None => "info",
@@ -124,7 +126,7 @@ impl MemberConfig {
         let format = choice(variables, "SYNOD_LOG_FORMAT")?.unwrap_or(asked);
         let filter = |level| variables.get("SYNOD_LOG").map_or(level, String::as_str);
 
-        // A check creates no log file, and shows its warnings whatever `--log-level` says.
+        // `--check-config` creates no log file, and shows its warnings regardless of `--log-level`.
         if self.flags.check_config.is_on() {
             return Ok(synod_daemon::begin_server(filter("info"), LogFormat::Text)?);
         }
@@ -136,7 +138,7 @@ impl MemberConfig {
         Ok(synod_daemon::begin_server(filter(level), format)?)
     }
 
-    /// Logs the flags that aren't obeyed, and those that are a risk.
+    /// Logs the flags that are ignored, and the flags that are a security risk.
     pub(crate) fn warn(&self) {
         self.warnings.iter().for_each(|warning| warn!("{warning}"));
         self.flags.meaningless.iter().for_each(|(name, why)| info!("--{name} has no meaning here. {why}"));

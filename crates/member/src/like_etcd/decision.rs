@@ -1,8 +1,12 @@
-//! What a start means: one pure function from the data directory and the flags, like the switch in
-//! etcd's `bootstrapCluster`. Earlier arms take precedence.
+//! Determines how a member in etcd mode starts. `decide` is a pure function of the data directory's
+//! contents and the flags, like the switch in etcd's `bootstrapCluster`. Its earlier match arms
+//! take precedence.
 //!
-//! Some decisions only prepare another. The directory is observed again after them, so a start that
-//! follows a crash takes the same way as one that has had none.
+//! Some decisions only tidy up the directory. The directory is then read again for a new decision,
+//! so a start after a crash takes the same path as an uninterrupted start.
+//!
+//! A *home* is the directory with a member's data, and a *load* fills a new cluster from a snapshot
+//! or from old data.
 
 use std::time::Duration;
 
@@ -14,29 +18,32 @@ use super::home::{Home, Record, Stage};
 use super::plan;
 use crate::member_list::{Entry, Report};
 
-/// The source in the record of a forced start.
+/// The value of `Record::source` for a cluster that `--force-new-cluster` loads from the member's
+/// own data.
 pub(crate) const OWN_STATE: &str = "own state";
 
-/// What a data directory holds.
+/// The contents of a data directory.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) content: Content,
     pub(crate) loading: Loading,
 }
 
-/// What it holds of the present member.
+/// The current member's data in a data directory.
 #[derive(Debug)]
 pub(crate) enum Content {
     Nothing,
     Home(Box<Home>),
-    /// An unformed home, beside the files of release 0.1.1 that were missing at the last start.
+    /// The home of a cluster that was never formed, next to data from release 0.1.1. That data was
+    /// missing at the last start, and the new home would hide it.
     HidesLegacy,
+    /// The output of `etcdutl snapshot restore`.
     Restored(RestoredMember),
     UsedByEtcd(Error),
     Unreadable(Error),
 }
 
-/// What it holds of the next one.
+/// The contents of `member.loading`, the home that is being loaded to replace the current one.
 #[derive(Debug)]
 pub(crate) enum Loading {
     Nothing,
@@ -45,17 +52,20 @@ pub(crate) enum Loading {
     Unreadable(Error),
 }
 
-/// What the flags say about a start.
+/// The kind of start that the flags request.
 #[derive(Debug, Default)]
 pub(crate) struct Intent {
+    /// Whether `--initial-cluster-state` is `existing`.
     joins: bool,
+    /// Whether `--force-new-cluster` is set.
     forces: bool,
     name: String,
     peer_urls: Vec<String>,
     value_bytes: u64,
-    /// The formation of `--initial-cluster`, if that describes a cluster.
+    /// The formation ID of the cluster that `--initial-cluster` describes. `None` if the flags
+    /// describe no valid cluster.
     formation: Option<u64>,
-    /// Whether this start has found already that the acceptor can't vote.
+    /// Whether this process has already found that its acceptor can't vote.
     pub(crate) has_lost_vote: bool,
     pub(crate) heal_after: Option<Duration>,
     /// Whether the member has waited `heal_after` for its volume. It then joins its cluster again,
@@ -78,12 +88,14 @@ impl Intent {
         }
     }
 
-    /// Whether a member without data may become `own`, the entry at its URL, with a new disk.
+    /// Whether a member without data may rejoin with a new disk as `own`, which is the entry with
+    /// its peer URL in the reported list.
     pub(crate) fn may_rejoin_as(&self, own: &Entry, report: &Report) -> bool {
         self.heal_after.is_some() && self.obstacle_to_rejoining(own, report).is_none()
     }
 
-    /// Why the reported cluster can't give `own` a new disk for this process, however long it waits.
+    /// The reason, if any, why this process can't replace the disk of the member `own` in the
+    /// reported cluster, however long it waits.
     pub(crate) fn obstacle_to_rejoining(&self, own: &Entry, report: &Report) -> Option<&'static str> {
         if own.name != self.name {
             Some("the member at its peer URL has another name")
@@ -101,31 +113,36 @@ impl Intent {
         Entry { name: self.name.clone(), peer_urls: self.peer_urls.clone(), ..Entry::default() }
     }
 
-    /// Whether `home` was made for another peer URL than that of the flags.
+    /// Whether `home` was created for a different peer URL than the one in the flags.
     pub(crate) fn is_elsewhere(&self, Home { record, is_legacy, .. }: &Home) -> bool {
         !is_legacy && !record.known.list.at(&self.peer_urls).any(|member| member.number == record.number)
     }
 
-    /// Whether `--force-new-cluster` gets work once the acceptor in `home` turns out not to vote.
+    /// Whether `--force-new-cluster` should take effect if the acceptor in `home` turns out to be
+    /// unable to vote. This applies only to a single-member cluster.
     pub(crate) fn forces_without_vote(&self, home: &Home) -> bool {
         self.forces && !self.has_lost_vote && home.is_formed() && home.record.known.list.members.len() == 1
     }
 
-    /// Whether `--force-new-cluster` has work. It drops others only once, since units keep it.
+    /// Whether `--force-new-cluster` takes effect for `home`. It drops the other members only at
+    /// the first start with the flag, because the flag often stays in a service's unit file.
     fn forces_from(&self, home: &Home) -> bool {
         let record = &home.record;
         let has_others = record.known.list.members.len() > 1 || record.stage == Stage::Outdated;
         self.forces && home.is_formed() && if has_others { !record.was_forced } else { self.has_lost_vote }
     }
 
-    /// Whether this start would begin the same load as the one in `begun`.
+    /// Whether this start would begin the same load as the interrupted one, whose record is
+    /// `begun`.
     fn resumes(&self, begun: &Record, restored: &RestoredMember) -> bool {
         begun.source.as_ref() == Some(&restored.fingerprint)
             && begun.value_bytes == self.value_bytes
             && begun.was_forced == self.forces
     }
 
-    /// Flags say who the members are only until a cluster is formed.
+    /// Whether `home` belongs to an unfinished formation that must be abandoned, because the flags
+    /// have changed or the member is to join an existing cluster instead. Once a cluster is formed,
+    /// the flags don't determine its members.
     fn outdates(&self, home: &Home) -> bool {
         let record = &home.record;
         let is_same = self.formation == Some(record.formation) && self.value_bytes == record.value_bytes;
@@ -133,40 +150,43 @@ impl Intent {
         !home.is_formed() && (!is_same || is_left_out)
     }
 
-    /// The member with the name and the URL of these flags, if the record is another one's.
+    /// If `record` belongs to a different member than the flags describe, returns the listed member
+    /// that has the flags' name and peer URL.
     fn mistaken_for(&self, record: &Record) -> Option<Entry> {
         let mut listed = record.known.list.at(&self.peer_urls);
         listed.find(|member| member.name == self.name && member.name != record.own().name).cloned()
     }
 }
 
-/// What a start does next.
+/// The next step of a start.
 #[derive(Debug)]
 pub(crate) enum Decision {
-    /// It founds the cluster of `--initial-cluster`.
+    /// Form the cluster of `--initial-cluster`.
     Form,
-    /// It enters a running cluster that has announced it.
+    /// Join a running cluster that has announced this member.
     Join,
-    /// It goes on from its home, with an unfinished formation too.
+    /// Continue with the existing home, even if its formation is unfinished.
     Resume(Box<Home>),
-    /// It loads a snapshot into a new cluster, perhaps in a home that it has begun.
+    /// Load a snapshot into a new cluster. The home is present if an interrupted load is being
+    /// resumed.
     Load(RestoredMember, Option<Box<Home>>),
-    /// It does that with its own state, alone.
+    /// Load the state in the first home into a new single-member cluster. The second home is
+    /// present if an interrupted load is being resumed.
     Force(Box<Home>, Option<Box<Home>>),
     Tidy(Chore),
     Refuse(Refusal),
 }
 
-/// A change of the directory that prepares another decision.
+/// A change to the data directory, after which a new decision is made.
 #[derive(Debug)]
 pub(crate) enum Chore {
-    /// The loaded home takes the old one's place.
+    /// Replace the old home with the loaded one.
     Install,
-    /// It sets aside a load that is no longer asked for.
+    /// Set aside a load that is no longer requested.
     AbandonLoad,
-    /// It sets aside a home whose cluster was never formed.
+    /// Set aside a home whose cluster was never formed.
     AbandonFormation,
-    /// It records whether this start has `--force-new-cluster`.
+    /// Record in this home whether the current start has `--force-new-cluster`.
     NoteForce(Box<Home>),
 }
 
@@ -176,7 +196,7 @@ pub(crate) enum Refusal {
     Unusable(Error),
     Removed,
     Outdated(Box<Home>),
-    /// The home is of another member than this one, whom the flags mean.
+    /// The home belongs to a different member than this entry, which the flags describe.
     OtherOwner(Box<Home>, Box<Entry>),
 }
 
@@ -191,7 +211,8 @@ pub(crate) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
         (Loading::Unreadable(why), _) | (_, Content::UsedByEtcd(why)) => {
             Decision::Refuse(Refusal::Unusable(why))
         }
-        // The old home may be half moved, and so unreadable.
+        // An interrupted installation may have moved half of the old home, which makes it
+        // unreadable. This arm therefore precedes the next one.
         (Loading::Begun(begun), content) if is_finished(&begun.record, &content) => {
             Decision::Tidy(Chore::Install)
         }

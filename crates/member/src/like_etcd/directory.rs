@@ -1,10 +1,11 @@
-//! The data directory as a whole. No state in it is ever deleted.
+//! The data directory (`--data-dir`) of a member in etcd mode: locking it, reading its contents,
+//! and renaming its subdirectories. Old data is set aside, and never deleted.
 //!
 //! | name | content |
 //! |---|---|
-//! | `member` | this member's [home](super::home), or what etcd's tools have put there |
-//! | `member.loading` | the next home, until its cluster is loaded |
-//! | `member.etcd`, `member.replaced`, ... | what was set aside; later ones have a number too |
+//! | `member` | This member's [home](super::home) with its data, or the files that etcd's tools have put there. |
+//! | `member.loading` | The next home, until its cluster is loaded. |
+//! | `member.etcd`, `member.replaced`, ... | Data that was set aside. A repeated name gets a number. |
 
 use std::fs;
 use std::io::ErrorKind;
@@ -28,8 +29,8 @@ use super::files::{make_directory, rename};
 use super::home::{CLUSTER_FILE, GUARD_FILE, Home, RECORD_FILE, Record, without_record};
 use super::legacy::{self, FORMING_FILE};
 
-/// What a home has beside its roles' directories. The cluster file comes last, as it marks a home
-/// of release 0.1.1.
+/// The files in a home, apart from its roles' directories. The cluster file identifies a home of
+/// release 0.1.1, so it is moved last, and an interrupted move can be repeated.
 const OWN_FILES: [&str; 8] = [
     CLIENT_TLS_DIR,
     PEER_TLS_DIR,
@@ -41,10 +42,11 @@ const OWN_FILES: [&str; 8] = [
     CLUSTER_FILE,
 ];
 
-/// The result of a recovery, until it is loaded.
+/// The file with the state that `--force-new-cluster` has recovered. It exists until that state is
+/// loaded.
 pub(crate) const RESCUE_FILE: &str = "recovered";
 
-/// A data directory that no other member uses.
+/// A data directory that this process has locked.
 pub(crate) struct DataDirectory {
     path: PathBuf,
     lock: LockedFile,
@@ -90,7 +92,7 @@ impl DataDirectory {
     pub(crate) fn is_replaced(&self) -> bool {
         match (fs::metadata(&self.path), self.lock.0.metadata()) {
             (Ok(found), Ok(locked)) => (found.dev(), found.ino()) != (locked.dev(), locked.ino()),
-            // Any other error proves nothing.
+            // An error other than "not found" doesn't prove that the directory was replaced.
             (found, _) => found.is_err_and(|error| error.kind() == ErrorKind::NotFound),
         }
     }
@@ -103,11 +105,12 @@ impl DataDirectory {
         self.path.join("member.loading")
     }
 
+    /// Whether the directory has the layout of release 0.1.1, with the home at its top level.
     fn is_legacy(&self) -> bool {
         self.path.join(CLUSTER_FILE).exists()
     }
 
-    /// What it holds. This changes nothing.
+    /// Reads the directory's contents, without changing anything.
     pub(crate) fn observe(&self, config: &MemberConfig) -> Found {
         let content = match RestoredMember::read(&self.member(), config.flags.wal_dir.as_deref()) {
             Ok(Some(restored)) => Content::Restored(restored),
@@ -140,7 +143,8 @@ impl DataDirectory {
     /// Removes a home in which no role has run, so that a refused start leaves nothing behind.
     pub(crate) fn remove_if_unused(&self, home: &Path) {
         if roles_in(home).is_empty() {
-            // What is absent, is etcd's, or has more in it fails to be removed, as it should.
+            // Errors are expected and ignored. A file may be absent or belong to etcd, and a home
+            // that contains other files must stay.
             for file in OWN_FILES.map(|name| home.join(name)) {
                 let _ = fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file));
             }
@@ -162,14 +166,17 @@ impl DataDirectory {
         rename(directory, &to)
     }
 
-    /// Lets the loaded home take the place of all else. It may be interrupted and repeated.
+    /// Sets all other data aside, and renames `member.loading` to `member`. This can be interrupted
+    /// and repeated.
     pub(crate) fn install_loaded(&self) -> Result<()> {
-        // Only a forced start has it.
+        // The file exists only after `--force-new-cluster`.
         let _ = fs::remove_file(self.loading().join(RESCUE_FILE));
         let member = self.member();
         let is_etcds = member.join(GUARD_FILE).is_dir();
 
-        // etcd's files may have been copied into a home.
+        // Synod's data can share a directory with other data: release 0.1.1 keeps it at the top
+        // level, and etcd's files may have been copied into a home. Such data is moved file by
+        // file.
         let mixed =
             [(&self.path, self.is_legacy()), (&member, is_etcds && member.join(CLUSTER_FILE).exists())];
         for (home, _) in mixed.into_iter().filter(|(_, has_state)| *has_state) {

@@ -1,8 +1,10 @@
-//! Reads a `member` directory of etcd's.
+//! Reads a `member` directory that etcd or `etcdutl` has written, to determine whether Synod can
+//! load it.
 //!
-//! `etcdutl snapshot restore` writes the snapshot's database, and a WAL that has the ids and one
-//! entry of Raft's first term for each member. Any leader adds an entry of a later term. Then etcd
-//! has served from the directory, and its database may lack the last writes.
+//! `etcdutl snapshot restore` writes the snapshot's database and a write-ahead log (WAL). That WAL
+//! contains the member and cluster IDs, and one entry of Raft term 1 for each member. Any leader
+//! adds an entry of a later term. Such an entry shows that etcd has served from the directory, so
+//! its database may lack the last writes.
 
 use std::fs::{self, File};
 use std::io::{BufReader, ErrorKind, Read};
@@ -20,7 +22,7 @@ const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
 /// The kinds of a WAL's records.
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
-/// No record of a restored WAL is nearly so large.
+/// A limit far above the size of any record in a freshly restored WAL.
 const MAX_RECORD_BYTES: u64 = 1 << 20;
 const HAS_SERVED: &str = "etcd has served from it, so its last writes may be only in its WAL";
 
@@ -66,7 +68,7 @@ struct AddedMember {
 #[derive(Debug, Default)]
 pub(crate) struct RestoredMember {
     pub(crate) database: PathBuf,
-    /// Tells this restore from another one of the same snapshot.
+    /// Distinguishes this restore from another one, even of the same snapshot.
     pub(crate) fingerprint: String,
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,

@@ -1,4 +1,5 @@
-//! Changes of files that are atomic and durable, and private to this user.
+//! Atomic and durable file operations for a member's data directory. New files and directories are
+//! accessible only to their owner.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -12,7 +13,7 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
-/// Makes a directory and its parents, unless they exist.
+/// Creates a directory and its parents, unless they exist.
 pub(super) fn make_directory(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -27,7 +28,8 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
     done(renamed).with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))
 }
 
-/// Replaces a file, unless it has this text already. So a start needs no free space.
+/// Replaces a file with `text`. An unchanged file isn't rewritten, so a restart needs no free
+/// space.
 pub(super) fn write_private(path: &Path, text: &str) -> Result<()> {
     if fs::read_to_string(path).is_ok_and(|current| current == text) {
         return Ok(());
@@ -39,7 +41,8 @@ pub(super) fn write_private(path: &Path, text: &str) -> Result<()> {
 
 #[cfg(test)]
 thread_local! {
-    /// Is called wherever a crash would leave another state behind.
+    /// A test hook that is called after each operation, where a crash would leave a different state
+    /// on disk.
     pub(crate) static AFTER_EACH: std::cell::Cell<fn()> = const { std::cell::Cell::new(|| ()) };
 }
 

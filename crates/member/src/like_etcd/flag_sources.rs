@@ -1,8 +1,10 @@
-//! Collects the text of each flag from etcd's arguments, its environment variables or its file.
+//! Collects the text of each of etcd's flags from the arguments, environment variables or config
+//! file.
 //!
-//! The [table](super::flag_table) says what becomes of each flag. An unknown one is ignored, unless
-//! it seems to concern security, or is a misspelling that would make this a cluster of its own.
-//! An obsolete security setting is ignored only if the other settings give the same protection.
+//! The [table](super::flag_table) specifies how each flag is treated. An unknown flag is ignored,
+//! unless it seems to concern security, or is a misspelling that would make this member form a
+//! separate cluster. An obsolete security setting is ignored only if the other settings give the
+//! same protection.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +20,7 @@ use super::yaml::{self, Node};
 pub(super) const INSECURE: &str = "insecure";
 pub(super) const CHECK_CONFIG: &str = "check-config";
 pub(super) const HEAL_AFTER: &str = "heal-after";
-/// Synod's own flags, which also count beside a config file.
+/// Synod's own flags, which remain effective when a config file is used.
 const OWN_FLAGS: [&str; 3] = [INSECURE, CHECK_CONFIG, HEAL_AFTER];
 /// A flag with one of these words in its name concerns security.
 const SECURITY_WORDS: [&str; 9] =
@@ -47,8 +49,8 @@ impl PartialEq for Setting {
 pub(super) struct FlagTexts(BTreeMap<String, Setting>);
 
 impl FlagTexts {
-    /// Flags override variables. As in etcd, a config file replaces both. Also returns the warnings
-    /// about settings that aren't obeyed.
+    /// Reads all sources. Arguments override environment variables. As in etcd, a config file
+    /// replaces both. Also returns the warnings about settings that are ignored.
     pub(super) fn read(
         arguments: &[String],
         variables: impl Iterator<Item = (String, String)>,
@@ -65,12 +67,13 @@ impl FlagTexts {
                 {
                     flags.set(&name, value, written)
                 }
-                // As in etcd, a variable that is no flag is ignored, whatever its name.
+                // As in etcd, a variable that matches no flag is ignored, whatever its name.
                 Some(_) => unknown.push(variable),
                 None if variable == "SYNOD_INSECURE" && value == "true" => {
                     flags.set(INSECURE, value, written)
                 }
-                // It lifts a protection, so it has one spelling, as in all of Synod's programs.
+                // This variable disables a protection, so all of Synod's programs accept only
+                // `true`.
                 None if variable == "SYNOD_INSECURE" && !is_off(&value) => {
                     warnings.push(format!(
                         "ignores SYNOD_INSECURE={:?}: only `true` switches it on",
@@ -151,7 +154,8 @@ impl FlagTexts {
         Ok((flags, warnings))
     }
 
-    /// If `name` is an obsolete security setting, the supported one that makes it redundant.
+    /// If `name` is an obsolete security setting, returns the supported setting that makes it
+    /// redundant, if that is given.
     fn same_protection(&self, name: &str, value: &str) -> Option<&Written> {
         let current = current_name(name)?;
         if !is_security_flag(&current, value) {
@@ -167,7 +171,7 @@ impl FlagTexts {
                 is_true(value) && is_true(&other.text)
             }
         };
-        // With a trust file, peers always encrypt and must present a certificate.
+        // With a trusted CA file, peers always use TLS and must present a certificate.
         let stronger = match current.as_str() {
             "peer-client-cert-auth" | "peer-auto-tls" => self.setting("peer-trusted-ca-file"),
             _ => None,
@@ -265,7 +269,7 @@ fn flag_in_table(table: &str, key: &str) -> Option<String> {
         side @ ("client" | "peer") if key.starts_with("allowed-") => format!("{side}-cert-{key}"),
         "client" if key == "skip-client-san-verification" => return None,
         "client" => key.into(),
-        // Files that programs write have this table even if it asks for nothing.
+        // Generated config files contain this table even if discovery isn't used.
         "discovery" => Some(format!("discovery-{}", key.trim_start_matches("discovery-")))
             .filter(|flag| is_refused(flag))?,
         prefix => format!("{prefix}-{key}"),
@@ -300,7 +304,7 @@ fn check_unknown(name: &str, Setting { text, written }: &Setting) -> Result<()> 
         );
     }
 
-    // A mistyped check must not start the member.
+    // A mistyped `--check-config` must not start the member.
     let usual = if usual == CHECK_CONFIG.replace('-', "") { CHECK_CONFIG.into() } else { usual };
     let must_be_exact = MEMBER_LISTS.contains(&&*usual) || usual == CHECK_CONFIG;
     ensure!(!must_be_exact || is_off(text), "{written} is misspelled: the flag is --{usual}");

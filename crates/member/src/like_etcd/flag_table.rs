@@ -1,6 +1,6 @@
-//! Every flag of etcd 3.4 to 3.7, and what it does here. Parser, `--help` and log all come from
-//! this table, and the manual is tested against it. The names are those of etcd's `config.go`,
-//! without `experimental-`.
+//! The table of all flags of etcd 3.4 to 3.7, and how Synod treats each of them. The parser,
+//! `--help` and the log messages are generated from this table, and the manual is tested against
+//! it. The names are those in etcd's `config.go`, without the prefix `experimental-`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,16 +14,18 @@ use super::flag_types::{
 };
 use crate::member_list::Entry;
 
-/// What becomes of a flag.
+/// How Synod treats a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Treatment {
     Obeyed,
-    /// It ends the start, unless it is off.
+    /// The flag prevents the start, unless it is false or empty.
     Refused,
-    /// It has a meaning, but can't be obeyed. It gets a warning, unless it is off.
+    /// The flag would make sense in Synod, but isn't supported. It causes a warning, unless it is
+    /// false or empty.
     Warned,
-    /// It gets a warning if it is off.
+    /// The feature can't be disabled. The flag causes a warning if it is false.
     AlwaysOn,
+    /// The flag has no meaning in Synod. It is ignored, with an informational log message.
     Meaningless,
 }
 
@@ -38,14 +40,14 @@ impl Treatment {
     }
 }
 
-/// Flags that share their treatment and its reason.
+/// A group of flags with the same treatment and description.
 #[derive(Debug)]
 pub struct Row {
     pub treatment: Treatment,
     names: &'static str,
-    /// The name of each one's type. Flags without a type take any value.
+    /// The name of each flag's type. Flags without a type accept any value.
     pub types: &'static [&'static str],
-    /// Their effect, or why they have none.
+    /// The flags' effect, or the reason why they have none.
     pub text: &'static str,
 }
 
@@ -85,7 +87,8 @@ pub fn as_help() -> String {
     )
 }
 
-/// The table in the manual's form. The manual has the same flags, with longer descriptions.
+/// The table in Markdown, as in the manual. The manual has the same flags, with longer
+/// descriptions.
 pub fn as_markdown() -> String {
     render(
         |heading| format!("\n## {heading}\n\n| flag | here |\n|---|---|\n"),
@@ -99,8 +102,9 @@ pub fn as_markdown() -> String {
     )
 }
 
-/// Defines [`TABLE`] and [`Flags`] from the same rows. A row has either flags with their fields and
-/// types in braces, or in brackets the names of flags whose values the member doesn't need.
+/// Defines [`TABLE`] and [`Flags`] from the same rows. A row has one of two forms. Braces list
+/// flags whose values the member uses, each with its field and type. Brackets list only the names
+/// of flags whose values aren't needed.
 macro_rules! table {
     ($($treatment:ident $({ $($flag:literal => $field:ident: $kind:ty,)+ })? $([$names:literal])? $text:literal;)*) => {
         pub static TABLE: &[Row] = &[$(Row {
@@ -110,7 +114,7 @@ macro_rules! table {
             text: $text,
         }),*];
 
-        /// The value of each flag that has a type.
+        /// The parsed value of each flag that has a type.
         #[derive(Clone, Debug, Default)]
         pub struct Flags {
             $($($(pub $field: $kind,)+)?)*
@@ -118,13 +122,13 @@ macro_rules! table {
             pub insecure: Switch,
             /// Synod's own flag that validates the configuration instead of starting.
             pub check_config: Switch,
-            /// Synod's own flag that turns self-replacement on.
+            /// Synod's own flag that enables automatic disk replacement.
             pub(super) heal_after: Option<String>,
             /// How the user wrote each of etcd's flags above.
             pub(super) written: BTreeMap<&'static str, Written>,
-            /// The flags above that are given, and not as false.
+            /// The flags above that are set, to a value other than false.
             pub(super) in_use: BTreeSet<&'static str>,
-            /// The given flags that have no meaning here, each with the reason.
+            /// The flags that are set but have no meaning in Synod, each with the reason.
             pub(super) meaningless: Vec<(String, &'static str)>,
         }
 

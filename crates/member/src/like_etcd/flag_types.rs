@@ -1,7 +1,7 @@
-//! The types of etcd's flags, each with its syntax.
+//! The types of etcd's flags, each with its parser.
 //!
-//! Only a boolean may have quotation marks around it, as Docker's env files leave them. In a name
-//! or a path they are part of the text, as they are for etcd.
+//! Quotation marks around a value, which Docker's env files leave in place, are stripped only from
+//! a boolean. In a name or a path they are part of the text, as they are for etcd.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use synod_operator::text::excerpt;
 use crate::member_list::Entry;
 use crate::syntax::{duration, interval, url};
 
-/// The spellings of Go's flags, and of YAML 1.1.
+/// The spellings of booleans that Go's flag parser or YAML 1.1 accepts.
 const TRUE: [&str; 6] = ["true", "t", "1", "yes", "y", "on"];
 const FALSE: [&str; 6] = ["false", "f", "0", "no", "n", "off"];
 
@@ -39,14 +39,14 @@ impl fmt::Display for Written {
     }
 }
 
-/// Equivalent settings look the same, whatever their source.
+/// Omits the text, so that equivalent settings from different sources have the same debug output.
 impl fmt::Debug for Written {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Written").finish_non_exhaustive()
     }
 }
 
-/// A value that its flag doesn't take.
+/// The error for an invalid value of a flag.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("--{flag}: {why} (from {written})")]
 pub struct BadValue {
@@ -84,9 +84,9 @@ impl Given<'_> {
     }
 }
 
-/// The type of a flag. One that isn't given has the type's default.
+/// The type of a flag's value. A flag that isn't given has the type's default value.
 pub(super) trait FlagType: Sized {
-    /// What `--help` and the manual call it.
+    /// The type's name in `--help` and in the manual.
     const NAME: &'static str;
 
     fn parse(given: Given<'_>) -> Result<Self, BadValue>;
@@ -100,17 +100,19 @@ impl<T: FlagType> FlagType for Option<T> {
     }
 }
 
-/// A flag whose bad value doesn't end every start: it only tunes, or counts only beside another.
+/// A flag whose invalid value doesn't always prevent the start, because the flag only affects
+/// tuning, or matters only together with another flag.
 #[derive(Clone, Debug)]
 pub struct Tolerated<T>(Option<Result<T, BadValue>>);
 
 impl<T: Clone> Tolerated<T> {
-    /// The value, where the start depends on it.
+    /// Returns the value, or the error if it is invalid. Use this where the start depends on the
+    /// value.
     pub fn checked(&self) -> Result<Option<T>, BadValue> {
         self.0.clone().transpose()
     }
 
-    /// The value. A bad one counts as none, and adds to `warnings`.
+    /// Returns the value. An invalid value is treated as absent, and adds a message to `warnings`.
     pub fn or_warn(&self, warnings: &mut Vec<String>) -> Option<T> {
         self.checked().inspect_err(|bad| warnings.push(format!("ignores {bad}"))).unwrap_or_default()
     }
@@ -152,7 +154,7 @@ pub(super) fn is_true(text: &str) -> bool {
     TRUE.iter().any(|word| bare(text).eq_ignore_ascii_case(word))
 }
 
-/// Whether a value of any type asks for nothing.
+/// Whether a value of any type leaves its feature disabled, because it is empty or false.
 pub(super) fn is_off(text: &str) -> bool {
     bare(text).is_empty() || is_plain_false(bare(text))
 }
@@ -191,7 +193,7 @@ impl FlagType for String {
     }
 }
 
-/// The items of a list with commas. Empty ones are skipped, as after a last comma.
+/// The items of a comma-separated list. Empty items are skipped, such as after a trailing comma.
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
@@ -212,7 +214,7 @@ impl FlagType for usize {
     }
 }
 
-/// A size quota in bytes, or 0 for none, which a negative number means too.
+/// A storage quota in bytes, or 0 for none. A negative value of the flag also means none.
 #[derive(Clone, Copy, Debug)]
 pub struct QuotaBytes(pub u64);
 
@@ -257,12 +259,12 @@ impl FlagType for Urls {
     }
 }
 
-/// URLs of which a member needs at least one, so that there is a default.
+/// A list of URLs that must not be empty, and therefore has a default.
 #[derive(Clone, Debug, Default)]
 pub struct NeededUrls(Option<Vec<String>>);
 
 impl NeededUrls {
-    /// The given URLs, or else those of this list with commas.
+    /// The given URLs, or the comma-separated URLs in `default` if the flag isn't set.
     pub fn or(&self, default: &str) -> Vec<String> {
         let normalized = |text: &str| url(text).unwrap_or_else(|_| text.to_string());
         self.0.clone().unwrap_or_else(|| items(default).map(normalized).collect())
@@ -278,7 +280,7 @@ impl FlagType for NeededUrls {
     }
 }
 
-/// Members in the order of the flag, without numbers.
+/// Parses `--initial-cluster`. The members keep the flag's order, and have no numbers yet.
 impl FlagType for Vec<Entry> {
     const NAME: &'static str = "list of NAME=URL";
 
@@ -321,10 +323,11 @@ choice!(ClusterState { New: "new", Existing: "existing" });
 choice!(CompactionMode { Periodic: "periodic", Revision: "revision" });
 choice!(TlsVersion { Tls12: "TLS1.2", Tls13: "TLS1.3" });
 choice!(LogStyle { Text: "console" | "text", Json: "json" });
-// Synod's own level `debug` has lines for each message, which etcd's users don't expect.
+// `debug` maps to `Info`, because Synod's own debug level logs every message, which etcd's users
+// don't expect.
 choice!(LogLevel { Info: "debug" | "info", Warn: "warn", Error: "error" | "panic" | "fatal" });
 
-/// Go's names of cipher suites.
+/// A list of cipher suites, by their names in Go.
 #[derive(Clone, Debug, Default)]
 pub struct CipherSuites(pub Vec<String>);
 
@@ -339,12 +342,12 @@ impl FlagType for CipherSuites {
     }
 }
 
-/// How much history automatic compaction leaves.
+/// How much history automatic compaction retains.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Retention {
     #[default]
     All,
-    /// Hours or revisions, as the mode says.
+    /// A number of hours or revisions, depending on `--auto-compaction-mode`.
     Count(u64),
     Time(Duration),
 }
@@ -353,7 +356,7 @@ impl FlagType for Retention {
     const NAME: &'static str = "number or duration";
 
     fn parse(given: Given<'_>) -> Result<Self, BadValue> {
-        // As in etcd, zero of any unit switches it off.
+        // As in etcd, zero in any unit disables compaction.
         if given.text.starts_with('0') && !given.text.contains(|digit| ('1'..='9').contains(&digit)) {
             return Ok(Retention::All);
         }
@@ -365,7 +368,7 @@ impl FlagType for Retention {
     }
 }
 
-/// The kind of login tokens, with the options that count here.
+/// The kind of authentication tokens (`--auth-token`), with the options that Synod supports.
 #[derive(Clone, Debug, Default)]
 pub enum AuthToken {
     #[default]
@@ -396,15 +399,16 @@ impl FlagType for AuthToken {
     }
 }
 
-/// When log files are rotated, and which are kept.
+/// The settings of `--log-rotation-config-json`: when log files are rotated, and which old files
+/// are kept.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Rotation {
-    /// In MiB; 0 for the default.
+    /// The size at which a file is rotated, in MiB. 0 selects the default.
     pub(super) maxsize: u64,
-    /// In days; 0 for no limit.
+    /// The maximum age of a rotated file, in days. 0 means no limit.
     pub(super) maxage: u32,
-    /// 0 for no limit.
+    /// The maximum number of rotated files. 0 means no limit.
     pub(super) maxbackups: usize,
     pub(super) compress: bool,
 }

@@ -1,5 +1,5 @@
-//! etcd's configuration, parsed once: the sources (`flag_sources`) give each flag a text, and
-//! the [table](super::flag_table) gives it a type. Nothing after this reads a flag's text.
+//! Parses etcd's configuration into `Flags`. `flag_sources` collects each flag's text, and the
+//! [table](super::flag_table) gives the flag a type. All later code uses only the typed values.
 
 use anyhow::{Result, ensure};
 
@@ -9,7 +9,8 @@ use super::flag_types::{FlagType, Switch, inside_quotes, is_off, is_plain_false}
 use crate::syntax::is_https;
 
 impl Flags {
-    /// Also returns the warnings about settings that aren't obeyed.
+    /// Parses the flags from the arguments, environment variables and config file. Also returns the
+    /// warnings about settings that are ignored.
     pub fn read(
         arguments: &[String],
         variables: impl Iterator<Item = (String, String)>,
@@ -33,7 +34,8 @@ impl Flags {
         Ok((flags, warnings))
     }
 
-    /// The first of these flags that asks for anything, for an error that names it.
+    /// The first flag in `names` that is set to a value other than false, so that an error can name
+    /// it.
     pub fn first_in_use<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
         names.iter().copied().find(|name| self.in_use.contains(*name))
     }
@@ -46,8 +48,9 @@ impl Flags {
         }
     }
 
-    /// Release 0.1.3 takes a false with quotation marks or spaces for true. Where that gives a
-    /// protection, an upgrade must not end it unnoticed.
+    /// Release 0.1.3 reads a false value with quotation marks or spaces, such as `"false"`, as
+    /// true. Fails if reading such a value as false would disable a protection, so that an upgrade
+    /// doesn't remove the protection unnoticed.
     fn check_protections(&self, texts: &FlagTexts) -> Result<()> {
         let has_https = self
             .listen_client_urls
@@ -56,7 +59,8 @@ impl Flags {
             .chain(&self.listen_client_http_urls.0)
             .any(|url| is_https(url));
         let has_certificate = self.cert_file.is_some() && self.key_file.is_some();
-        // With these, peers encrypt and prove themselves whatever the two booleans say.
+        // With these files, peers use TLS and authenticate each other, regardless of
+        // `--peer-client-cert-auth` and `--peer-auto-tls`.
         let has_peer_files = self.peer_cert_file.is_some()
             && self.peer_key_file.is_some()
             && self.peer_trusted_ca_file.is_some();

@@ -1,14 +1,18 @@
-//! Who gets what at the peer port: no more than at the client ports, except for members.
+//! Access control at the peer port in etcd mode. Unless a caller (the process that connects) is a
+//! member, it gets no more access there than it would get at the client ports.
 //!
-//! | the caller | gets |
-//! |---|---|
-//! | has a member's certificate or [key](synod_protocol::member_key) | all, until that is removed |
-//! | says that it is a member's role | all that its role's admission allows; it may be forged |
-//! | couldn't use a client port without a certificate or a login | nothing |
-//! | could | all; without a quorum that knows of logins, what an anonymous client gets |
+//! - A caller with a member's certificate or [key](synod_protocol::member_key) gets full access,
+//!   until that member is removed.
+//! - Without a trusted CA, a caller that claims to be one of a member's roles gets the access of
+//!   that role. This claim can be forged.
+//! - Any other caller is an *outsider*. An outsider is refused unless it could use a client port
+//!   without a certificate and without authentication.
+//! - An outsider that could do so gets full access. If no quorum answers to confirm that
+//!   authentication is disabled, it gets only the access of an unauthenticated client.
 //!
-//! Members of earlier releases have no keys. So below cluster version 5, a cluster of several
-//! members lets everybody in. Each second, the connections whose reason has ended are closed.
+//! Members of earlier releases have no keys. Below cluster version 5, a cluster with several
+//! members therefore admits every caller. Open connections are reviewed once a second, and are
+//! closed if the reason for their access has ended.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -40,7 +44,8 @@ use crate::wait::ACCEPTOR_TIMEOUT;
 
 /// Time between two reviews of the open connections.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an outsider's handshake waits for a quorum. `synod status` must work without one.
+/// How long an outsider's handshake waits for a quorum. This is short, because `synod status` must
+/// work without a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(300);
 
 const HAS_NO_KEY: &str =
@@ -48,35 +53,37 @@ const HAS_NO_KEY: &str =
 const NEEDS_LOGIN: &str = "it has no current member's key, and logins are on";
 const UNCONFIRMED: &str = "its key's member isn't known, or doesn't confirm that key at its peer URL";
 
-/// Why a caller was let in.
+/// The basis on which a caller's access was determined.
 #[derive(Clone, Debug)]
 enum Reason {
-    /// It stands for the members of these roles.
+    /// The caller represents the members with these roles, by its certificate or by its own claim.
     Member(Vec<NodeId>),
-    /// It has this key of a member.
+    /// The caller has presented this member key.
     Key(MemberKey),
-    /// Anybody at its address would have got this.
+    /// The caller isn't a known member. It has the access that any process at its address would
+    /// get.
     Outsider(Access),
 }
 
-/// The gate of one member.
+/// The access control at one member's peer port.
 pub(super) struct PeerGate {
-    /// As it was at the start.
+    /// The member's home, as it was when the roles started.
     home: Home,
     cluster: ScopedCluster,
     registry: Arc<Registry>,
     client: Client,
-    /// Whether the operator's authority has vouched for each caller.
+    /// Whether TLS has verified each caller's certificate against the operator's CA.
     has_authority: bool,
-    /// The TCP addresses at which clients need no certificate.
+    /// The TCP addresses of the client ports that require no client certificate.
     open_ports: Vec<String>,
-    /// The digests of the members' keys, by their numbers.
+    /// The digests of the members' confirmed keys, by member number.
     digests: Mutex<BTreeMap<u16, String>>,
+    /// The open connections whose access may end, with the basis of each one's access.
     admitted: Mutex<Vec<(Caller, Reason)>>,
-    /// The keys that members have shown, and that aren't confirmed yet.
+    /// The keys that members' roles have presented, and that aren't confirmed yet.
     shown_keys: Mutex<BTreeMap<u16, MemberKey>>,
     has_shown_keys: Notify,
-    /// The URLs at which members with confirmed keys say that they run.
+    /// The URLs to which members with confirmed keys report that they have moved.
     moves: Mutex<BTreeMap<u16, String>>,
 }
 
@@ -85,7 +92,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl PeerGate {
-    /// The registry's cluster file has this member's key.
+    /// Creates the gate. The cluster file in `registry` must contain this member's key.
     pub(super) fn new(flags: &Flags, security: &PeerSecurity, home: Home, registry: Arc<Registry>) -> Self {
         let cluster = registry.file().clone();
         let mut urls = plan::client_urls(flags);
@@ -105,7 +112,8 @@ impl PeerGate {
         }
     }
 
-    /// What the record keeps, so that the directory of a member that is down can be used.
+    /// The digests of the current members' keys. They are saved in the member record, so that a
+    /// member's key is still recognized while that member is down.
     pub(super) fn digests(&self) -> BTreeMap<u16, String> {
         let list = self.registry.list();
         let mut digests = lock(&self.digests);
@@ -113,7 +121,8 @@ impl PeerGate {
         digests.clone()
     }
 
-    /// It covers the cluster's id, since another cluster may have a dead member's address.
+    /// The digest of a key. It also covers the cluster's ID, because a member of another cluster
+    /// may have taken a dead member's address.
     fn digest(&self, key: MemberKey) -> String {
         let text = format!("{} {}", self.home.record.known.list.cluster_id, key.text());
         Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
@@ -123,12 +132,15 @@ impl PeerGate {
         self.cluster.member_key().map(|key| self.digest(key)).unwrap_or_default()
     }
 
+    /// The key digest that the member at `address` reports.
     async fn digest_at(&self, address: &str) -> Option<String> {
         Some(with_timeout(ACCEPTOR_TIMEOUT, facts_at(&self.cluster, address, None)).await.ok()??.key_digest)
     }
 
-    /// Whether this member answers at its listed `address`. Behind a NAT, only the others may reach
-    /// that, so they try too. One of an earlier release can't, and agrees if it `is_advertised`.
+    /// Whether this member answers at its listed `address`. Behind a NAT, only other members may be
+    /// able to reach that address, so the other voters are asked to try it too. A voter of an
+    /// earlier release can't do that. Its reply counts as success if `is_advertised`, which means
+    /// that the address is in this member's flags.
     pub(super) async fn answers_at(&self, address: &str, is_advertised: bool) -> bool {
         let number = self.home.record.number;
         let expected = &Some((address.to_string(), self.own_digest()));
@@ -142,7 +154,7 @@ impl PeerGate {
         self.digest_at(address).await == Some(self.own_digest()) || asked.any(std::future::ready).await
     }
 
-    /// Tells the other voters that this member runs at `url`.
+    /// Notifies the other voters that this member runs at `url`.
     pub(super) async fn tell_of_move(&self, url: &str) {
         let Some(key) = self.cluster.member_key() else { return };
         let list = self.registry.list();
@@ -152,8 +164,9 @@ impl PeerGate {
         join_all(Vec::from_iter(told)).await;
     }
 
-    /// The members whose keys answer at the URLs that they have told, and not at their listed ones.
-    /// With peer certificates, an answer also proves the host.
+    /// Verifies the reported moves, and forgets those that fail. Returns the new URL of each member
+    /// whose key digest is found at that URL, and not at its listed URL. With peer certificates,
+    /// the answer also authenticates the host.
     pub(super) async fn verify_moves(&self) -> BTreeMap<u16, String> {
         let list = self.registry.list();
         let digests = self.digests();
@@ -173,7 +186,8 @@ impl PeerGate {
         verified
     }
 
-    /// Confirms the members' keys while their listed URLs still lead to them.
+    /// Confirms the keys that members have presented. This happens promptly, because a key can be
+    /// confirmed only while its member's listed URL is correct.
     pub(super) async fn confirm_shown_keys(&self) -> Infallible {
         loop {
             self.has_shown_keys.notified().await;
@@ -182,7 +196,8 @@ impl PeerGate {
         }
     }
 
-    /// The member with this role. The own roles may have learned of it a moment ago.
+    /// The member that has this role. If the registry doesn't know the member, this server's own
+    /// roles are asked, because they may have just learned of it.
     async fn member_with(&self, role: NodeId) -> Option<Entry> {
         if self.registry.list().with_role(role).is_none() {
             self.registry.ask_own_roles().await;
@@ -190,15 +205,18 @@ impl PeerGate {
         self.registry.list().with_role(role).cloned()
     }
 
-    /// Whether this is the last key that its member has confirmed.
+    /// Whether `key` is the latest confirmed key of its member.
     fn is_known(&self, key: MemberKey) -> bool {
         lock(&self.digests).get(&key.number) == Some(&self.digest(key))
     }
 
-    /// Whether this is a member's key. Fails if that member is silent.
+    /// Whether `key` belongs to its member. An unknown key is compared with the digest that the
+    /// member reports at its listed address. Fails if that member doesn't answer, or isn't known
+    /// yet.
     async fn confirm(&self, key: MemberKey) -> Result<bool, ()> {
         let Some(member) = self.member_with(AcceptorId(key.number).into()).await else {
-            // Numbers aren't reused, so a higher one may be that of a new member.
+            // Numbers aren't reused, so a number above the last known one may belong to a new
+            // member.
             return if key.number > self.registry.list().last_number { Err(()) } else { Ok(false) };
         };
 
@@ -213,7 +231,8 @@ impl PeerGate {
         Ok(true)
     }
 
-    /// Whether members of an earlier release may call. The files tell that before the roles run.
+    /// Whether members of an earlier release, which have no keys, may connect. The cluster version
+    /// is read from the roles' files, so this works before the roles run.
     fn awaits_upgrade(&self) -> bool {
         let recorded = |(node, _)| recorded_cluster_version(&self.home.directory_of(node)).ok().flatten();
         let version = self.home.record.own().roles().into_iter().filter_map(recorded).max();
@@ -221,7 +240,8 @@ impl PeerGate {
             && version.map_or(self.home.is_legacy, |it| it < ClusterVersion::V5)
     }
 
-    /// Whether only its empty acceptor runs, which founders ask whether they agree.
+    /// Whether the cluster is still being formed. Only the empty acceptor runs then, and the other
+    /// initial members must be able to query it.
     fn awaits_founders(&self) -> bool {
         let known = self.registry.known();
         let is_bound = self.cluster.scope().affiliation().is_some_and(|own| own.id().is_some());
@@ -247,7 +267,8 @@ impl PeerGate {
         }
     }
 
-    /// `None` if the caller's rights depend on nothing that could end here.
+    /// Determines the basis of the caller's access. Returns `None` if the caller has full access
+    /// that the gate never needs to revoke.
     async fn reason_for(&self, caller: &Caller) -> Option<Reason> {
         let Caller { from, to, evidence, .. } = caller;
         let is_own = evidence.key.is_some_and(|key| self.digest(key) == self.own_digest());
@@ -255,7 +276,8 @@ impl PeerGate {
             return None;
         }
 
-        // A role needs no key to get in, but its member will need it after a mistyped move.
+        // A role needs no key to connect. But its member's key is confirmed in advance, because the
+        // member will need it if its URL is later changed to a wrong one.
         if let Some(key) = evidence.key.filter(|key| !self.is_known(*key))
             && self.registry.list().with_role(*from).is_some_and(|member| member.number == key.number)
         {
@@ -269,7 +291,8 @@ impl PeerGate {
         if !matches!(from, NodeId::Client(_)) && self.member_with(*from).await.is_some() {
             return Some(Reason::Member(vec![*from]));
         }
-        // Its call tells a role of a reconfiguration or a recovery that it has missed.
+        // An unknown proposer is admitted, because its connection informs this member's roles of a
+        // reconfiguration or recovery that they have missed.
         if let NodeId::Proposer(_) = from {
             return None;
         }
@@ -280,10 +303,12 @@ impl PeerGate {
         }
 
         let access = self.access_of_outsider(caller).await;
-        // A member's gateway must try again, and not serve its users with fewer rights.
+        // If the key couldn't be checked, the caller may be a member's gateway. It must retry,
+        // rather than serve its users with reduced access.
         if confirmed.is_err() && access != Access::Full {
-            // All members that a non-voter knows may have left. It serves no gateway, and its
-            // acceptor is empty until a new member prepares that for its promotion.
+            // A non-voter makes an exception, because all members that it knows may have left. No
+            // gateway depends on a non-voter, and its acceptor is empty until one of the new
+            // members prepares that acceptor for promotion.
             if access == Access::Anonymous && self.registry.own().is_some_and(|own| !own.is_admitted) {
                 return Some(Reason::Outsider(if let NodeId::Acceptor(_) = to {
                     Access::Full
@@ -299,6 +324,7 @@ impl PeerGate {
         Some(Reason::Outsider(access))
     }
 
+    /// Whether the basis on which `caller` was granted access is still valid.
     async fn still_holds(&self, caller: &Caller, reason: &Reason) -> bool {
         match reason {
             Reason::Member(roles) => {
@@ -306,14 +332,15 @@ impl PeerGate {
                 roles.iter().any(|role| list.with_role(*role).is_some())
             }
             Reason::Key(key) => self.registry.list().by_number(key.number).is_some() && self.is_known(*key),
-            // An outage ends nothing. After one, an anonymous caller connects again for more.
+            // An outage, in which outsiders get anonymous access, closes no connection. After an
+            // outage, an anonymous caller is disconnected, so that it reconnects with full access.
             Reason::Outsider(granted) => {
                 [granted, &Access::Anonymous].contains(&&self.access_of_outsider(caller).await)
             }
         }
     }
 
-    /// Closes the connections whose reason has ended.
+    /// Closes the connections whose basis for access has ended.
     pub(super) async fn close_outdated(&self) {
         lock(&self.admitted).retain(|(caller, _)| caller.evidence.is_connected());
         let admitted = lock(&self.admitted).clone();
@@ -327,7 +354,7 @@ impl PeerGate {
         }
     }
 
-    /// Does so from time to time, and warns if the port is open to all.
+    /// Closes outdated connections periodically. Warns once if the peer port admits every caller.
     pub(super) async fn review(&self) -> Infallible {
         let mut has_warned = self.has_authority;
         loop {
@@ -389,7 +416,8 @@ impl Gate for PeerGate {
     }
 }
 
-/// Whether one who has `dialed` this host from `address` could as well dial one of these ports.
+/// Whether a caller that has connected from `address` to the local address `dialed` could also
+/// connect to one of these `ports`.
 fn reaches(ports: &[String], address: IpAddr, dialed: IpAddr) -> bool {
     let is_on_host = address.to_canonical().is_loopback() || address == dialed;
     ports.iter().any(|port| {

@@ -1,5 +1,6 @@
-//! A member's own directory: its record, the cluster file that follows from it, and its roles'
-//! data.
+//! A member's *home*: the directory that holds its data in etcd mode. The home contains the member
+//! record (`member.json`), a cluster file that is generated from the record, and the roles' data
+//! directories.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -28,12 +29,13 @@ pub(crate) const RECORD_FILE: &str = "member.json";
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
 /// The version of the record's format.
 const FORMAT: u32 = 1;
-/// The file in `member` at which etcd refuses to start, since it needs a directory of this name.
+/// A file in `member` that keeps etcd from starting there, because etcd needs a directory with this
+/// name.
 pub(crate) const GUARD_FILE: &str = "snap";
 const GUARD_TEXT: &str =
     "This data directory is Synod's. This file keeps etcd from starting here with an empty store.\n";
 
-/// What a member remembers beside its roles' data.
+/// The member record: the state that a member saves in addition to its roles' data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
@@ -41,33 +43,39 @@ pub(crate) struct Record {
     /// The member's number in the list.
     pub(crate) number: u16,
     pub(crate) known: Known,
-    /// The cluster's largest value.
+    /// The value size limit with which the cluster was formed, in bytes.
     pub(crate) value_bytes: u64,
-    /// The hash of all on which the first members must agree.
+    /// The formation ID, which is a hash of the initial member list and the initial state. All
+    /// initial members must agree on it. It is 0 for a member that joined later.
     pub(crate) formation: u64,
-    /// Identifies what the cluster is loaded from, if it is.
+    /// Identifies the snapshot or state from which the cluster is loaded, if any.
     pub(crate) source: Option<String>,
-    /// The clusters whose members stop at the one that is being loaded.
+    /// The earlier clusters whose members stop when they contact the cluster that is being loaded.
     #[serde(skip_serializing_if = "Predecessors::is_empty")]
     pub(crate) predecessors: Predecessors,
-    /// The cluster whose snapshot is being loaded, and then the source of that.
+    /// The cluster whose snapshot is being loaded, followed by the cluster from which that one was
+    /// loaded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) sources: Vec<ClusterId>,
     #[serde(flatten)]
     pub(crate) stage: Stage,
-    /// A slot that it may have served before its own disks had it.
+    /// The highest slot that this member may have served before its own disks had it.
+    /// `--force-new-cluster` uses this to warn of lost writes.
     pub(crate) served: Slot,
-    /// Whether the last start had `--force-new-cluster`, which counts only once.
+    /// Whether the last start had `--force-new-cluster`. The flag takes effect only at the first of
+    /// several consecutive starts with it.
     pub(crate) was_forced: bool,
-    /// The last `--quota-backend-bytes` that needs no further command.
+    /// The last value of `--quota-backend-bytes` that this member has applied, or didn't need to
+    /// apply.
     pub(crate) quota_bytes: u64,
-    /// The digests of the other members' keys, by their numbers.
+    /// The digests of the other members' keys, by member number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) key_digests: BTreeMap<u16, String>,
 }
 
-/// The optional field of a record's file. It is the hash of that file with this field empty, so it
-/// also covers the fields of later releases. Releases before 0.1.5 ignore and drop it.
+/// The optional checksum in the record's file. It is the hash of the file with this field left
+/// empty, so it also covers fields that later releases add. Releases before 0.1.5 ignore and drop
+/// it.
 #[derive(Deserialize)]
 struct Checksum {
     checksum: Option<String>,
@@ -77,7 +85,7 @@ fn checksum_of(text: &str) -> String {
     format!("{:016x}", xxh3_64(text.as_bytes()))
 }
 
-/// Whether this is a record's file with a correct checksum, or with none.
+/// Whether the contents of a record's file are valid JSON, with a correct checksum or without any.
 fn is_intact(file: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(file) else { return false };
     serde_json::from_str(text).is_ok_and(|Checksum { checksum }| {
@@ -85,22 +93,23 @@ fn is_intact(file: &[u8]) -> bool {
     })
 }
 
-/// The last turn that a member's life has taken.
+/// The latest event in a member's life cycle that affects its next start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StageFields", into = "StageFields")]
 pub(crate) enum Stage {
     #[default]
     Begun,
-    /// Its cluster has all of the source.
+    /// The cluster has been completely loaded from its source.
     Loaded,
-    /// It was to be a founder, and has found the others in a cluster without its disk.
+    /// The member was about to form a cluster, but found the other members running one without its
+    /// disk.
     LeftOut,
-    /// It has turned out to be a copy from before the cluster has grown.
+    /// The directory has turned out to be a copy from before the cluster grew.
     Outdated,
     Removed,
 }
 
-/// How format 1 spells a [`Stage`].
+/// The representation of a [`Stage`] in format 1 of the record.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct StageFields {
@@ -133,7 +142,8 @@ impl From<Stage> for StageFields {
     }
 }
 
-/// The refusal of a directory whose record is lost. `what` says how.
+/// The error for a directory whose member record is missing or corrupt. `what` describes the
+/// problem.
 pub(crate) fn without_record(what: String) -> Failure {
     let replace = Remedy::Replace(None).worded(Deployment::LikeEtcd);
     Failure::data(format!(
@@ -143,7 +153,8 @@ pub(crate) fn without_record(what: String) -> Failure {
 }
 
 impl Record {
-    /// The record of a member of a cluster that exists. That keeps its quota.
+    /// Creates the record of a member of an existing cluster. The member's quota flag counts as
+    /// applied, so the cluster keeps its quota.
     pub(crate) fn in_cluster(config: &MemberConfig, number: u16, known: Known, value_bytes: u64) -> Record {
         Record {
             format: FORMAT,
@@ -155,7 +166,8 @@ impl Record {
         }
     }
 
-    /// The record of a member of a new cluster. `content` is the hash of its first state.
+    /// Creates the record of an initial member of a new cluster. `content` is the hash of the
+    /// snapshot that the cluster starts from, or 0.
     pub(crate) fn of_founder(
         config: &MemberConfig,
         (list, number): (MemberList, u16),
@@ -193,7 +205,7 @@ impl Record {
         Ok(Some(record))
     }
 
-    /// The text of its file.
+    /// The contents of the record's file, including the checksum.
     fn text(&self) -> Result<String> {
         let plain = serde_json::to_string_pretty(self)?;
         let with = |checksum: &str| plain.replacen('{', &format!("{{\n  \"checksum\": \"{checksum}\","), 1);
@@ -204,7 +216,7 @@ impl Record {
         self.known.list.by_number(self.number).expect("a record's list has its member")
     }
 
-    /// Whether this member has founded its cluster from flags alone, with no state to load.
+    /// Whether this member formed its cluster from flags alone, without loading any state.
     pub(crate) fn is_unattended(&self) -> bool {
         self.formation != 0 && self.source.is_none()
     }
@@ -219,9 +231,10 @@ impl Record {
 pub(crate) struct Home {
     pub(crate) path: PathBuf,
     pub(crate) record: Record,
-    /// Whether release 0.1.1 has made it.
+    /// Whether the directory was created by release 0.1.1.
     pub(crate) is_legacy: bool,
-    /// Where programs on this host reach a sole voter, whose advertised URL needn't work.
+    /// The address at which programs on this host reach a sole voter, whose advertised URL may not
+    /// work.
     pub(crate) local_address: Option<String>,
 }
 
@@ -241,7 +254,7 @@ impl Home {
         self.path.join(node.to_string())
     }
 
-    /// Reads its key, or makes one.
+    /// Reads the member's key, or generates and saves a new one.
     pub(crate) fn key(&self) -> MemberKey {
         let path = self.path.join(MemberKey::FILE);
         let number = self.record.number;
@@ -257,23 +270,25 @@ impl Home {
         key
     }
 
-    /// Whether its cluster is known to exist.
+    /// Whether the member's cluster is known to have been formed.
     pub(crate) fn is_formed(&self) -> bool {
         self.record.known.cluster.is_some() || self.is_legacy
     }
 
     pub(crate) fn save_record(&self) -> Result<()> {
-        // An earlier release has spelled it differently, and the disk may be full.
+        // An earlier release may have written the same record with different text. If rewriting it
+        // fails, for example on a full disk, the existing file is good enough.
         let is_saved = Record::read(&self.path).is_ok_and(|saved| saved.as_ref() == Some(&self.record));
         let written = write_private(&self.path.join(RECORD_FILE), &self.record.text()?);
         if is_saved { Ok(()) } else { written }
     }
 
-    /// Rewrites a corrupt record. A missing or different one isn't touched, because the directory
-    /// may have been wiped or replaced.
+    /// Rewrites the record's file if it is corrupt. A missing file or a different intact record is
+    /// left alone, because the directory may have been wiped or replaced.
     pub(super) fn repair_record(&self) -> Result<()> {
         let path = self.path.join(RECORD_FILE);
-        // The page cache would hide corruption on the disk. If this fails, the cache is checked.
+        // Evict the file from the page cache, which would hide corruption on the disk. If the
+        // eviction fails, the cached copy is checked.
         if let Ok(file) = fs::File::open(&path) {
             let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
         }
@@ -291,7 +306,8 @@ impl Home {
         write_private(&self.path.join(CLUSTER_FILE), &self.cluster_text(security)?)
     }
 
-    /// The cluster of the voters. Until it is admitted, this member is an observer.
+    /// Builds the cluster configuration and settings, with the voters as members. Until this member
+    /// is admitted, it is included as an observer.
     pub(super) fn cluster(
         &self,
         config: &MemberConfig,
@@ -337,9 +353,9 @@ impl Home {
     }
 }
 
-/// Makes a directory that etcd refuses as its `member`.
+/// Creates the guard file in the directory `member`, so that etcd refuses to start on it.
 pub(crate) fn keep_etcd_out(member: &Path) -> Result<()> {
-    // A script may have made etcd's directories in advance.
+    // A script may have created etcd's empty directories in advance.
     let _ = fs::remove_dir(member.join(GUARD_FILE));
     write_private(&member.join(GUARD_FILE), GUARD_TEXT)
 }

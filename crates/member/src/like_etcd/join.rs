@@ -1,4 +1,5 @@
-//! Asks the members of `--initial-cluster`, the *seeds*, for their cluster.
+//! Discovers a running cluster by querying the *seeds*, which are the other members in
+//! `--initial-cluster`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -36,7 +37,8 @@ pub(super) struct Seeds {
 }
 
 impl Seeds {
-    /// Certificates that it needs go into the home at `path`.
+    /// Reads the seeds from the flags. The certificates for connecting to them are installed in the
+    /// home at `path`.
     pub(super) fn of(config: &MemberConfig, path: &Path) -> Result<Seeds> {
         let home = Home::new(path.into(), Record::of_flags(config)?);
         let Record { known, number, .. } = &home.record;
@@ -50,7 +52,8 @@ impl Seeds {
         Ok(Seeds { file, members, own_urls: config.peer_urls.clone() })
     }
 
-    /// The same for a member that joins, whose certificates the others must be able to take.
+    /// Like `of`, for a member that joins. Also fails if the other members would reject its peer
+    /// certificate.
     pub(super) fn of_joiner(config: &MemberConfig, path: &Path) -> Result<Seeds> {
         let seeds = Seeds::of(config, path)?;
         let own = Record::of_flags(config)?;
@@ -58,14 +61,16 @@ impl Seeds {
         Ok(seeds)
     }
 
-    /// The address of a seed, and its cluster's newest list.
+    /// Returns the address of a seed that answered, and the newest member list of its cluster. A
+    /// seed whose list is `expected` is preferred.
     pub(super) async fn ask(&self, expected: impl Fn(&MemberList) -> bool) -> Result<(String, Report), Wait> {
         let reply = first_report(&self.file, &self.members, expected).await;
         let (seed, reported) = reply.map_err(|why| Wait::SilentSeeds(format!("{why:#}")))?;
         Ok((seed, settle(&self.file, &reported, &self.own_urls, TIMEOUT).await))
     }
 
-    /// The largest value of the cluster at `seed`, for the member at `url`.
+    /// Asks `seed` for its cluster's value size limit. `url` is this member's peer URL, for the
+    /// error message.
     pub(super) async fn value_bytes(&self, seed: &str, url: &str) -> Result<u64, Wait> {
         let refused =
             |why: LinkError| Wait::RefusedBySeed { seed: seed.into(), why: why.to_string(), url: url.into() };
@@ -75,7 +80,7 @@ impl Seeds {
             return Ok(facts.value_bytes);
         }
 
-        // An earlier release tells that only to an operator.
+        // An earlier release reports the limit only to a client with an operator's access.
         let cluster =
             synod_link::describe_cluster(seed, &self.file.protection, ClientId(host::random()), TIMEOUT)
                 .await;
@@ -85,8 +90,8 @@ impl Seeds {
     }
 }
 
-/// Gives a member that doesn't vote the list that the members of `--initial-cluster` have. Nobody
-/// has told it of their changes, and all that it knows may have left.
+/// Updates a non-voting member's list from the members in `--initial-cluster`. A non-voter isn't
+/// notified of membership changes, so all members that it knows may have left.
 pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
     let Record { known, number, .. } = home.record.clone();
     if !home.record.own().is_admitted
@@ -101,8 +106,9 @@ pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
     }
 }
 
-/// The address of the first of these members that answers, and its cluster. A list that isn't
-/// `expected` comes last: its cluster may have a dead member's address (S13).
+/// Queries `members` concurrently, and returns the address and the cluster of the first that
+/// answers. An answer whose list isn't `expected` is delayed, because it may come from an unrelated
+/// cluster that has taken a dead member's address (S13).
 pub(super) async fn first_report(
     file: &Cluster,
     members: &[Entry],
@@ -118,8 +124,8 @@ pub(super) async fn first_report(
     Ok(timeout(TIMEOUT, select_ok(asked)).await.context("none answers")??.0)
 }
 
-/// The newest list of a cluster, for the member without data that has `own_urls`. It waits for a
-/// quorum's confirmation at most for `limit`.
+/// Queries the `reported` cluster for its newest member list, on behalf of a member without data
+/// whose peer URLs are `own_urls`. Waits at most `limit` for a quorum to confirm the list.
 pub(super) async fn settle(
     file: &Cluster,
     reported: &Members,
@@ -136,12 +142,13 @@ pub(super) async fn settle(
     Report { known, has_quorum, is_running_elsewhere }
 }
 
-/// Whether an acceptor of the cluster answers for the voter at `own_urls`.
+/// Whether an acceptor of the cluster already answers at the address of the voter with `own_urls`.
 async fn is_running_elsewhere(file: &Cluster, known: &Known, own_urls: &[String]) -> bool {
     let Some(own) = known.list.at(own_urls).find(|member| member.is_admitted) else { return false };
     let [(acceptor, address), ..] = own.roles();
 
-    // A copy of a member has the same flags, so only the network tells the two apart.
+    // A copy of a member has the same flags as the original. The query must use the network,
+    // because an in-process connection would always reach this process's own acceptor.
     let listed = ScopedCluster::any(file).with_node(acceptor, &address);
     let query = listed.form(AcceptorId(own.number), FormStep::Query, TIMEOUT);
     let reply = synod_link::over_network(query).await;

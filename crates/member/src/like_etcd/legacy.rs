@@ -1,8 +1,9 @@
-//! The directories that release 0.1.1 has made. They keep their layout, so that it can open them
-//! again.
+//! Opens data directories that release 0.1.1 created in etcd mode. They keep their layout, so that
+//! a rollback to that release remains possible.
 //!
-//! Their files lie in the data directory itself. All members are on one host, and each has three
-//! loopback addresses that follow from its peer URL.
+//! Their files are directly in the data directory, rather than in `member`. All members of such a
+//! cluster are on one host. Each member has three loopback addresses, one for each role, which are
+//! derived from its peer URL.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -22,12 +23,13 @@ pub(super) const FORMING_FILE: &str = "forming";
 /// Where a member's acceptor, proposer and learner listen.
 type Addresses = [String; 3];
 
-/// The addresses of a member that has this port at 127.0.0.1.
+/// The role addresses of a member whose peer URL has this port on 127.0.0.1.
 fn at_port(port: &str) -> Addresses {
     [1, 2, 3].map(|host| format!("127.0.0.{host}:{port}"))
 }
 
-/// The addresses of a member with this peer URL. No two loopback URLs share one.
+/// The role addresses of a member with this peer URL. Two different loopback URLs never share an
+/// address.
 pub(super) fn addresses(url: &str) -> Addresses {
     match host(url).parse::<Ipv4Addr>() {
         Ok(ip) if ip.is_loopback() && ip != Ipv4Addr::LOCALHOST => {
@@ -38,14 +40,16 @@ pub(super) fn addresses(url: &str) -> Addresses {
     }
 }
 
-/// The position of the member with this peer URL. An earlier release looked only at the port.
+/// The index in `list` of the member with this peer URL. An earlier release derived the addresses
+/// from the port alone, so that form is tried too.
 fn position(list: &MemberList, url: &str) -> Option<usize> {
     let find =
         |wanted: Addresses| list.members.iter().position(|member| member.separate.as_ref() == Some(&wanted));
     find(addresses(url)).or_else(|| find(at_port(port(url))))
 }
 
-/// Opens such a directory. Until its list is replicated, `--initial-cluster` names the members.
+/// Opens a directory of release 0.1.1. Until the member list is replicated, the members' names and
+/// URLs come from `--initial-cluster`.
 pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
     let mut record = Record::read(path)?.map_or_else(|| first_record(config, path), Ok)?;
 
@@ -80,6 +84,7 @@ pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
     Ok(Home { is_legacy: true, ..Home::new(path.into(), record) })
 }
 
+/// Builds a member record from the cluster file, for a directory that has no record yet.
 fn first_record(config: &MemberConfig, path: &Path) -> Result<Record> {
     let cluster = Cluster::read(path.join(CLUSTER_FILE))?;
     let roles = cluster.acceptors.values().zip(cluster.proposers.values()).zip(cluster.learners.values());

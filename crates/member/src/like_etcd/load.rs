@@ -1,9 +1,11 @@
-//! Loads a new cluster before the member serves: from a snapshot that `etcdutl` has restored, or
-//! with `--force-new-cluster` from the member's own state, as `synod admin recover` does.
+//! Loads the initial state of a new cluster before the member serves. The state comes from a
+//! snapshot that `etcdutl` has restored. With `--force-new-cluster`, it comes from the member's own
+//! data, as in `synod admin recover`.
 //!
-//! The roles run in a directory beside `member`, without a gateway. The members form a cluster only
-//! if their snapshots have the same content, and the first of them loads it. Then each lets the new
-//! directory take the old one's place. Up to there nothing else is changed, and a restart resumes.
+//! During the load, the roles run in `member.loading`, without a gateway. The members form a
+//! cluster only if their snapshots have the same content, and the first member in the list loads
+//! it. Each member then replaces its old directory with the new one. Until then, the old data is
+//! unchanged, and a restart resumes the load.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -41,7 +43,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two notifications of the service manager.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the new cluster is loaded from.
+/// The source from which the new cluster is loaded.
 #[derive(Debug)]
 pub(crate) enum Source {
     Snapshot(RestoredMember),
@@ -49,7 +51,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// The cluster whose members stop when they meet the new one.
+    /// The old cluster, whose members must stop when they contact the new one.
     pub(super) fn replaces(&self) -> Option<ClusterId> {
         if let Source::OwnState(old) = self { old.record.known.cluster } else { None }
     }
@@ -61,7 +63,7 @@ impl Source {
         }
     }
 
-    /// Makes the new home at `path`.
+    /// Validates the snapshot or recovers the old state, and creates the new home at `path`.
     pub(super) async fn prepare(&self, config: &MemberConfig, path: PathBuf) -> Result<Home> {
         let mut record = match self {
             Source::Snapshot(restored) => {
@@ -84,13 +86,15 @@ impl Source {
     }
 }
 
+/// Waits until the roles in `home` have released the locks on their directories.
 pub(super) async fn wait_until_closed(home: &Home) {
     for (node, _) in home.record.own().roles() {
         wait_until_unlocked(&home.directory_of(node)).await;
     }
 }
 
-/// A role's background threads hold its directory for a moment after it has stopped.
+/// Waits until `directory` is unlocked. A role's background threads hold the lock for a moment
+/// after the role has stopped.
 async fn wait_until_unlocked(directory: &Path) {
     let is_locked = |path: &Path| {
         File::open(path).is_ok_and(|it| matches!(LockedFile(it).0.try_lock(), Err(TryLockError::WouldBlock)))
@@ -103,7 +107,8 @@ async fn wait_until_unlocked(directory: &Path) {
     }
 }
 
-/// As in etcd, the restore has said who the members are. Only if it has named none do the flags.
+/// The members of a restored cluster, and this member's number. As in etcd, they are the members
+/// that `etcdutl` wrote. The flags are used instead only if `etcdutl` was run with its defaults.
 pub(super) fn restored_members(
     config: &MemberConfig,
     restored: &RestoredMember,
@@ -120,8 +125,9 @@ pub(super) fn restored_members(
     plan::founders(restored.cluster_id, members, restored.member_id)
 }
 
-/// The hash of keys, leases, users and revision. The files of two members differ in other ways.
-/// Also returns the clusters that the snapshot comes from.
+/// Verifies a snapshot. Returns the hash of its keys, leases, users and revision, and the clusters
+/// from which it descends. The file itself isn't hashed, because two members' files differ in other
+/// ways.
 fn examine_snapshot(database: &Path, value_bytes: u64) -> Result<(u128, Vec<ClusterId>)> {
     let mut reader = Reader::open(database)?;
     let mut hash = 0;
@@ -142,18 +148,20 @@ fn examine_snapshot(database: &Path, value_bytes: u64) -> Result<(u128, Vec<Clus
     Ok((wire::hash_of(&(hash, verified.summary.revision)), sources))
 }
 
-/// Saves the state of `old`, with its acceptor's later votes, in `path`. Returns the record of a
-/// cluster that has only this member.
+/// Recovers the state in the home `old`, including its acceptor's later votes, and saves it in the
+/// directory `path`. Returns the record of a new cluster that has only this member.
 async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Record> {
     wait_until_closed(old).await;
     let own = old.record.own();
     let (file, _) = old.cluster(config, &PeerSecurity::OwnHost)?;
 
-    // A file without members keeps the recovery from asking any process.
+    // With a cluster file that has no members, the recovery reads only the directories, and
+    // contacts no process.
     let (acceptors, proposers, learners) = Default::default();
     let nobody = Cluster { acceptors, proposers, learners, observers: BTreeMap::new(), ..file };
     let mut paths = Vec::from(own.roles().map(|(node, _)| old.directory_of(node)));
-    // An interrupted self-replacement has left the newest votes in the renamed directory.
+    // If an automatic disk replacement was interrupted, the newest votes are in the directory that
+    // it set aside.
     paths.extend(AcceptorDirectory(paths[0].clone()).last_corrupt().map(|copy| copy.path));
     paths.retain(|path| path.exists());
 
@@ -179,7 +187,7 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     }
 
     let mut predecessors = rescue.predecessors().clone();
-    // The new disk names the old cluster too, but may be replaced one day.
+    // The new disk's ID also identifies the old cluster, but that disk may be replaced one day.
     old.record.known.cluster.inspect(|old| predecessors.push(DiskId::succeeding(*old, 0)));
     make_directory(path)?;
     rescue.save(&path.join(RESCUE_FILE))?;
@@ -193,7 +201,7 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     Ok(record)
 }
 
-/// A recovery blocks, and can't move between threads. So it gets a thread and a runtime of its own.
+/// Runs the recovery on its own thread and runtime, because it blocks and its future isn't `Send`.
 fn examine(cluster: &Cluster, paths: &[PathBuf]) -> Result<Rescue> {
     let work = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -202,7 +210,8 @@ fn examine(cluster: &Cluster, paths: &[PathBuf]) -> Result<Rescue> {
     std::thread::scope(|scope| scope.spawn(work).join()).expect("a panic ends the process")
 }
 
-/// Fills the formed cluster, and waits until this member's learner has all of its state.
+/// Loads `source` into the newly formed cluster, and waits until this member's learner has the
+/// whole state.
 pub(super) async fn load(roles: &MemberRoles, source: &Source) -> Result<()> {
     let file = match source {
         Source::Snapshot(restored) => restored.database.clone(),
@@ -211,7 +220,7 @@ pub(super) async fn load(roles: &MemberRoles, source: &Source) -> Result<()> {
     roles.start_role(LearnerId);
     roles.start_role(ProposerId);
 
-    // All have the same content, so the first member sends it.
+    // All members have the same content, so only the first member sends it.
     let record = &roles.home.record;
     let mut has_to_send = record.known.list.members[0].number == record.number;
     let mut waiting = Waiting::begin();
@@ -230,7 +239,7 @@ async fn is_loaded(cluster: &ScopedCluster, learner: LearnerId) -> bool {
     freshness.await.ok().flatten().is_some_and(|it| it.stage == Some(Stage::Serving))
 }
 
-/// Restores the file. Returns false if the cluster doesn't answer.
+/// Loads `file` into the cluster. Returns false if the cluster doesn't answer.
 async fn send(cluster: &ScopedCluster, file: &Path) -> Result<bool> {
     let client = Client::connect(cluster.to_cluster(), Options::default());
     let mut options = LoadOptions::default();
@@ -242,7 +251,7 @@ async fn send(cluster: &ScopedCluster, file: &Path) -> Result<bool> {
     }
 }
 
-/// Asks the service manager to wait for `work`.
+/// Runs `work`, and meanwhile keeps extending the service manager's startup timeout.
 pub(super) async fn still_starting<T>(work: impl Future<Output = T>) -> T {
     let mut work = Box::pin(work);
     loop {

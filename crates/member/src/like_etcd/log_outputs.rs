@@ -1,5 +1,5 @@
-//! `--log-outputs`, with the rotation of its files. The backups of `etcd.log` are named as etcd
-//! names them: `etcd-TIME.log`, with the time of their rotation in UTC.
+//! Implements etcd's `--log-outputs` and log rotation. Rotated files are named as in etcd:
+//! `etcd.log` becomes `etcd-TIME.log`, where `TIME` is the time of the rotation in UTC.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ enum Output {
     File(File, PathBuf),
 }
 
-/// Where the log goes.
+/// The destinations of the log.
 #[derive(Debug)]
 pub(super) struct LogOutputs {
     outputs: Vec<Output>,
@@ -33,7 +33,7 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 impl LogOutputs {
-    /// Opens the files. What doesn't work adds to `warnings`, and prevents no start.
+    /// Opens the log files. A problem adds a message to `warnings`, and never prevents the start.
     pub(super) fn open(flags: &Flags, warnings: &mut Vec<String>) -> LogOutputs {
         let rotation = flags
             .enable_log_rotation
@@ -72,13 +72,13 @@ impl LogOutputs {
         matches!(self.outputs[..], [Output::Stderr])
     }
 
-    /// Fails if no output takes the line.
+    /// Writes `line` to all outputs. Fails only if every output fails.
     pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let results = self.outputs.iter_mut().map(|output| match output {
             Output::Stderr => io::stderr().write_all(line),
             Output::Stdout => io::stdout().write_all(line),
             Output::File(file, path) => {
-                // After a failure the file grows, and the next line tries again.
+                // If the rotation fails, the file keeps growing, and the next line tries again.
                 let _ = self.rotation.map(|rotation| rotation.make_room(file, path, line.len()));
                 file.write_all(line)
             }
@@ -88,6 +88,8 @@ impl LogOutputs {
 }
 
 impl Rotation {
+    /// Rotates the log file if writing `bytes` more would reach the size limit, and then deletes
+    /// the rotated files that are too old or too many.
     fn make_room(self, file: &mut File, path: &Path, bytes: usize) -> io::Result<()> {
         let max_mib = if self.maxsize == 0 { DEFAULT_MAX_SIZE } else { self.maxsize };
         if (file.metadata()?.len() + bytes as u64) >> 20 < max_mib {
@@ -99,7 +101,8 @@ impl Rotation {
         let time = jiff::Timestamp::now().strftime(TIME_FORMAT);
         let renamed = fs::rename(path, path.with_file_name(format!("{prefix}{time}{suffix}")));
 
-        // It is opened again even if it couldn't be renamed: somebody may have moved it.
+        // Reopen the path even if the rename failed, because another program may have moved the
+        // file.
         *file = open(path)?;
         renamed?;
 

@@ -1,5 +1,7 @@
-//! What a member's own roles have. Its gateway may answer from any learner, and its learner from
-//! memory, so a member can serve what `--force-new-cluster` wouldn't find on its disks.
+//! Checks how much of the log a member's own acceptor and learner have on disk.
+//!
+//! A member's gateway may answer from any learner, and its learner answers from memory. A member
+//! can therefore serve writes that `--force-new-cluster` wouldn't find on its disks.
 
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use synod_protocol::message::{AcceptorStatus, LearnerStatus, Status};
 use synod_protocol::{AcceptorId, LearnerId, Slot, TroubleKind};
 use tokio::time::sleep;
 
-/// How far an acceptor that keeps up may be behind its quorum.
+/// How long a healthy acceptor may lag behind the quorum.
 const USUAL_LAG: Duration = Duration::from_millis(100);
 
 /// The roles of the member with this number.
@@ -28,8 +30,8 @@ impl OwnRoles<'_> {
         if let Status::Learner(status) = report.status { Some(status) } else { None }
     }
 
-    /// Why a voter isn't ready that has found its cluster at `slot`: it is unhealthy, or its disks
-    /// lack slots up to there.
+    /// The reason why this voter isn't ready yet, if any: it is unhealthy, or its disks lack slots
+    /// up to `slot`. `slot` is the cluster's position when the member started.
     pub(crate) async fn why_unready(&self, slot: Slot) -> Option<String> {
         let condition = self.probes.condition().await;
         if let Some(defect) = condition.defects().into_iter().next() {
@@ -45,8 +47,9 @@ impl OwnRoles<'_> {
         (!has_all).then(|| format!("its disks catch up with slot {slot}"))
     }
 
-    /// The last chosen slot, if neither disk shows that it exists. A recovery reports any other gap
-    /// by itself.
+    /// The last slot known to be chosen, if neither the learner's checkpoint nor the acceptor's
+    /// votes reach it. A recovery can detect any other gap by itself, but couldn't know that this
+    /// slot exists.
     pub(crate) async fn unrecorded(&self) -> Option<Slot> {
         let learner = self.learner().await?;
         let is_shown = |acceptor: Option<AcceptorStatus>| {

@@ -1,4 +1,4 @@
-//! Derives the first members, their addresses and their limits from etcd's flags.
+//! Derives a cluster's initial members, their addresses and their limits from etcd's flags.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,7 +12,8 @@ use super::flags::Flags;
 use crate::member_list::{Entry, MemberList};
 use crate::syntax::{address, host, is_connectable, socket_path};
 
-/// etcd's default request size, and the largest that a cluster supports.
+/// The range of the value size limit: from etcd's default request size (1.5 MiB) to the largest
+/// size that a cluster supports.
 const VALUE_BYTES: (u64, u64) = (3 << 19, synod_protocol::MAX_VALUE_BYTES);
 /// etcd's default peer URL.
 pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
@@ -27,20 +28,20 @@ pub fn name(flags: &Flags) -> &str {
     flags.name.as_deref().unwrap_or("default")
 }
 
-/// The URLs at which it listens for clients' calls.
+/// The URLs at which the member listens for client requests.
 pub(super) fn client_urls(flags: &Flags) -> Vec<String> {
     [flags.listen_client_urls.or(DEFAULT_CLIENT_URL), flags.listen_client_http_urls.0.clone()].concat()
 }
 
-/// A client URL without TLS that other hosts can reach. With that, the operator has decided to
-/// trust the network.
+/// A client URL without TLS that other hosts can reach, if there is one. Such a URL shows that the
+/// operator trusts the network.
 pub(super) fn exposed_url(flags: &Flags) -> Option<String> {
     client_urls(flags)
         .into_iter()
         .find(|url| url.starts_with("http://") && !is_loopback(&listen_address(url)))
 }
 
-/// The URLs at which the others reach this member.
+/// The peer URLs at which other members reach this member, according to its flags.
 pub fn peer_urls(flags: &Flags) -> Vec<String> {
     let listed = flags.initial_cluster.iter().find(|member| member.name == name(flags));
     let default =
@@ -50,7 +51,7 @@ pub fn peer_urls(flags: &Flags) -> Vec<String> {
 
 /// The URLs at which the member `own` listens for peers.
 pub(super) fn listen_peer_urls(flags: &Flags, own: &Entry, is_sole_voter: bool) -> Vec<String> {
-    // Without the flag, etcd listens on loopback. A sole voter needs no more.
+    // Without `--listen-peer-urls`, etcd listens on loopback. That is enough for a sole voter.
     let mut default = own.peer_urls.join(",");
     if is_sole_voter && !is_loopback(address(&own.peer_urls[0])) {
         default = format!("http://127.0.0.1:{}", port(&own.peer_urls[0]).parse().unwrap_or(0_u16));
@@ -69,31 +70,35 @@ pub fn share_port(one: &str, other: &str) -> bool {
     share_interface && port(&one) == port(&other) && port(&one) != "0"
 }
 
-/// The members of a new cluster, and this one's number. As in etcd, their ids and the cluster's
-/// follow from the peer URLs and the token.
+/// The initial members of a new cluster, and this member's number. As in etcd, the member IDs and
+/// the cluster ID are derived from the peer URLs and the token.
 pub(super) fn first_members(flags: &Flags) -> Result<(MemberList, u16)> {
     let mut members = flags.initial_cluster.clone();
     if members.is_empty() {
         members.push(Entry { name: name(flags).into(), peer_urls: peer_urls(flags), ..Entry::default() });
     }
+
     let token = flags.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
     for member in &mut members {
         member.id = wire::hash_of(&(token, BTreeSet::from_iter(&member.peer_urls))) as u64;
     }
+
     let own = members.iter().find(|member| member.name == name(flags)).map(|own| own.id);
     let own = own.with_context(|| {
         let why = format!("--initial-cluster has no member called {:?}", excerpt(name(flags)));
         flags.cite("initial-cluster", why)
     })?;
+
     let cluster_id = wire::hash_of(&BTreeSet::from_iter(members.iter().map(|member| member.id))) as u64;
     founders(cluster_id, members, own).map_err(|why| anyhow!(flags.cite("initial-cluster", why)))
 }
 
-/// Checks and numbers the members of a new cluster. Returns the number of the one with the id
-/// `own`.
+/// Validates and numbers the initial members of a new cluster. Returns their list, and the number
+/// of the member whose ID is `own`.
 pub(super) fn founders(cluster_id: u64, mut members: Vec<Entry>, own: u64) -> Result<(MemberList, u16)> {
-    // Each member may list the others in another order.
+    // Sort the members, because each member's flags may list them in a different order.
     members.sort_by(|one, other| one.name.cmp(&other.name));
+
     let mut addresses = BTreeSet::new();
     if members.len() > 1 {
         for url in members.iter().flat_map(|member| &member.peer_urls) {
@@ -105,17 +110,18 @@ pub(super) fn founders(cluster_id: u64, mut members: Vec<Entry>, own: u64) -> Re
             ensure!(addresses.insert(address(url)), "--initial-cluster has {url} twice");
         }
     }
+
     let list = MemberList::of_founders(cluster_id, members);
     let number = list.by_id(own).context("this member isn't one of its cluster")?.number;
     Ok((list, number))
 }
 
-/// The largest value that these flags ask for.
+/// The value size limit that `--max-request-bytes` requests, clamped to the supported range.
 pub(super) fn value_bytes(flags: &Flags) -> u64 {
     (flags.max_request_bytes.unwrap_or(0) as u64).clamp(VALUE_BYTES.0, VALUE_BYTES.1)
 }
 
-/// The address that means the same interfaces as this URL does in etcd.
+/// The address at which to listen for this URL, so that it covers the same interfaces as in etcd.
 pub fn listen_address(raw_url: &str) -> String {
     match host(raw_url) {
         _ if socket_path(raw_url).is_some() => raw_url.into(),

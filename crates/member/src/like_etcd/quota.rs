@@ -1,5 +1,6 @@
-//! `--quota-backend-bytes`. Each of etcd's members obeys its own flag, but here the quota is one
-//! replicated value. So members publish their flags in the list, and what all of them name is set.
+//! Implements etcd's `--quota-backend-bytes`. In etcd, each member enforces its own flag, but
+//! Synod's storage quota is a single replicated value. Members therefore publish their flags in the
+//! member list, and the quota is set to the value on which all voters agree.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +14,13 @@ fn describe(bytes: u64) -> String {
     if bytes == 0 { "none".into() } else { bytes.to_string() }
 }
 
-/// What the voters' flags name; `None` for those that name nothing.
+/// The distinct quotas in the voters' flags. `None` stands for voters without the flag.
 pub(super) fn named(list: &MemberList) -> BTreeSet<Option<u64>> {
     list.voters().map(|member| member.quota_bytes).collect()
 }
 
-/// Sets the quota if all name the same, or else says which one is `in_force`.
+/// Sets the quota if all voters agree on a value other than `in_force`, the current quota. If they
+/// disagree, logs a warning.
 pub(super) async fn reconcile(
     cluster: &ScopedCluster,
     list: &MemberList,

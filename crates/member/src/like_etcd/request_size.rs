@@ -1,5 +1,6 @@
-//! `--max-request-bytes` in a cluster that is formed. The limit of a value is replicated, like the
-//! quota. So members publish their flags in the list, and it is raised to what all voters name.
+//! Implements etcd's `--max-request-bytes` for a cluster that is already formed. Like the storage
+//! quota, the value size limit is replicated. Members therefore publish their flags in the member
+//! list, and the limit is raised once all voters specify the same value.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -15,13 +16,15 @@ use super::plan;
 use super::roles::{MemberRoles, POLL_INTERVAL};
 use crate::member_list::{MemberList, REQUEST_TIMEOUT};
 
-/// The limit that these flags name, if it is above that of the formation.
+/// The limit that the flags request, if it is higher than the limit with which the cluster was
+/// formed.
 pub(super) fn wanted(flags: &Flags, home: &Home) -> Option<u64> {
     let bytes = plan::value_bytes(flags);
     (flags.max_request_bytes.is_some() && bytes > home.record.value_bytes).then_some(bytes)
 }
 
-/// Logs a flag that can't be obeyed, whatever the other members name.
+/// Warns if `--max-request-bytes` is too high or too low to take effect, regardless of the other
+/// members' flags.
 pub(super) fn warn_of_flag(flags: &Flags, home: &Home) {
     let Some(named) = flags.max_request_bytes else { return };
     let formed = home.record.value_bytes;
@@ -34,17 +37,18 @@ pub(super) fn warn_of_flag(flags: &Flags, home: &Home) {
     }
 }
 
-/// What the voters want; `None` for those that want no raise.
+/// The distinct limits that the voters request. `None` stands for voters that request no increase.
 fn named(list: &MemberList) -> BTreeSet<Option<u64>> {
     list.voters().map(|member| member.request_bytes).collect()
 }
 
+/// The limit that all voters request, if they agree.
 fn agreed(named: &BTreeSet<Option<u64>>) -> Option<u64> {
     if named.len() == 1 { *named.first()? } else { None }
 }
 
-/// Raises the limit before the member serves, if it is the last one to name it. So the limit is in
-/// force when a rolling restart has ended.
+/// Raises the limit if all voters agree on it. A member calls this before it serves, so the new
+/// limit is in effect as soon as a rolling restart has ended.
 pub(super) async fn raise_if_agreed(roles: &MemberRoles, client: &Client) {
     if let Some(bytes) = agreed(&named(&roles.registry.list())) {
         // After a failure, `follow` tries again.
@@ -52,13 +56,13 @@ pub(super) async fn raise_if_agreed(roles: &MemberRoles, client: &Client) {
     }
 }
 
-/// Keeps the limit in line with the voters' flags, as they come and go.
+/// Keeps the limit consistent with the voters' flags, as those flags and the set of voters change.
 pub(super) async fn follow(roles: &MemberRoles) -> Infallible {
     let mut changes = roles.registry.subscribe();
     let mut reconciled = BTreeSet::new();
     let mut has_warned = false;
     loop {
-        // Members that start together publish their flags one by one.
+        // Pause, because members that start together publish their flags one by one.
         sleep(POLL_INTERVAL).await;
         let named = named(&changes.borrow_and_update().list);
         if named == reconciled || named.iter().all(Option::is_none) {
@@ -76,7 +80,8 @@ pub(super) async fn follow(roles: &MemberRoles) -> Infallible {
     }
 }
 
-/// Whether this member's acceptor knows a cluster version that can't raise the limit.
+/// Whether this member's acceptor reports a cluster version below 6, at which the limit can't be
+/// raised.
 async fn awaits_upgrade(roles: &MemberRoles) -> bool {
     let own = AcceptorId(roles.home.record.number).into();
     let report = async { roles.registry.file().connect(own, REQUEST_TIMEOUT).await?.versions().await };
@@ -88,7 +93,8 @@ async fn awaits_upgrade(roles: &MemberRoles) -> bool {
         .is_some_and(|known| known < ClusterVersion::V6)
 }
 
-/// Raises the limit if all name the same, or else says which one is in force.
+/// Raises the limit if all voters request the same higher value. Warns if a requested limit can't
+/// take effect.
 async fn reconcile(roles: &MemberRoles, named: &BTreeSet<Option<u64>>) -> Result<(), CallError> {
     let client = Client::connect(roles.server.own_cluster().to_cluster(), Options::default());
     let in_force = client.value_limit().await?;

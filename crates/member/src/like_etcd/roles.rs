@@ -1,4 +1,5 @@
-//! A member's roles behind its peer port, and the record that follows what they learn.
+//! The running roles of a member in etcd mode. This module opens the peer ports, starts the roles,
+//! and keeps the member record up to date with the rosters that the roles learn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -31,17 +32,17 @@ use crate::member_list::{Known, MemberList, Registry};
 use crate::syntax::{address, is_connectable, is_https, socket_path};
 use crate::wait::QUORUM_WAIT;
 
-/// Time between two looks at the roster.
+/// The interval at which the roster is polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two checks of the record on disk.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(5);
 /// The age at which generated certificates are renewed.
 const CERT_RENEW_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The server of a member.
+/// The running server of a member in etcd mode.
 pub(crate) struct MemberRoles {
     pub(crate) server: Composition,
-    /// As it was at the start.
+    /// The home as it was when the roles started.
     pub(crate) home: Home,
     security: PeerSecurity,
     pub(crate) cluster: Cluster,
@@ -49,10 +50,10 @@ pub(crate) struct MemberRoles {
     pub(crate) registry: Arc<Registry>,
     pub(super) gate: Arc<PeerGate>,
     pub(crate) healer: Healer,
-    /// The home as it is on disk.
+    /// The home with the record that was last saved to disk.
     saved: Arc<tokio::sync::Mutex<Home>>,
     started: Mutex<BTreeSet<NodeId>>,
-    /// The URLs of the members that aren't at their listed ones, by their numbers.
+    /// The actual URLs of the members that don't run at their listed URLs, by member number.
     moved: Mutex<BTreeMap<u16, String>>,
 }
 
@@ -60,7 +61,8 @@ impl MemberRoles {
     /// Opens the peer ports, and starts the acceptor.
     pub(crate) async fn start(config: &MemberConfig, mut home: Home) -> Result<MemberRoles> {
         let number = home.record.number;
-        // A sole voter is wherever its flags say, since nobody else has to find it.
+        // A sole voter always uses the peer URLs in its flags, because no other voter has to find
+        // it.
         let is_alone = home.record.is_sole_voter() && home.record.own().separate.is_none();
         let set_urls = |home: &mut Home, urls| {
             home.record.known.list.by_number_mut(number).map(|own| own.peer_urls = urls)
@@ -83,7 +85,8 @@ impl MemberRoles {
 
         security.warn_of_forgery();
 
-        // A certificate that has served so far must not prevent a restart.
+        // A certificate that peers would reject prevents only the first start of a member that has
+        // peers. It must not prevent a restart, because it may have worked so far.
         match security.check_for_peers(home.record.own()) {
             Err(defect) if is_alone || home.is_formed() => warn!("{defect}"),
             checked => checked?,
@@ -91,7 +94,8 @@ impl MemberRoles {
 
         let (mut cluster, settings) = home.cluster(config, &security)?;
         cluster.set_member_key(KeySource::Own(home.key()));
-        // The roles report when the client ports' certificates end, if the gateway loads any.
+        // If the gateway loads certificates for the client ports, the roles report their expiry
+        // too.
         cluster.gateway_tls = Some(home.path.join(CLIENT_TLS_DIR));
         let everybody = with_announced(&cluster, &home.record.known.list);
         security.install(&everybody)?;
@@ -141,11 +145,12 @@ impl MemberRoles {
         Ok(roles)
     }
 
-    /// Starts this member's role of a kind, unless it was started before.
+    /// Starts this member's role of the given kind, unless it was started before.
     pub(crate) fn start_role<Id: Into<NodeId>>(&self, kind: fn(u16) -> Id) {
         let node = kind(self.home.record.number).into();
         if lock(&self.started).insert(node) {
-            // The role takes further acceptors from these.
+            // Update the list of members first. A starting role adds their acceptors to the ones
+            // that it knows.
             self.admit_hosts();
             self.server.start(node, self.home.directory_of(node));
         }
@@ -155,12 +160,13 @@ impl MemberRoles {
         OwnRoles { probes: self.server.roles().probes(), number: self.home.record.number }
     }
 
-    /// Lets the certificates of these members name the hosts of these URLs.
+    /// Accepts peer certificates that name the hosts of the `moved` members' actual URLs.
     pub(super) fn admit_moved(&self, moved: BTreeMap<u16, String>) {
         *lock(&self.moved) = moved;
         self.admit_hosts();
     }
 
+    /// Accepts peer certificates that name the hosts of the listed members, including non-voters.
     fn admit_hosts(&self) {
         let mut list = self.registry.list();
         for member in &mut list.members {
@@ -171,8 +177,9 @@ impl MemberRoles {
         self.server.roles().admit_hosts_of(with_announced(&self.cluster, &list));
     }
 
-    /// Changes the record on disk. The disk may be stuck, so another thread writes. That holds the
-    /// lock, so that a cancelled change can't overtake the next one.
+    /// Applies `edit` to the member record, and saves it. Another thread does the write, because
+    /// the disk may hang. That thread holds the lock, so the write of a cancelled call can't
+    /// overwrite a later one.
     pub(super) async fn update(&self, edit: impl FnOnce(&mut Record)) -> Result<()> {
         let mut saved = Arc::clone(&self.saved).lock_owned().await;
         let mut home = saved.clone();
@@ -185,8 +192,8 @@ impl MemberRoles {
         host::spawn_blocking(move || home.save(&security).map(|()| *saved = home)).await?
     }
 
-    /// Whether the record on disk is gone, or belongs to another member or cluster than the one
-    /// that these roles have saved. A corrupt record proves nothing, and is repaired.
+    /// Whether the record on disk is missing, or belongs to a different member or cluster than the
+    /// record that was last saved. A corrupt record doesn't count, because it is repaired instead.
     pub(super) async fn is_record_replaced(&self) -> bool {
         let saved = self.saved.lock().await;
         let identity = |record: &Record| (record.number, record.formation, record.known.cluster);
@@ -202,7 +209,7 @@ impl MemberRoles {
         }
     }
 
-    /// Does so from time to time.
+    /// Checks the record's file periodically, and repairs it if it is corrupt.
     pub(super) async fn scrub_record(&self) -> Infallible {
         loop {
             sleep(host::coalesced(SCRUB_INTERVAL)).await;
@@ -210,16 +217,17 @@ impl MemberRoles {
         }
     }
 
-    /// The list, once its roster isn't the one that was `seen`, or after a while.
+    /// Returns the member list as soon as its roster number differs from `seen`, or after
+    /// `POLL_INTERVAL`.
     pub(crate) async fn next_list(&self, seen: Option<u64>) -> Known {
         let mut changes = self.registry.subscribe();
-        // An unchanged list is an answer too.
+        // After the timeout, the unchanged list is returned.
         let _ = timeout(host::coalesced(POLL_INTERVAL), changes.wait_for(|known| Some(known.roster) != seen))
             .await;
         self.registry.known()
     }
 
-    /// Keeps the list, the record and the certificates up to date.
+    /// Keeps the member list, the member record and the generated certificates up to date.
     pub(super) async fn follow(&self) -> Infallible {
         let mut changes = self.registry.subscribe();
         let mut installed_at = Instant::now();
@@ -230,7 +238,7 @@ impl MemberRoles {
             let known = changes.borrow_and_update().clone();
             let Some(is_admitted) = known.list.by_number(self.home.record.number).map(|own| own.is_admitted)
             else {
-                // It was removed, and no later list has its number.
+                // This member was removed. Numbers aren't reused, so no later list contains it.
                 return std::future::pending().await;
             };
 
@@ -255,7 +263,7 @@ impl MemberRoles {
             }
             is_saved = saved.is_ok();
 
-            // An announced member may be promoted at any moment.
+            // A non-voter polls more often, because it may be promoted at any moment.
             let pause = if is_admitted { host::coalesced(POLL_INTERVAL) } else { POLL_INTERVAL / 4 };
             if timeout(pause, changes.changed()).await.is_err() {
                 self.registry.refresh().await;
@@ -263,8 +271,8 @@ impl MemberRoles {
         }
     }
 
-    /// How far the formation is for this member, which prepares only its own acceptor. Once that is
-    /// open, its cluster is the member's.
+    /// Determines the progress of the formation for this member, which prepares only its own
+    /// acceptor. Once that acceptor is open, the member adopts the acceptor's cluster.
     pub(super) async fn survey(&self) -> Founding {
         let cluster = &ScopedCluster::any(&self.cluster);
         let own = AcceptorId(self.home.record.number);
@@ -291,7 +299,8 @@ impl MemberRoles {
         };
 
         match others {
-            // Without a quorum it advises a recovery, so it allows for an election on slow disks.
+            // Without a quorum, the error advises a recovery. The wait is therefore long enough for
+            // an election on slow disks.
             Some(members) => {
                 let own_urls = &self.home.record.own().peer_urls;
                 Founding::Without(settle(cluster, &members, own_urls, QUORUM_WAIT).await)
@@ -300,13 +309,14 @@ impl MemberRoles {
         }
     }
 
-    /// The cluster at the other founders' URLs, if it has a voter at this one's. Its members have
-    /// other numbers than the founders, if they have replaced them.
+    /// The cluster that runs at the initial members' URLs, if it lists a voter at this member's
+    /// URL. This query doesn't use member numbers, which differ if the initial members have been
+    /// replaced.
     async fn cluster_of_replacements(&self) -> Option<Members> {
         let record = &self.home.record;
         let has_own = |list: &MemberList| list.at(&record.own().peer_urls).any(|own| own.is_admitted);
         let (_, members) = first_report(&self.cluster, &record.known.list.members, has_own).await.ok()?;
-        // With a first roster, it may be the one that is being formed.
+        // A cluster with its first roster may be the one that is being formed right now.
         (members.rosters.now.number > 1 && has_own(&MemberList::of(&members.rosters.now)?)).then_some(members)
     }
 }
@@ -338,7 +348,7 @@ async fn open_ports(config: &MemberConfig, home: &Home) -> Result<Vec<RolePort>>
 
     let mut seen = BTreeSet::new();
     for url in plan::listen_peer_urls(&config.flags, own, home.record.is_sole_voter()) {
-        // Peers don't connect to files, but the `synod` command needs a port.
+        // Peers don't connect to Unix sockets, but the `synod` command needs a TCP port.
         let address =
             if socket_path(&url).is_some() { "127.0.0.1:0".into() } else { plan::listen_address(&url) };
         if seen.insert(address.clone()) {

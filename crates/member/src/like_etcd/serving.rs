@@ -1,5 +1,6 @@
-//! How a member gets to its clients: it enters its cluster, waits until that can rely on it, opens
-//! its ports and publishes them. Each step is repeated until it succeeds.
+//! The last phase of a start in etcd mode. The member gets admitted to its cluster if necessary,
+//! waits until it is healthy and has caught up, opens its client ports, and publishes their URLs.
+//! Each step is retried until it succeeds.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,11 +24,11 @@ use crate::member_list::{
 };
 use crate::wait::{Wait, Waiting};
 
-/// How long the clients' ports stay closed while there is no leader: many programs take an open
-/// port for "ready".
+/// The longest time for which the client ports stay closed while the member waits for a leader.
+/// Many programs regard an open port as a sign of readiness.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// Logs the flags that can't be obeyed in this home.
+/// Warns about flags that can't take effect with this home.
 pub(super) fn warn_of_flags(config: &MemberConfig, home: &Home) {
     if config.forces_new_cluster() && home.record.known.list.members.len() > 1 {
         if home.is_formed() {
@@ -48,6 +49,7 @@ pub(super) fn warn_of_flags(config: &MemberConfig, home: &Home) {
     request_size::warn_of_flag(&config.flags, home);
 }
 
+/// Starts the learner, and serves clients. Returns only if the gateway's ports can't be opened.
 pub(super) async fn serve(
     config: &MemberConfig,
     ports: &dyn ClientPorts,
@@ -55,7 +57,7 @@ pub(super) async fn serve(
 ) -> Result<Infallible> {
     roles.start_role(LearnerId);
 
-    // The wait for the roles keeps the service manager patient.
+    // Waiting for the roles to load also extends the service manager's startup timeout.
     let upkeep = async { tokio::join!(biased; roles.follow(), roles.server.roles().loaded()).0 };
     tokio::select! {
         biased;
@@ -78,6 +80,8 @@ async fn serve_clients(
         request_bytes,
         ..home.record.own().clone()
     };
+
+    // A member that was added as a voter requests its own admission.
     if !own.is_admitted && !own.is_learner {
         insist(registry, &Change::Publish(own.clone())).await;
         insist(registry, &Change::Admit(own.id)).await;
@@ -93,11 +97,12 @@ async fn serve_clients(
     own.publish(&gateway.card());
     registry.learn_from([gateway.card()].into_iter());
     let publish = Change::Publish(own);
-    // Whoever finds the port open finds this member's URLs in the list, if the cluster serves.
+    // Publish before accepting clients, so that the first client finds this member's URLs in the
+    // list. This is possible only if the cluster serves.
     let is_published =
         is_served && timeout(LEADER_WAIT, change(registry, &publish)).await.is_ok_and(|it| it.is_ok());
     if is_published {
-        // If this takes longer, it happens beside the clients' calls.
+        // After a timeout, the limit is raised later, while clients are being served.
         let _ = timeout(LEADER_WAIT, request_size::raise_if_agreed(roles, &client)).await;
     }
 
@@ -111,7 +116,7 @@ async fn serve_clients(
                 tokio::join!(biased; follow_limits(roles), compaction.run(&client, gateway)).0
             }
             Some(_) | None => {
-                // Otherwise its session expires.
+                // Close the unused client, whose session would otherwise expire.
                 let _ = client.close().await;
                 follow_limits(roles).await
             }
@@ -128,12 +133,13 @@ async fn follow_limits(roles: &MemberRoles) -> Infallible {
     tokio::join!(biased; follow_quota(roles), request_size::follow(roles)).0
 }
 
-/// Keeps the quota in line with the voters' flags, as they come and go.
+/// Keeps the storage quota consistent with the voters' flags, as those flags and the set of voters
+/// change.
 async fn follow_quota(roles: &MemberRoles) -> Infallible {
     let mut changes = roles.registry.subscribe();
     let mut reconciled = None;
     loop {
-        // Members that start together publish their flags one by one.
+        // Pause, because members that start together publish their flags one by one.
         sleep(POLL_INTERVAL).await;
         let list = changes.borrow_and_update().list.clone();
         let named = quota::named(&list);
@@ -145,14 +151,16 @@ async fn follow_quota(roles: &MemberRoles) -> Infallible {
     }
 }
 
-/// Returns whether it has succeeded.
+/// Compares the current quota with the voters' flags, and sets it if they agree. Returns false if
+/// this must be retried.
 async fn reconcile_quota(roles: &MemberRoles, list: &MemberList) -> bool {
     let Some(learner) = roles.own().learner().await else { return false };
     let in_force = learner.total.map_or(0, |quota| quota.most_bytes);
     quota::reconcile(roles.server.own_cluster(), list, in_force).await.is_ok()
 }
 
-/// Waits until a voter is healthy, and has the slots up to `slot` on its own disks.
+/// Waits until this member is healthy, and has the slots up to `slot` on its own disks. A non-voter
+/// doesn't wait.
 async fn wait_until_reliable(roles: &MemberRoles, slot: Slot) {
     let mut waiting = Waiting::begin();
     while roles.registry.own().is_some_and(|own| own.is_admitted)
@@ -163,8 +171,9 @@ async fn wait_until_reliable(roles: &MemberRoles, slot: Slot) {
     }
 }
 
-/// Waits for a leader and a read, and until the cluster can rely on this member. Sets
-/// a quota that has changed, or on which all voters agree.
+/// Waits until the cluster has a leader and answers a linearizable read, and until this member is
+/// healthy and has caught up. Also sets the quota, if this member's flag has changed or all voters
+/// agree on it.
 async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &Client) {
     let mut waiting = Waiting::begin();
     let slot = loop {
@@ -176,13 +185,13 @@ async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &
         waiting.pause(Wait::NoLeader).await;
     };
 
-    // This comes first, because the clients' ports may be open already.
+    // The quota is set before the wait for health, because the client ports may be open already.
     let bytes = config.quota_bytes;
     if roles.home.record.quota_bytes != bytes {
         while let Err(error) = client.limit_total_bytes(bytes).await {
             waiting.pause(Wait::Quota(error.to_string())).await;
         }
-        // If this isn't recorded, the next start sets it again.
+        // If this write fails, the next start sets the quota again.
         let _ = roles.update(|record| record.quota_bytes = bytes).await;
     } else if config.flags.quota_backend_bytes.is_some() {
         while let Err(error) = apply_agreed_quota(roles, client, bytes, slot).await {
@@ -194,7 +203,8 @@ async fn wait_until_served(config: &MemberConfig, roles: &MemberRoles, client: &
     wait_until_reliable(roles, slot).await;
 }
 
-/// Sets this member's quota if all other voters name it too, unless it is in force as of `slot`.
+/// Sets the quota to `bytes` if all other voters specify that value too. Does nothing if this
+/// member's learner has applied `slot` and already has that quota.
 async fn apply_agreed_quota(
     roles: &MemberRoles,
     client: &Client,
@@ -208,7 +218,8 @@ async fn apply_agreed_quota(
         return Ok(());
     }
 
-    // The list may have changed while this member was down, and may lack its own flag.
+    // The list may have changed while this member was down. It may also lack this member's own
+    // flag, so only the other voters are compared.
     roles.registry.catch_up().await;
     let list = roles.registry.list();
     let own = roles.home.record.own().number;
@@ -218,6 +229,8 @@ async fn apply_agreed_quota(
     Ok(())
 }
 
+/// Reports readiness once the gateway sees a leader. `unpublished` is the change that publishes
+/// this member's entry, if that hasn't succeeded yet.
 async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublished: Option<&Change>) {
     if let Some(publish) = unpublished.take_if(|_| registry.known().is_replicated) {
         insist(registry, publish).await;
@@ -228,7 +241,8 @@ async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublishe
     }
     announce(Some(gateway));
 
-    // A cluster of release 0.1.1 gets its list once it is upgraded.
+    // A cluster from release 0.1.1 has no replicated list until its cluster version is raised, so
+    // this keeps trying.
     while let Some(publish) = unpublished
         && change(registry, publish).await.is_err()
     {
@@ -245,8 +259,9 @@ async fn insist(registry: &Registry, wanted: &Change) {
             Ok(_) => return,
             Err(ChangeError::TimedOut) => waiting.pause(Wait::Unrecorded).await,
             Err(error) => {
-                // The leader makes one change at a time, and others get their turn meanwhile. An
-                // attempt that has failed sooner has left no request there.
+                // The leader makes one change at a time, so this pause lets other changes proceed.
+                // An attempt that failed sooner has left no request at the leader, and needs no
+                // pause.
                 if began.elapsed() >= SILENCE_TIMEOUT {
                     sleep(JOIN_RETRY).await;
                 }

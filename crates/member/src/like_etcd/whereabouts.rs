@@ -1,13 +1,16 @@
-//! Members that don't run where the list says.
+//! Handles members that don't run at their URL in the member list, for example after a mistyped
+//! `etcdctl member update`.
 //!
-//! Such a voter votes only for peers that know where it is, so it isn't healthy. But the quorum
-//! that corrects the list may need its vote. So it tells the others the URL of its own flags. They
-//! dial it there only while it is silent at its listed URL, and only if it shows the key that they
-//! have confirmed at a listed one. Its roles then pass the same checks as anywhere (S12).
+//! Such a voter can vote only for peers that know its actual URL, so it reports itself as
+//! unhealthy. But the quorum that corrects the list may need its vote. It therefore sends the URL
+//! in its own flags to the other voters. They connect to that URL only while the member doesn't
+//! answer at its listed URL, and only if they find the key there that they confirmed earlier at a
+//! listed URL. The member's roles then pass the usual checks against disks that have lost votes
+//! (S12).
 //!
 //! A copy of a stopped member's directory passes these checks too, and its first vote makes the
-//! real directory unusable. So the others accept a new URL only after they have lacked a quorum
-//! for a while.
+//! real directory unusable. The other voters therefore accept a new URL only after they have lacked
+//! a quorum for a while.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,16 +28,19 @@ use crate::member_list::{Entry, reach_moved};
 use crate::syntax::address;
 use crate::wait::{Wait, Waiting};
 
-/// How long the name server may take.
+/// The timeout of a DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the own acceptor may take to show that it isn't syncing.
+/// How long this member's acceptor may take to reply before it is assumed to be blocked in a sync.
 const PROMPT: Duration = Duration::from_millis(250);
 /// For how many election timeouts a quorum must be missing before an unlisted URL is accepted.
 const OUTAGE_TIMEOUTS: u32 = 3;
-/// The minimum of that time, so that the restart of another member isn't taken for an outage.
+/// The minimum time without a quorum, so that another member's restart isn't mistaken for an
+/// outage.
 const MIN_OUTAGE: Duration = Duration::from_secs(5);
 
-/// Checks each URL that the list gives this member. `advertised` are those of its flags.
+/// Checks that this member answers at its listed URL, and checks again whenever that URL changes.
+/// While it doesn't answer, reports it as unhealthy, and notifies the other voters of any different
+/// URL in its flags. `advertised` are the peer URLs in the flags.
 pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Infallible {
     let MemberRoles { registry, gate, .. } = roles;
     let acceptor = AcceptorId(roles.home.record.number).into();
@@ -46,7 +52,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
     let mut waiting = None;
 
     loop {
-        // A sole voter is wherever its flags say.
+        // A sole voter needs no check, because it always uses the URLs in its flags.
         let unconfirmed = registry.own().filter(|own| {
             own.separate.is_none()
                 && own.peer_urls[0] != confirmed
@@ -66,8 +72,8 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
                 continue;
             }
 
-            // The acceptor answers at that URL. It may only be waiting for its disk, or have
-            // stopped until that disk is replaced.
+            // It is the acceptor that answers at the peer URL. Its silence doesn't prove the URL
+            // wrong if it is waiting for its disk, or has stopped until that disk is replaced.
             if unlisted.is_empty() {
                 match timeout(PROMPT, roles.own().probes.report_of(acceptor)).await {
                     Ok(Some(_)) => {}
@@ -91,12 +97,13 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
             notice(None);
         }
 
-        // Either way it is time for another look.
+        // Check again when the list changes, or after the poll interval.
         let _ = timeout(synod_link::host::coalesced(POLL_INTERVAL), changes.changed()).await;
     }
 }
 
-/// `unlisted` are the URLs of its flags, if they aren't the list's.
+/// Explains why the member `own` doesn't answer at its listed URL, with advice. `unlisted` are the
+/// URLs in its flags if they differ from the listed URL, and empty otherwise.
 async fn why_absent(own: &Entry, unlisted: &[String]) -> String {
     let listed = &own.peer_urls[0];
     let why = match lookup_failure(address(listed), LOOKUP_TIMEOUT).await {
@@ -116,7 +123,7 @@ async fn why_absent(own: &Entry, unlisted: &[String]) -> String {
     format!("{why}; if the list is wrong, {}", update.worded(Deployment::LikeEtcd))
 }
 
-/// Lets this member reach those that have told it of their moves.
+/// Lets this member's roles reach the members that have reported a move.
 pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
     let mut before: BTreeMap<u16, String> = BTreeMap::new();
     loop {
@@ -137,7 +144,7 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
             roles.admit_moved(moved.clone());
         }
 
-        // This is repeated, since a role that restarts forgets it.
+        // The addresses are sent in every round, because a role that restarts forgets them.
         let list = roles.registry.list();
         let members = moved.iter().filter_map(|(number, url)| Some((list.by_number(*number)?.id, url)));
         let told = Vec::from_iter(
@@ -148,7 +155,7 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
     }
 }
 
-/// Waits for a quorum for several election timeouts. Returns whether none has answered.
+/// Waits for a quorum for several election timeouts. Returns true if none has answered.
 async fn stays_without_quorum(roles: &MemberRoles) -> bool {
     let election_timeout = Duration::from_millis(roles.cluster.tuning.election_timeout_ms);
     let limit = (OUTAGE_TIMEOUTS * election_timeout).max(MIN_OUTAGE);
