@@ -1,5 +1,5 @@
-//! The vote log over real files: synced records are there after a restart, and foreign directories
-//! are refused.
+//! Tests the vote log on real files: synced records survive a restart, and a directory is refused
+//! if it belongs to another acceptor, was formed with other limits, or is in use.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! The disk engine converts the memory engine's directory: whole, in bounded memory, and whatever
-//! interrupts it.
+//! Tests that the disk engine converts the memory engine's directory completely and in bounded
+//! memory, even if the conversion is interrupted.
 
 pub(crate) mod interrupted;
 mod metadata;

@@ -1,4 +1,5 @@
-//! The disk engine's merges: they write little, give space back, and compress only when they may.
+//! Tests that the disk engine's merges write little, free disk space, and compress tables only when
+//! that is allowed.
 
 mod interrupted;
 mod loads;

@@ -1,4 +1,5 @@
-//! Scrubs of files in use: they notice any changed byte, and no legitimate write.
+//! Tests that a scrub of files in use detects any changed byte, and never mistakes a legitimate
+//! write for corruption.
 
 use std::fs;
 use std::path::{Path, PathBuf};

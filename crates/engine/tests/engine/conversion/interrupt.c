@@ -1,7 +1,8 @@
-// Preloaded into a process, this counts its operations on files, and interrupts one.
+// A library for LD_PRELOAD that counts a process's file operations, and interrupts one of them.
+// Two environment variables control it:
 //
-// INTERRUPT_AT  the number of that operation
-// INTERRUPT_BY  `kill` ends the process before it; with `full`, the disk is full from then on
+// INTERRUPT_AT  the number of the operation to interrupt, counted from 0
+// INTERRUPT_BY  `kill` kills the process before that operation; `full` makes the disk full from then on
 #define _GNU_SOURCE
 #undef _FORTIFY_SOURCE
 #include <dlfcn.h>

@@ -1,5 +1,5 @@
-//! Conversions in another process, which is killed, finds its disk full, or has little memory. That
-//! process is this program, with `interrupt.c`. This doesn't test power loss.
+//! Runs conversions in a child process that is killed, finds its disk full, or has little memory.
+//! The child is this test program, with `interrupt.c` preloaded. This doesn't test power loss.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;

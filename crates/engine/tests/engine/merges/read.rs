@@ -1,4 +1,4 @@
-//! The bytes that are read when a block is larger than the cache.
+//! Measures how many bytes the disk engine reads from files when a block is larger than the cache.
 
 use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,5 @@
-//! A learner's directory, driven as its daemon would.
+//! A test helper for the disk engine. `Store` opens a learner's data directory, and drives writes,
+//! checkpoints and merges as the learner's daemon would.
 
 use std::fs;
 use std::path::{Path, PathBuf};

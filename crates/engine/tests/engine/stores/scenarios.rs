@@ -1,4 +1,5 @@
-//! A learner's stores while states come and go.
+//! Test scenarios for the disk engine's `store-N` directories: replacing a state with a peer's
+//! snapshot, and coping with leftover files, foreign files or a replaced data directory.
 
 use std::path::Path;
 
