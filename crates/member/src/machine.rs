@@ -17,10 +17,10 @@
 //!
 //! The server can also stop in any state, for a [`Reason`]. A server with a cluster file begins in
 //! `Starting`, because its operator has specified which roles it runs.
+//!
 //! With `heal_after`, a voter passes through `Healing` before `Serving`. A member that has lost its
 //! whole directory first waits in `Joining` or `Forming`, where it would otherwise exit. It then
 //! creates a new *home*, the directory with its data, under its old identity.
-//! creates a new member directory (`Home`) with its old identity.
 //!
 //! A volume may be mounted while a server waits in `Joining`, `Forming` or `Healing`. Each round of
 //! the wait therefore checks the directory, and the server starts again if it has changed.
