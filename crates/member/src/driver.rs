@@ -23,7 +23,7 @@ use crate::machine::{Action, End, Event, Machine, Reason, Task};
 use crate::wait::Waiting;
 
 /// How long an initial member may take to answer before a restore logs that it is missing.
-const PROMPT: Duration = Duration::from_secs(1);
+const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server whose tasks are run: one with a cluster file, or one in etcd mode.
 #[derive(Clone, Copy)]
@@ -252,7 +252,9 @@ async fn run_task(server: Server<'_>, task: Task) -> Result<Option<Event>> {
             Box::pin(member.start(origin)).await?.map_or_else(Event::Blocked, Event::Started)
         }
         (Task::CallRoll, Server::Flags(member)) => {
-            Box::pin(member.founder().call_roll(PROMPT)).await.inspect(|why| info!("waits: {why}"));
+            Box::pin(member.founder().call_roll(ROLL_CALL_TIMEOUT))
+                .await
+                .inspect(|why| info!("waits: {why}"));
             return Ok(None);
         }
         (Task::Survey, Server::Flags(member)) => Event::Surveyed(Box::pin(member.survey()).await?),

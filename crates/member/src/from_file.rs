@@ -28,7 +28,7 @@ pub use role_finder::{Directories, HostRoles, RoleFinder};
 pub use selection::Selection;
 
 /// The interval at which a server compares the rosters of its roles.
-const ALERT_INTERVAL: Duration = Duration::from_secs(5);
+const ROSTER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One role of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,7 +166,7 @@ impl FileServer {
     async fn alert_acceptor(&self) -> Infallible {
         let roles = self.server.roles();
         loop {
-            sleep(ALERT_INTERVAL).await;
+            sleep(ROSTER_CHECK_INTERVAL).await;
             let asked =
                 Vec::from_iter(self.plan.roles.iter().map(|role| roles.probes().report_of(role.node)));
             let rosters =
@@ -187,7 +187,7 @@ impl FileServer {
     /// spelling of this server's own address.
     pub(crate) async fn until_replaced(&self) -> String {
         loop {
-            if let Some(address) = self.successor().await {
+            if let Some(address) = self.replacement_address().await {
                 return address;
             }
             sleep(REPLY_TIMEOUT).await;
@@ -195,7 +195,7 @@ impl FileServer {
     }
 
     /// The address of the server that has taken over all roles of this server, if there is one.
-    async fn successor(&self) -> Option<String> {
+    async fn replacement_address(&self) -> Option<String> {
         let file = self.server.own_cluster();
         let members = file.discover_members(REPLY_TIMEOUT).await?;
         let addresses = &members.rosters.now.addresses;

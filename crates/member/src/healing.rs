@@ -68,7 +68,7 @@ pub(crate) struct Healer {
     /// The result of the last successful `confirm`, until `replace` uses it.
     confirmation: Mutex<Option<Confirmation>>,
     /// The state of the acceptor and its directory at the previous examination.
-    last_look: Mutex<Option<(OwnDisk, Fingerprint)>>,
+    last_examination: Mutex<Option<(OwnDisk, Fingerprint)>>,
 }
 
 impl Healer {
@@ -78,7 +78,7 @@ impl Healer {
             directory: AcceptorDirectory(directory),
             addresses,
             confirmation: Mutex::default(),
-            last_look: Mutex::default(),
+            last_examination: Mutex::default(),
         }
     }
 
@@ -122,21 +122,21 @@ impl Healer {
             info!("{} has replaced its disk, and votes again", self.id);
         }
 
-        let has_changed = self.compare_with_last_look(disk, fingerprint);
+        let has_changed = self.compare_with_last_examination(disk, fingerprint);
         Ok(Finding { disk, replaces, corrupt: corrupt.map(|it| it.disk), has_changed })
     }
 
     /// Returns whether the directory has changed since the previous examination, and saves its
     /// state for the next one.
-    fn compare_with_last_look(&self, disk: OwnDisk, now: Fingerprint) -> bool {
-        let mut last_look = self.last_look.lock().expect("no holder panics");
-        let has_changed = last_look.as_ref().is_some_and(|(last_disk, last)| {
+    fn compare_with_last_examination(&self, disk: OwnDisk, now: Fingerprint) -> bool {
+        let mut last_examination = self.last_examination.lock().expect("no holder panics");
+        let has_changed = last_examination.as_ref().is_some_and(|(last_disk, last)| {
             // A running acceptor writes its own files, but never replaces their directory.
             let is_still_silent = disk == OwnDisk::Silent && *last_disk == OwnDisk::Silent;
             last.directory != now.directory || is_still_silent && last.files != now.files
         });
 
-        *last_look = Some((disk, now));
+        *last_examination = Some((disk, now));
         has_changed
     }
 
@@ -160,7 +160,7 @@ impl Healer {
         let path = self.on_disk(move |it| it.set_aside(label, lost, now)).await?;
         warn!("{} starts with an empty directory; its old files are in {}", self.id, path.display());
 
-        *self.last_look.lock().expect("no holder panics") = None;
+        *self.last_examination.lock().expect("no holder panics") = None;
         server.start(self.id.into(), self.directory.0.clone());
         Ok(())
     }

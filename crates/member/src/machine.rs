@@ -60,7 +60,7 @@ use rejoin::Rejoin;
 /// needed for the comparison with the rosters of peers that connect.
 const ACCEPTOR_WAIT: Duration = Duration::from_secs(5);
 /// How long a member keeps answering the other initial members before it exits over a disagreement.
-const FAREWELL: Duration = Duration::from_secs(2);
+const LINGER_TIME: Duration = Duration::from_secs(2);
 
 /// An input of the state machine, usually the result of a task.
 #[derive(Debug)]
@@ -274,7 +274,7 @@ impl Machine {
                 tasks([Task::AwaitClaim])
             }
             (Forming(_), Event::Blocked(Wait::Disagreement(_))) if has_flags => {
-                self.enter(Lingering, Task::Sleep(FAREWELL))
+                self.enter(Lingering, Task::Sleep(LINGER_TIME))
             }
             (Joining(_) | Forming(_), Event::Blocked(why)) => vec![Action::Wait(why)],
             (Lingering, Event::Timer) => self.stop(Reason::Disagreement),
@@ -472,7 +472,7 @@ impl Machine {
             Founding::Untouched if self.rejoin.forbids_formation() && !self.roles.is_load => {
                 self.refuse_formation()
             }
-            Founding::Untouched => self.consent(now),
+            Founding::Untouched => self.form_unless_claimed(now),
             Founding::Begun => tasks([Task::Form]),
             Founding::Done if self.roles.is_load => self.enter(State::Loading, Task::Load),
             Founding::Done => self.heal_or_serve(),
@@ -524,7 +524,7 @@ impl Machine {
 
     /// Takes the first step of a formation once the listening time has passed, unless a running
     /// cluster claims this server as its member.
-    fn consent(&mut self, now: Duration) -> Vec<Action> {
+    fn form_unless_claimed(&mut self, now: Duration) -> Vec<Action> {
         let State::Forming(forming) = &mut self.state else { unreachable!("the caller has matched it") };
         let Some(claim) = forming.claim.take() else {
             let left = forming.listens_until.saturating_sub(now);

@@ -69,11 +69,11 @@ impl<'a> Founder<'a> {
 
     /// Queries all processes to determine the progress of the formation.
     pub(crate) async fn survey(&self) -> Founding {
-        let (founding, has_empty) = self.look().await;
+        let (founding, has_empty) = self.query_once().await;
 
         // The replies aren't an atomic snapshot, so an acceptor may have been prepared just after
         // it replied. Only a second query shows that its disk remains empty.
-        if matches!(founding, Founding::Done) && has_empty && self.look().await.1 {
+        if matches!(founding, Founding::Done) && has_empty && self.query_once().await.1 {
             warn!(
                 "forms no new cluster, because one exists; an empty acceptor doesn't vote, and `synod status` says what to do"
             );
@@ -83,7 +83,7 @@ impl<'a> Founder<'a> {
 
     /// Queries each process once. Returns the progress of the formation, and whether any acceptor
     /// is empty.
-    async fn look(&self) -> (Founding, bool) {
+    async fn query_once(&self) -> (Founding, bool) {
         let members = self.cluster.poller_of_members(REPLY_TIMEOUT);
         let mut disks = Vec::new();
         let mut has_keys = false;

@@ -61,7 +61,7 @@ impl Selection {
         is_own: impl Fn(&str) -> bool,
         resolves: impl Fn(&str) -> bool,
     ) -> Result<(BTreeMap<NodeId, String>, Option<String>), Failure> {
-        let wrong = |text: String| Failure::configuration(format!("{text}; nothing was started"));
+        let config_error = |text: String| Failure::configuration(format!("{text}; nothing was started"));
         let listed = BTreeMap::from_iter(cluster.nodes().chain(cluster.observers()));
 
         let mut nodes = self.roles.clone();
@@ -79,13 +79,15 @@ impl Selection {
         let addresses = BTreeSet::from_iter(nodes.iter().filter_map(|node| listed.get(node).copied()));
         if self.listen.is_some() && addresses.len() > 1 {
             let all = Vec::from_iter(addresses).join(", ");
-            return Err(wrong(format!("--listen needs roles that share one address, and these have {all}")));
+            return Err(config_error(format!(
+                "--listen needs roles that share one address, and these have {all}"
+            )));
         }
 
         let mut roles = BTreeMap::new();
         for node in nodes {
             let address = self.listen().or(listed.get(&node).copied()).ok_or_else(|| {
-                wrong(format!("the cluster file has no {node}: correct --id or --roles, or set --listen for a new member"))
+                config_error(format!("the cluster file has no {node}: correct --id or --roles, or set --listen for a new member"))
             })?;
             roles.insert(node, address.to_string());
         }
@@ -149,12 +151,12 @@ fn listed_gateway<'a>(
 
     // Otherwise, use an entry that resolves to this host and has no member's host name. An address
     // that every host has, such as 0.0.0.0, applies only to servers with a learner.
-    let is_anybodys = |address: &str| {
+    let is_on_every_host = |address: &str| {
         synod_protocol::cluster::is_loopback(address) || ["0.0.0.0", "::"].contains(&host(address))
     };
-    let is_anothers = |address: &str| cluster.nodes().any(|(_, other)| host(other) == host(address));
+    let has_member_host = |address: &str| cluster.nodes().any(|(_, other)| host(other) == host(address));
     gateways()
-        .filter(|it| !is_anothers(it) && (rank.is_some() || !is_anybodys(it)) && is_own(it))
+        .filter(|it| !has_member_host(it) && (rank.is_some() || !is_on_every_host(it)) && is_own(it))
         .nth(rank.unwrap_or(0))
 }
 

@@ -143,7 +143,7 @@ impl Intent {
     /// Whether `home` belongs to an unfinished formation that must be abandoned, because the flags
     /// have changed or the member is to join an existing cluster instead. Once a cluster is formed,
     /// the flags don't determine its members.
-    fn outdates(&self, home: &Home) -> bool {
+    fn abandons_formation(&self, home: &Home) -> bool {
         let record = &home.record;
         let is_same = self.formation == Some(record.formation) && self.value_bytes == record.value_bytes;
         let is_left_out = self.joins && record.stage == Stage::LeftOut || self.has_waited;
@@ -152,7 +152,7 @@ impl Intent {
 
     /// If `record` belongs to a different member than the flags describe, returns the listed member
     /// that has the flags' name and peer URL.
-    fn mistaken_for(&self, record: &Record) -> Option<Entry> {
+    fn other_intended_member(&self, record: &Record) -> Option<Entry> {
         let mut listed = record.known.list.at(&self.peer_urls);
         listed.find(|member| member.name == self.name && member.name != record.own().name).cloned()
     }
@@ -231,8 +231,8 @@ pub(crate) fn decide(Found { content, loading }: Found, intent: &Intent) -> Deci
         (Loading::Nothing, Content::Nothing) if intent.joins || intent.has_waited => Decision::Join,
         (Loading::Nothing, Content::Nothing) => Decision::Form,
         (Loading::Nothing, Content::Home(home)) => {
-            match (home.record.stage, intent.mistaken_for(&home.record)) {
-                _ if intent.outdates(&home) => Decision::Tidy(Chore::AbandonFormation),
+            match (home.record.stage, intent.other_intended_member(&home.record)) {
+                _ if intent.abandons_formation(&home) => Decision::Tidy(Chore::AbandonFormation),
                 _ if intent.forces_from(&home) => Decision::Force(home, None),
                 _ if home.record.was_forced != intent.forces => Decision::Tidy(Chore::NoteForce(home)),
                 (_, Some(own)) => Decision::Refuse(Refusal::OtherOwner(home, own.into())),

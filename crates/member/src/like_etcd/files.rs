@@ -20,12 +20,12 @@ pub(super) fn make_directory(path: &Path) -> Result<()> {
     }
     path.parent().map_or(Ok(()), make_directory)?;
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| sync_parent(path));
-    done(made).with_context(|| format!("cannot make the directory {}", path.display()))
+    crash_point(made).with_context(|| format!("cannot make the directory {}", path.display()))
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
     let renamed = fs::rename(from, to).and_then(|()| sync_parent(to));
-    done(renamed).with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))
+    crash_point(renamed).with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))
 }
 
 /// Replaces a file with `text`. An unchanged file isn't rewritten, so a restart needs no free
@@ -35,7 +35,7 @@ pub(super) fn write_private(path: &Path, text: &str) -> Result<()> {
         return Ok(());
     }
     path.parent().map_or(Ok(()), make_directory)?;
-    done(replace(path, text.as_bytes(), Readers::Owner))
+    crash_point(replace(path, text.as_bytes(), Readers::Owner))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -46,7 +46,7 @@ thread_local! {
     pub(crate) static AFTER_EACH: std::cell::Cell<fn()> = const { std::cell::Cell::new(|| ()) };
 }
 
-fn done(result: io::Result<()>) -> io::Result<()> {
+fn crash_point(result: io::Result<()>) -> io::Result<()> {
     #[cfg(test)]
     AFTER_EACH.get()();
     result

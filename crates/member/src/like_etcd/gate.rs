@@ -159,9 +159,9 @@ impl PeerGate {
         let Some(key) = self.cluster.member_key() else { return };
         let list = self.registry.list();
         let others = list.voters().filter(|other| other.number != key.number);
-        let told =
+        let notifications =
             others.map(|other| self.registry.call(other, Trailer::Moved(key, url.into()), ACCEPTOR_TIMEOUT));
-        join_all(Vec::from_iter(told)).await;
+        join_all(Vec::from_iter(notifications)).await;
     }
 
     /// Verifies the reported moves, and forgets those that fail. Returns the new URL of each member
@@ -242,7 +242,7 @@ impl PeerGate {
 
     /// Whether the cluster is still being formed. Only the empty acceptor runs then, and the other
     /// initial members must be able to query it.
-    fn awaits_founders(&self) -> bool {
+    fn is_forming(&self) -> bool {
         let known = self.registry.known();
         let is_bound = self.cluster.scope().affiliation().is_some_and(|own| own.id().is_some());
         !self.home.is_formed() && !is_bound && known.cluster.is_none() && known.list.members.len() > 1
@@ -252,7 +252,7 @@ impl PeerGate {
         let refuse = |why| {
             Access::Refused(HandshakeRefusal::Certificate { refused_by: caller.to, from: caller.from }, why)
         };
-        if self.awaits_upgrade() || self.awaits_founders() {
+        if self.awaits_upgrade() || self.is_forming() {
             return Access::Full;
         }
         if !caller.evidence.dialed.is_some_and(|dialed| reaches(&self.open_ports, caller.address, dialed)) {

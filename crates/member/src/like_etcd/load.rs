@@ -158,14 +158,14 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     // With a cluster file that has no members, the recovery reads only the directories, and
     // contacts no process.
     let (acceptors, proposers, learners) = Default::default();
-    let nobody = Cluster { acceptors, proposers, learners, observers: BTreeMap::new(), ..file };
+    let without_members = Cluster { acceptors, proposers, learners, observers: BTreeMap::new(), ..file };
     let mut paths = Vec::from(own.roles().map(|(node, _)| old.directory_of(node)));
     // If an automatic disk replacement was interrupted, the newest votes are in the directory that
     // it set aside.
     paths.extend(AcceptorDirectory(paths[0].clone()).last_corrupt().map(|copy| copy.path));
     paths.retain(|path| path.exists());
 
-    let rescue = host::spawn_blocking(move || examine(&nobody, &paths)).await?.map_err(|error| {
+    let rescue = host::spawn_blocking(move || examine(&without_members, &paths)).await?.map_err(|error| {
         let outcome = match error.downcast_ref() {
             Some(synod_recovery::RecoveryError::NoState(_)) => {
                 "--force-new-cluster finds no keys here: use it on another member, or restore a snapshot. If the cluster had \

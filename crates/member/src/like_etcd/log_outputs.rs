@@ -79,7 +79,7 @@ impl LogOutputs {
             Output::Stdout => io::stdout().write_all(line),
             Output::File(file, path) => {
                 // If the rotation fails, the file keeps growing, and the next line tries again.
-                let _ = self.rotation.map(|rotation| rotation.make_room(file, path, line.len()));
+                let _ = self.rotation.map(|rotation| rotation.rotate_if_full(file, path, line.len()));
                 file.write_all(line)
             }
         });
@@ -90,7 +90,7 @@ impl LogOutputs {
 impl Rotation {
     /// Rotates the log file if writing `bytes` more would reach the size limit, and then deletes
     /// the rotated files that are too old or too many.
-    fn make_room(self, file: &mut File, path: &Path, bytes: usize) -> io::Result<()> {
+    fn rotate_if_full(self, file: &mut File, path: &Path, bytes: usize) -> io::Result<()> {
         let max_mib = if self.maxsize == 0 { DEFAULT_MAX_SIZE } else { self.maxsize };
         if (file.metadata()?.len() + bytes as u64) >> 20 < max_mib {
             return Ok(());

@@ -19,15 +19,15 @@ pub(super) fn named(list: &MemberList) -> BTreeSet<Option<u64>> {
     list.voters().map(|member| member.quota_bytes).collect()
 }
 
-/// Sets the quota if all voters agree on a value other than `in_force`, the current quota. If they
-/// disagree, logs a warning.
+/// Does nothing if the voters' flags match the `current` quota. Otherwise, sets the quota if all
+/// voters specify the same value, or logs a warning if they don't.
 pub(super) async fn reconcile(
     cluster: &ScopedCluster,
     list: &MemberList,
-    in_force: u64,
+    current: u64,
 ) -> Result<(), CallError> {
     let named = named(list);
-    if named.iter().all(|bytes| bytes.unwrap_or(0) == in_force) {
+    if named.iter().all(|bytes| bytes.unwrap_or(0) == current) {
         return Ok(());
     }
 
@@ -41,7 +41,7 @@ pub(super) async fn reconcile(
             Vec::from_iter(named.iter().map(|bytes| bytes.map_or("nothing".into(), describe))).join(" and ");
         warn!(
             "the quota in force is {}, while the members' --quota-backend-bytes say {all}",
-            describe(in_force)
+            describe(current)
         );
     }
     Ok(())

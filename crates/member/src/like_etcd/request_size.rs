@@ -97,22 +97,22 @@ async fn awaits_upgrade(roles: &MemberRoles) -> bool {
 /// take effect.
 async fn reconcile(roles: &MemberRoles, named: &BTreeSet<Option<u64>>) -> Result<(), CallError> {
     let client = Client::connect(roles.server.own_cluster().to_cluster(), Options::default());
-    let in_force = client.value_limit().await?;
-    let highest = named.last().copied().flatten().unwrap_or(in_force);
+    let current = client.value_limit().await?;
+    let highest = named.last().copied().flatten().unwrap_or(current);
 
-    if highest < in_force {
-        warn!("--max-request-bytes is {in_force} here: the limit can be raised, but not lowered");
+    if highest < current {
+        warn!("--max-request-bytes is {current} here: the limit can be raised, but not lowered");
     } else if let Some(bytes) = agreed(named) {
-        if bytes > in_force {
+        if bytes > current {
             client.raise_value_limit(bytes).await?;
         }
         info!("a value may have {bytes} bytes, as all members' --max-request-bytes say");
-    } else if highest > in_force {
+    } else if highest > current {
         let list = roles.registry.list();
         let others = list.voters().filter(|member| member.request_bytes != Some(highest));
         let names = Vec::from_iter(others.map(|member| member.name.as_str())).join(", ");
         warn!(
-            "the limit of a value stays {in_force} bytes until these restart with --max-request-bytes {highest} too: {names}"
+            "the limit of a value stays {current} bytes until these restart with --max-request-bytes {highest} too: {names}"
         );
     }
     client.close().await.map(drop)

@@ -97,8 +97,8 @@ impl MemberRoles {
         // If the gateway loads certificates for the client ports, the roles report their expiry
         // too.
         cluster.gateway_tls = Some(home.path.join(CLIENT_TLS_DIR));
-        let everybody = with_announced(&cluster, &home.record.known.list);
-        security.install(&everybody)?;
+        let all_members = with_announced(&cluster, &home.record.known.list);
+        security.install(&all_members)?;
         synod_link::certificate_expiry(&cluster, AcceptorId(number).into())
             .context("the peer certificates can't be used")?;
         home.save(&security)?;

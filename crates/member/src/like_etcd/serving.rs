@@ -83,8 +83,8 @@ async fn serve_clients(
 
     // A member that was added as a voter requests its own admission.
     if !own.is_admitted && !own.is_learner {
-        insist(registry, &Change::Publish(own.clone())).await;
-        insist(registry, &Change::Admit(own.id)).await;
+        retry_change(registry, &Change::Publish(own.clone())).await;
+        retry_change(registry, &Change::Admit(own.id)).await;
         info!("this member is admitted, and votes");
     }
 
@@ -155,8 +155,8 @@ async fn follow_quota(roles: &MemberRoles) -> Infallible {
 /// this must be retried.
 async fn reconcile_quota(roles: &MemberRoles, list: &MemberList) -> bool {
     let Some(learner) = roles.own().learner().await else { return false };
-    let in_force = learner.total.map_or(0, |quota| quota.most_bytes);
-    quota::reconcile(roles.server.own_cluster(), list, in_force).await.is_ok()
+    let current_quota = learner.total.map_or(0, |quota| quota.most_bytes);
+    quota::reconcile(roles.server.own_cluster(), list, current_quota).await.is_ok()
 }
 
 /// Waits until this member is healthy, and has the slots up to `slot` on its own disks. A non-voter
@@ -233,7 +233,7 @@ async fn apply_agreed_quota(
 /// this member's entry, if that hasn't succeeded yet.
 async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublished: Option<&Change>) {
     if let Some(publish) = unpublished.take_if(|_| registry.known().is_replicated) {
-        insist(registry, publish).await;
+        retry_change(registry, publish).await;
     }
     let mut waiting = Waiting::begin();
     while !gateway.has_leader() {
@@ -251,7 +251,7 @@ async fn become_ready(registry: &Registry, gateway: &dyn Gateway, mut unpublishe
 }
 
 /// Repeats a change of this member's own entry until it succeeds.
-async fn insist(registry: &Registry, wanted: &Change) {
+async fn retry_change(registry: &Registry, wanted: &Change) {
     let mut waiting = Waiting::begin();
     loop {
         let began = Instant::now();

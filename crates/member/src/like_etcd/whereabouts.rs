@@ -31,7 +31,7 @@ use crate::wait::{Wait, Waiting};
 /// The timeout of a DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long this member's acceptor may take to reply before it is assumed to be blocked in a sync.
-const PROMPT: Duration = Duration::from_millis(250);
+const ACCEPTOR_BUSY_AFTER: Duration = Duration::from_millis(250);
 /// For how many election timeouts a quorum must be missing before an unlisted URL is accepted.
 const OUTAGE_TIMEOUTS: u32 = 3;
 /// The minimum time without a quorum, so that another member's restart isn't mistaken for an
@@ -44,7 +44,7 @@ const MIN_OUTAGE: Duration = Duration::from_secs(5);
 pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Infallible {
     let MemberRoles { registry, gate, .. } = roles;
     let acceptor = AcceptorId(roles.home.record.number).into();
-    let notice = |why: Option<&str>| {
+    let set_trouble = |why: Option<&str>| {
         roles.own().probes.set_noticed(acceptor, why.map(|why| TroubleKind::Unreliable.because(why)))
     };
     let mut changes = registry.subscribe();
@@ -62,7 +62,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
         if let Some(own) = unconfirmed {
             let listed = &own.peer_urls[0];
             let waiting = waiting.get_or_insert_with(|| {
-                notice(Some(&format!("it hasn't answered at its listed URL {listed} yet")));
+                set_trouble(Some(&format!("it hasn't answered at its listed URL {listed} yet")));
                 Waiting::begin()
             });
 
@@ -75,7 +75,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
             // It is the acceptor that answers at the peer URL. Its silence doesn't prove the URL
             // wrong if it is waiting for its disk, or has stopped until that disk is replaced.
             if unlisted.is_empty() {
-                match timeout(PROMPT, roles.own().probes.report_of(acceptor)).await {
+                match timeout(ACCEPTOR_BUSY_AFTER, roles.own().probes.report_of(acceptor)).await {
                     Ok(Some(_)) => {}
                     Ok(None) => {
                         sleep(POLL_INTERVAL).await;
@@ -86,7 +86,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
             }
 
             let why = why_absent(&own, unlisted).await;
-            notice(Some(&why));
+            set_trouble(Some(&why));
             waiting.note(&Wait::Unhealthy(why));
             registry.set_unlisted_urls(unlisted);
             if let Some(url) = unlisted.first() {
@@ -94,7 +94,7 @@ pub(super) async fn check_own(roles: &MemberRoles, advertised: &[String]) -> Inf
             }
         } else if waiting.take().is_some() {
             registry.set_unlisted_urls(&[]);
-            notice(None);
+            set_trouble(None);
         }
 
         // Check again when the list changes, or after the poll interval.
@@ -147,10 +147,10 @@ pub(super) async fn follow_others(roles: &MemberRoles) -> Infallible {
         // The addresses are sent in every round, because a role that restarts forgets them.
         let list = roles.registry.list();
         let members = moved.iter().filter_map(|(number, url)| Some((list.by_number(*number)?.id, url)));
-        let told = Vec::from_iter(
+        let notifications = Vec::from_iter(
             members.map(|(id, url)| reach_moved(&roles.registry, id, std::slice::from_ref(url))),
         );
-        join_all(told).await;
+        join_all(notifications).await;
         before = moved;
     }
 }

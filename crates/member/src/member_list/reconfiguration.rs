@@ -45,7 +45,7 @@ fn not_in_sync() -> ChangeError {
 /// the change may still take effect.
 pub async fn change(registry: &Registry, change: &Change) -> Result<MemberList, ChangeError> {
     let mut silent_since = None;
-    let work = Box::pin(put_in_force(registry, change, &mut silent_since));
+    let work = Box::pin(apply_change(registry, change, &mut silent_since));
     match registry.within(REQUEST_TIMEOUT, REPLIES_PER_CHANGE, work).await {
         Some(result) => result,
         None if silent_since.is_some() => Err(not_in_sync()),
@@ -69,7 +69,7 @@ pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
     registry.expect_at(&places);
     let places = &places;
 
-    let tell = |(node, address): (NodeId, String)| async move {
+    let notify = |(node, address): (NodeId, String)| async move {
         registry
             .file()
             .with_node(node, &address)
@@ -79,10 +79,10 @@ pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
             .await
     };
     // A role that can't be reached learns the address from the next roster.
-    join_all(registry.addresses().into_iter().map(tell)).await;
+    join_all(registry.addresses().into_iter().map(notify)).await;
 }
 
-async fn put_in_force(
+async fn apply_change(
     registry: &Registry,
     change: &Change,
     silent_since: &mut Option<Instant>,
@@ -209,9 +209,9 @@ async fn next_roster(
 ) -> Result<Roster, ChangeError> {
     let now = &*rosters.now;
     let mut roster = Roster { number: now.number + 1, ..now.clone() };
-    for gone in list.voters().filter(|member| next.by_number(member.number).is_none()) {
-        roster.disks.remove(&AcceptorId(gone.number));
-        gone.roles().iter().for_each(|(node, _)| drop(roster.addresses.remove(node)));
+    for removed in list.voters().filter(|member| next.by_number(member.number).is_none()) {
+        roster.disks.remove(&AcceptorId(removed.number));
+        removed.roles().iter().for_each(|(node, _)| drop(roster.addresses.remove(node)));
     }
 
     let mut moved = None;
