@@ -62,8 +62,8 @@ pub(crate) struct Record {
     /// The highest slot that this member may have served before its own disks had it.
     /// `--force-new-cluster` uses this to warn of lost writes.
     pub(crate) served: Slot,
-    /// Whether the last start had `--force-new-cluster`. The flag takes effect only at the first of
-    /// several consecutive starts with it.
+    /// Whether the last start had `--force-new-cluster`. If the flag stays set, it doesn't drop the
+    /// other members a second time.
     pub(crate) was_forced: bool,
     /// The last value of `--quota-backend-bytes` that this member has applied, or didn't need to
     /// apply.
