@@ -73,11 +73,7 @@ pub(crate) enum Origin {
     Flags,
     /// The member joins the cluster at `seed`, and creates a new home. That cluster has announced
     /// the member, or lists it as a voter, under this `number`.
-    Announced {
-        seed: String,
-        number: u16,
-        known: Known,
-    },
+    Announced { seed: String, number: u16, known: Known },
     /// The member resumes with its existing home.
     Home(Box<Home>),
     /// The member loads a new cluster from this source. The home is present if an interrupted load
