@@ -1,7 +1,8 @@
 //! Aliases for the public names that this crate had at commit 15f95a26, so that programs written
 //! against that release still compile. No other code in this workspace uses them.
 //!
-//! A module `in_x` holds the earlier names of items in the module `x`, which re-exports them.
+//! Each module named `in_x` holds the earlier names for the module `x`, which re-exports them. For
+//! example, `in_fault` provides `fault::suffer`, the earlier name of `fault::inject`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

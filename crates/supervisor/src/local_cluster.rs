@@ -1,13 +1,13 @@
-//! A cluster whose processes all run on this host. The supervisor, the benchmarks and the process
-//! tests all start their clusters with this module.
+//! A cluster whose processes all run on this host. The supervisor, the benchmarks and the tests
+//! that run real processes all start their clusters with this module, in these steps:
 //!
-//! 1. [`Ports`] claims free ports, and writes the member tables of a cluster file.
+//! 1. [`Ports`] claims free ports, and generates the part of a cluster file that lists the members.
 //! 2. [`LocalCluster::create`] writes that file and creates the directories. For an existing file,
 //!    [`LocalCluster::check`] runs the preflight checks instead.
 //! 3. [`LocalCluster::command`] returns a daemon's command, to which the caller may add flags and
-//!    environment variables. A [`Program`] describes the same command as plain data, so that it can
-//!    be pointed at another release or cluster file, or run under a wrapper such as valgrind.
-//! 4. [`OwnedProcess::spawn`] starts a process that its owner polls and stops. [`spawn_watched`]
+//!    environment variables. A [`Program`] describes the same command as plain data. The caller can
+//!    change its executable or cluster file, or run it under a wrapper such as valgrind.
+//! 4. [`OwnedProcess::spawn`] starts a process that the caller polls and stops. [`spawn_watched`]
 //!    starts a process whose exit is reported on a channel.
 //! 5. [`LocalCluster::form`] forms (bootstraps) the cluster, and
 //!    [`LocalCluster::wait_until_serving`] waits until the cluster serves requests.

@@ -1,5 +1,5 @@
-//! Scenarios: runs that start a new cluster, kill its processes at random under a workload, and end
-//! with a verdict.
+//! A *scenario* is a test run that starts a new cluster, kills its processes at random under a
+//! workload, and ends with a verdict (pass or fail).
 //!
 //! The [`demo`] is short, and kills acceptors. The [`soak`] test is long, kills every role, and
 //! also checks limits on memory and disk.

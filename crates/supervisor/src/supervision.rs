@@ -1,8 +1,8 @@
 //! Process supervision: polls the status of a local cluster's processes, and restarts those that
 //! die. An injected fault can keep a process down until the fault ends.
 //!
-//! [`Supervisor`] is the event loop. It owns the [`Fleet`] of processes, which delays restarts by a
-//! [`Backoff`], and it receives an [`Observation`] for each status poll.
+//! [`Supervisor`] runs the event loop, and receives an [`Observation`] for each status poll. Its
+//! [`Fleet`] owns the processes, and restarts each one after an exponential [`Backoff`].
 
 mod fleet;
 mod formation;

@@ -1,5 +1,5 @@
-//! The subcommands that control a running supervisor, such as `ps`, `kill` and `down`: their flags,
-//! and the client side of their execution.
+//! The subcommands that control a running supervisor, such as `ps`, `kill` and `down`. This file
+//! defines their flags, sends their requests to the supervisor, and prints the replies.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -21,7 +21,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks whether the supervisor has exited.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A command for the supervisor of `up` or `chaos`.
+/// A command for a supervisor that was started with `up` or `chaos`.
 #[doc(hidden)]
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
@@ -158,7 +158,7 @@ impl ControlCommand {
 async fn down(supervisor: &WhichSupervisor) -> Result<()> {
     let stream = match supervisor.find().await? {
         Lookup::Running { stream, .. } => stream,
-        // This is not an error, because a cleanup script may repeat the command.
+        // A missing supervisor is not an error, because a cleanup script may run `down` twice.
         Lookup::Absent { message, .. } => {
             eprintln!("{message}");
             return Ok(());
@@ -178,9 +178,11 @@ async fn down(supervisor: &WhichSupervisor) -> Result<()> {
 }
 
 impl Exec {
-    /// Asks the supervisor to place this process on the named member's side of any partition, and
-    /// then replaces this process with the command. The supervisor recognizes the process by its
-    /// id, which `exec` preserves.
+    /// Replaces this process with the user's command, as a client on the named member's side of any
+    /// network partition.
+    ///
+    /// The process first asks the supervisor to place it on that side. The supervisor remembers the
+    /// process id, which the `exec` system call preserves.
     async fn run(self) -> Result<()> {
         let file = send_request(self.supervisor.connect().await?, &Request::Place(self.beside)).await?;
 

@@ -1,6 +1,9 @@
-//! Support for the commands `corrupt` and `wipe`: flips a bit in a data file of an acceptor or
-//! learner, and checks beforehand that the cluster can recover from the loss of that process's
-//! data.
+//! Support for the commands `corrupt` and `wipe`, which damage the data of an acceptor or learner.
+//! Before either command, this module checks that the cluster can recover from losing that data.
+//! For `corrupt`, it also flips a bit in a data file.
+//!
+//! A process detects the flipped bit in its next *scrub*, a background check of its files'
+//! checksums.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,11 +25,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a learner's first checkpoint, which a timer triggers.
 const FILE_TIMEOUT: Duration = Duration::from_secs(15);
 const FILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The offset of the checksum in a journal segment's header. The bit is flipped there, because the
-/// rest of a segment may be unused, preallocated space.
+/// The offset of the bit to flip in a journal segment (one file of an acceptor's log). This is the
+/// header's checksum. A later offset could be in preallocated space that is still unused.
 const SEGMENT_OFFSET: u64 = 72;
-/// The offset at which a segment's header stores the number of the oldest segment that is still
-/// needed.
+/// The offset of a field in a segment's header: the number of the oldest segment that the journal
+/// still needs.
 const OLDEST_SEGMENT_OFFSET: u64 = 48;
 
 /// The status and the scrub report of each member that answered.
@@ -82,21 +85,23 @@ fn read_at<const N: usize>(path: &Path, offset: u64) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// The bits that this supervisor has flipped. The supervisor must remember them, because the
-/// affected processes report no corruption until their next scrub.
+/// The bits that this supervisor has flipped. A process reports no corruption until its next scrub,
+/// so without this list its data would be mistaken for intact.
 #[derive(Default)]
 pub(super) struct Corruptions(Vec<Flip>);
 
 impl Corruptions {
-    /// Whether `node` has a flipped bit that its scrub report doesn't cover yet. The report is
-    /// needed because the files alone don't show every repair: a journal can drop a segment without
-    /// writing a new header.
+    /// Whether `node` has a flipped bit that is still on disk, and that no scrub has found yet.
+    ///
+    /// Once a scrub has found the bit, the process's own report is trusted instead of the files.
+    /// The files don't show every repair, because a journal can drop the corrupt segment without
+    /// recording that in a new header.
     fn is_undetected(&self, node: NodeId, scrub: &ScrubReport) -> bool {
         let is_found = |flip: &Flip| flip.found_before.is_some_and(|before| scrub.found_total > before);
         self.0.iter().any(|flip| flip.node == node && flip.is_present() && !is_found(flip))
     }
 
-    /// Fails unless the other members can replace the data of `victim`.
+    /// Fails unless the other members can make up for the loss of `victim`'s data.
     pub(super) fn ensure_recoverable(&self, victim: NodeId, survey: &Survey) -> Result<()> {
         let mut intact = survey.replies.iter().filter_map(|(node, (status, scrub))| {
             let is_intact =
@@ -105,7 +110,8 @@ impl Corruptions {
         });
         let advice = "nothing was done; start or repair the others (`synod status`, `synod admin scrub`), or add --force";
 
-        // The other acceptors must be a quorum for both phases.
+        // If the victim is an acceptor, the intact acceptors must still form a quorum for both
+        // phases.
         if matches!(victim, NodeId::Acceptor(_)) {
             let needed = survey.members.quorums.phase1().max(survey.members.quorums.phase2());
             let voters = intact.filter(|status| matches!(status, Status::Acceptor(_))).count();
@@ -116,7 +122,8 @@ impl Corruptions {
             return Ok(());
         }
 
-        // Another learner must be able to continue from its own disk and the acceptors' log.
+        // If the victim is a learner, another learner must be able to recover all keys after a
+        // crash. So the acceptors must still keep every slot after that learner's checkpoint.
         let floors = survey.replies.values().filter_map(|(status, _)| match status {
             Status::Acceptor(status) => Some(status.floor),
             Status::Proposer(_) | Status::Learner(_) => None,
@@ -141,7 +148,8 @@ impl Corruptions {
         is_down: bool,
     ) -> Result<String> {
         let Target { path, offset, repair } = target;
-        // A second flip would undo the first.
+        // Leave the file alone if it is already corrupt, because a second flip would undo the
+        // first.
         if !self.0.iter().any(|flip| flip.path == path && flip.is_present()) {
             let byte = flip_bit(&path, offset).with_context(|| format!("can't change {}", path.display()))?;
             self.0.retain(Flip::is_present);
@@ -206,8 +214,9 @@ impl Target {
             return Some(Target { path, offset: SEGMENT_OFFSET, repair });
         }
 
-        // For a learner, use the oldest table of the disk engine, or else the oldest checkpoint. A
-        // newer store or table may be unfinished, and a newer checkpoint is soon replaced.
+        // For a learner with the disk storage engine, use the oldest table file of the oldest
+        // store, because newer ones may be unfinished. For any other learner, use the oldest
+        // checkpoint, because a newer checkpoint is soon replaced.
         let ((_, path), repair) = match numbered_entries(directory, "store-").pop_first() {
             Some((_, store)) => (
                 numbered_entries(&store.join("tables"), "").pop_first()?,

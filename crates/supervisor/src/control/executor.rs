@@ -1,8 +1,12 @@
 //! Executes control requests, such as `kill a1` or `cut p1`, inside the running supervisor.
 //! Processes are killed and paused with the same fault types that the torture test uses.
 //!
-//! Requests that inject or undo a fault run one at a time. A request acts on the processes that it
-//! names only after all names have been validated. The user may safely repeat a request.
+//! Requests that inject or undo a fault run one at a time. A request validates all process names
+//! before it acts on any process. The user may safely repeat a request.
+//!
+//! A supervisor that was started with `chaos` also kills random processes by itself, and restarts
+//! them soon afterwards. A process that the user has killed or paused has a *hold* instead, which
+//! keeps it in that state until the user undoes it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,12 +33,14 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a process may take to answer after it was started, or to stop after SIGSTOP.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a manual fault waits for the processes that `chaos` has killed to answer again.
+/// How long a user's request waits for the processes that `chaos` has killed, after restarting
+/// them.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long `ps` waits for the cluster to be formed, before it shows the unformed cluster.
 const PS_FORMATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a fault waits for the cluster to be formed. Formation needs every acceptor.
+/// How long a request that injects or undoes a fault waits for the cluster to be formed. Formation
+/// needs every acceptor.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Executes the user's control requests on a supervised cluster.
@@ -136,8 +142,9 @@ impl<'a> Executor<'a> {
             Request::Heal => self.heal(),
         };
 
-        // Append how many more failures the cluster tolerates, except after `corrupt`: the
-        // assessment would count the corrupt copy as intact until a scrub finds it.
+        // Add to the reply how many more failures the cluster tolerates. After `corrupt`, leave
+        // that number out. It would be too high, because the corrupt data counts as intact until
+        // the process has detected the corruption.
         let what = if matches!(request, Request::Corrupt(_)) {
             done
         } else {
@@ -148,8 +155,8 @@ impl<'a> Executor<'a> {
         Ok(format!("{what} ({cluster}){details}"))
     }
 
-    /// Waits until `request` can be executed. For a request that injects or undoes a fault, returns
-    /// the lock that excludes other such requests. The caller holds it during the execution.
+    /// Waits until `request` can be executed. If the request injects or undoes a fault, this also
+    /// acquires `fault_lock`. The caller must keep the returned guard until the request is done.
     async fn prepare(&self, request: &Request) -> Result<Option<MutexGuard<'_, ()>>> {
         let is_formed_within = async |limit| {
             timeout(limit, self.is_formed.subscribe().wait_for(|is_formed| *is_formed)).await.is_ok()
@@ -174,7 +181,8 @@ impl<'a> Executor<'a> {
         self.supervisor.wait_for(|state| state.has_polled_all().then_some(())).await;
 
         // Restart the processes that `chaos` has killed. Otherwise the reply would count them as
-        // down, which would be wrong a moment later, when `chaos` restarts them.
+        // down when it says how many more failures the cluster tolerates. That would be wrong a
+        // moment later, when `chaos` restarts them.
         if matches!(
             request,
             Request::Kill(_) | Request::Pause(_) | Request::Cut(_) | Request::Corrupt(_) | Request::Wipe(_)
@@ -184,8 +192,8 @@ impl<'a> Executor<'a> {
         Ok(fault_lock)
     }
 
-    /// Implements `exec`: partitions will treat the process `sender` like the member `name`.
-    /// Returns the path of the cluster file.
+    /// Implements `exec`: places the process `sender` on the same side of every network partition
+    /// as the member `name`. Returns the path of the cluster file.
     async fn place(&self, name: &str, sender: Option<ProcessStat>) -> Result<String> {
         let [node] = self.resolve(&[name.into()]).await?[..] else {
             bail!("name one process; nothing was done")
@@ -202,7 +210,8 @@ impl<'a> Executor<'a> {
         state.partition().borrow().sides(&members)
     }
 
-    /// A line for each side of the partition, with the command that runs a client on that side.
+    /// Formats one line for each side of the partition. The line shows how to run a client on that
+    /// side.
     fn describe_sides(&self) -> String {
         let exec = format!("synod-supervisor exec --data-dir {}", self.local.data_dir.display());
         let line =
@@ -210,9 +219,12 @@ impl<'a> Executor<'a> {
         self.sides().iter().map(line).collect()
     }
 
-    /// Replaces the name `all` in `typed` with the names of the supervised members. Members for
-    /// which `is_unfit` is true are left out, because the command would refuse them. If every
-    /// member is unfit, none is left out, so that the user sees the reason for the refusal.
+    /// Replaces the name `all` in the user's arguments (`typed`) with the names of the members that
+    /// this supervisor runs.
+    ///
+    /// `is_unfit` tells which members the command would refuse, and those are left out. For
+    /// example, `pause all` skips a killed process. If every member is unfit, none is left out, so
+    /// that the user sees the reason for the refusal.
     fn expand_all(&self, typed: &[String], is_unfit: fn(&ClusterState, NodeId) -> bool) -> Vec<String> {
         let state = self.supervisor.state();
         let mut all = Vec::from_iter(state.fleet.nodes().filter(|node| state.is_supervised(*node)));
@@ -230,9 +242,9 @@ impl<'a> Executor<'a> {
         typed.iter().flat_map(expand).collect()
     }
 
-    /// Describes which of `nodes` a command is about to change, and which it leaves unchanged.
-    /// Nodes for which `changes` is true are described as `done`, and the rest as `otherwise`. For
-    /// example: "a1 is killed; a2 is down already".
+    /// Builds a reply such as "a1 is killed; a2 is down already". Call this before the command
+    /// acts. The nodes for which `changes` is true get the text `done` ("killed"), and the rest get
+    /// the text `otherwise` ("down already").
     fn describe(
         &self,
         nodes: &[NodeId],
@@ -266,9 +278,11 @@ impl<'a> Executor<'a> {
         let _ = timeout(RETURN_TIMEOUT, self.wait_for_answers(&victims)).await;
     }
 
-    /// Resolves the names for a command that undoes `hold`, such as `start` or `resume`. Here
-    /// `leader` means the proposers that have this hold, if there are any. After `kill leader`,
-    /// another proposer leads, but `start leader` should start the one that was killed.
+    /// Resolves the names for a command that undoes `hold`, such as `start` or `resume`.
+    ///
+    /// After `kill leader`, another proposer leads, but `start leader` should start the proposer
+    /// that was killed. So if any proposers have this hold, the name `leader` refers to those
+    /// proposers.
     async fn resolve_held(&self, typed: &[String], hold: Hold) -> Result<Vec<NodeId>> {
         let held = {
             let fleet = &self.supervisor.state().fleet;
@@ -352,8 +366,9 @@ impl<'a> Executor<'a> {
         })
     }
 
-    /// Finds the current leader by querying the proposers that aren't paused. The supervisor's own
-    /// view won't do, because the last poll of an idle supervisor may be seconds old.
+    /// Finds the current leader by querying the proposers that aren't paused. The supervisor's
+    /// cached statuses may be seconds old, because it polls less often while the cluster is
+    /// healthy.
     async fn leader(&self) -> Result<NodeId> {
         let mut cluster = self.supervisor.state().members();
         cluster.proposers.retain(|id, _| !is_paused(&self.supervisor.state(), (*id).into()));
@@ -383,8 +398,8 @@ impl<'a> Executor<'a> {
         Ok(format!("{done}{}", self.caveats(nodes)))
     }
 
-    /// Clauses for the reply that explain why some of `nodes` don't serve, although they are
-    /// running.
+    /// Returns text to append to the reply if some of `nodes` run but can't serve, such as ", but
+    /// a1 has no vote".
     fn caveats(&self, nodes: &[NodeId]) -> String {
         let state = self.supervisor.state();
         let caveat = |node: &NodeId| match state.statuses.get(node) {
@@ -407,8 +422,8 @@ impl<'a> Executor<'a> {
 
     async fn pause(&self, nodes: &[NodeId]) -> Result<String> {
         self.refuse_if_any(nodes, stays_down, "down; nothing was done; use `start`")?;
-        // `chaos` may have just killed one of these processes without the user's knowledge, so
-        // restart them first.
+        // Only a running process can be paused, and `chaos` may have just killed one of `nodes`. So
+        // restart any that are down.
         Kill::new(self.supervisor, nodes.to_vec()).end().await;
         self.wait_for_all(nodes, |state, node| state.fleet.is_up(node)).await?;
 
@@ -486,8 +501,8 @@ impl<'a> Executor<'a> {
                 continue;
             }
 
-            // The supervisor polls only members, so query this process directly. It is either
-            // waiting to be added to the cluster, or will exit because it was removed.
+            // This process isn't a member, so the supervisor doesn't poll it. Query it directly. It
+            // is either waiting to be added to the cluster, or will exit because it was removed.
             let answer = self.local.wait_for("its answer", PROCESS_TIMEOUT, || self.local.status(*node));
             tokio::select! {
                 answer = answer => drop(answer?),
@@ -519,7 +534,8 @@ fn is_paused(state: &ClusterState, node: NodeId) -> bool {
     state.fleet.hold(node) == Some(Hold::Paused)
 }
 
-/// Whether the user has killed `node`, or it has failed so that another start is unlikely to help.
+/// Whether `node` is expected to stay down: either the user has killed it, or it has failed and a
+/// restart is unlikely to help.
 fn stays_down(state: &ClusterState, node: NodeId) -> bool {
     state.fleet.hold(node) == Some(Hold::Killed) || state.fleet.failure(node).is_some()
 }

@@ -18,8 +18,8 @@ use super::socket::peer_process;
 
 /// Time between two checks for new lines.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
-/// The name of a detached supervisor's own log. That log has no timestamps, so it is shown only if
-/// the user names it.
+/// The name of the log that the supervisor itself writes after `--detach`. That log has no
+/// timestamps to merge by, so it is shown only if the user names it.
 const SUPERVISOR: &str = "supervisor";
 
 #[doc(hidden)]
@@ -42,8 +42,8 @@ impl Logs {
             Lookup::Absent { data_dirs, message } => match &data_dirs[..] {
                 [] => bail!("found no logs (--data-dir names those of a stopped cluster), and {message}"),
                 [data_dir] => {
-                    // Name the directory, because the default cluster may not be the one that the
-                    // user has just stopped.
+                    // Print which directory is used. The user may have just stopped some other
+                    // cluster, and expect that cluster's logs.
                     let directory = data_dir.join("logs");
                     eprintln!("showing the logs of a stopped cluster, from {}", directory.display());
                     (directory, None)
@@ -61,8 +61,8 @@ impl Logs {
 
         let mut readers = BTreeMap::new();
         loop {
-            // Check the supervisor before reading the files, so that the last pass includes the
-            // lines that were written during the shutdown.
+            // Check whether the supervisor is alive before reading the files, not afterwards.
+            // Otherwise the last pass could miss lines that were written during the shutdown.
             let is_last = !(self.follow && supervisor.is_some_and(|process| process.is_alive()));
             self.open_new_files(&directory, &mut readers)?;
 
@@ -126,8 +126,8 @@ struct LogReader {
     file: BufReader<File>,
     /// The next line to print, which may still be incomplete.
     line: Vec<u8>,
-    /// The most recent timestamp in this file. A line without a timestamp, such as a panic message,
-    /// thus stays together with the line before it.
+    /// The most recent timestamp that was read from this file. A line without a timestamp, such as
+    /// a panic message, is sorted by this time, so that it follows the line before it.
     time: String,
 }
 

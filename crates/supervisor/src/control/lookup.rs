@@ -1,8 +1,11 @@
 //! Finds the running supervisor to which a control command, such as `ps` or `kill`, is sent.
 //!
-//! The command selects the cluster that `synod` would use with the same flags, environment
-//! variables and working directory. The search never falls back to another cluster, and fails if
-//! several supervisors match.
+//! A control command selects the same cluster as the `synod` client would, given the same flags,
+//! environment variables and working directory. The search never falls back to another cluster, and
+//! fails if several supervisors match.
+//!
+//! A running supervisor publishes a *registration*, which gives its cluster and its data directory.
+//! Its control socket is in that directory.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,8 +22,8 @@ use super::registration::{Registration, resolved};
 use super::socket::SocketPath;
 use crate::scenario::default_dirs;
 
-/// How long the search is repeated. A supervisor that is just starting, or whose socket was
-/// deleted, needs some time to listen.
+/// How long to keep searching. A supervisor needs some time to create its socket, both at its start
+/// and after the socket's file was deleted.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,7 +59,8 @@ pub(super) enum Lookup {
     },
 }
 
-/// A place where a supervisor may be listening. It is displayed as the flags that select it.
+/// A control socket at which a supervisor may be listening, identified by the values of
+/// `--data-dir` and `--only`. `Display` prints those flags.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     data_dir: PathBuf,
@@ -136,9 +140,9 @@ impl WhichSupervisor {
         let mut own = supervisors_of(source, &registered);
         own.retain(|supervisor| self.only.is_none() || supervisor.only == self.only);
         match source {
-            // A supervisor isn't registered if it has stopped, or belongs to an earlier release.
-            // Try the file's default data directories, except those that a registered supervisor
-            // uses.
+            // No registration matches. The supervisor may have stopped, or may belong to an earlier
+            // release that doesn't register. So try the default data directories for this cluster
+            // file, except those that belong to a registered supervisor.
             ClusterSource::File(file) if own.is_empty() => {
                 let is_unclaimed =
                     |it: &Candidate| registered.iter().all(|other| other.data_dir != it.data_dir);
@@ -195,7 +199,8 @@ fn supervisors_of<'a>(source: &ClusterSource, all: &'a [Registration]) -> Vec<&'
         }
     }
 
-    // The file may have been edited or deleted since the supervisor started, so compare its path.
+    // No supervisor matches the file's content. The file may have been edited or deleted since the
+    // supervisor started, so match by the file's path instead.
     select(&|it| it.cluster_file == resolved(file))
 }
 
@@ -225,11 +230,10 @@ async fn connect_to_one(candidates: &BTreeSet<Candidate>) -> Result<Option<Looku
     }
 }
 
-/// The directories in which `up`, without `--data-dir`, may have put the data of the cluster that
-/// `file` describes.
+/// The data directories that `up` may have chosen by default for the cluster in `file`.
 fn default_directories(file: &Path) -> Result<Vec<PathBuf>> {
-    // A cluster file that `up` has generated is inside the data directory, which needn't be named
-    // after the cluster.
+    // If `up` has generated the cluster file, the file is inside the data directory. Use that
+    // directory, whose name may differ from the cluster's name.
     if file.ends_with(local_cluster::FILE) && file.with_file_name("timeline.jsonl").exists() {
         return Ok(vec![file.with_file_name(".")]);
     }
@@ -238,9 +242,9 @@ fn default_directories(file: &Path) -> Result<Vec<PathBuf>> {
     Ok(default_parents()?.iter().map(|parent| parent.join(&cluster.name)).collect())
 }
 
-/// The directories that contain default data directories. An installed supervisor and one that was
-/// built in a clone have different defaults. Both are included, because the running supervisor may
-/// be of the other kind than this program.
+/// The parents of all default data directories. The default depends on whether the supervisor was
+/// installed, or built in a clone of the repository. Both defaults are included, because the
+/// running supervisor may be a different executable than this one.
 fn default_parents() -> Result<Vec<PathBuf>> {
     let bases = [PathBuf::new()].into_iter().chain(local_cluster::surrounding_clone());
     let parents = bases.flat_map(|base| [base.join("target/synod"), base.join("synod-data")]);

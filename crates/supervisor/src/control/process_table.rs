@@ -118,7 +118,7 @@ fn own_process_state(state: &ClusterState, node: NodeId) -> &'static str {
     }
 }
 
-/// The value of the `state` column that follows from a member's latest status reply.
+/// Derives the `state` column from a member's latest status reply.
 fn state_from_status(state: &ClusterState, node: NodeId) -> &'static str {
     match state.statuses.get(&node) {
         None => "silent",

@@ -1,12 +1,13 @@
-//! Lets the control commands list the user's running supervisors, wherever their data directories
-//! are.
+//! Lets control commands, such as `ps` and `kill`, list the user's running supervisors without
+//! knowing their data directories.
 //!
-//! A supervisor describes itself in an anonymous file (a memfd). It then binds an abstract Unix
-//! socket whose name contains its process id and that file's descriptor. A command finds these
-//! names in `/proc/net/unix`, and reads each file through `/proc/PID/fd`.
+//! To register, a supervisor writes a description of itself to an anonymous file (a memfd). It then
+//! binds an abstract Unix socket named `synod-supervisor/PID/FD`, where FD is that file's
+//! descriptor. A command finds these names in `/proc/net/unix`, and reads each file through
+//! `/proc/PID/fd/FD`.
 //!
 //! Unlike a PID file, a registration needs no well-known directory, and disappears when its process
-//! exits. It is also in the same network namespace as the cluster's ports.
+//! exits. Like the cluster's ports, it is visible only in the supervisor's network namespace.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -25,7 +26,7 @@ use crate::local_cluster::LocalCluster;
 /// The name of the anonymous file, and the prefix of the socket's name.
 const NAME: &str = "synod-supervisor";
 
-/// The description that a running supervisor publishes. The paths are [`resolved`].
+/// The description that a running supervisor publishes. Its paths are canonical (see [`resolved`]).
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Registration {
     /// The name of the cluster.

@@ -18,8 +18,8 @@ pub(super) enum Request {
     Heal,
     PsJson,
     Down,
-    /// For `exec`: partitions shall treat the sending process like the named member. The reply is
-    /// the path of the cluster file.
+    /// For `exec`: places the sending process on the same side of every network partition as the
+    /// named member. The reply is the path of the cluster file.
     Place(String),
     Corrupt(Victim),
     Wipe(Victim),

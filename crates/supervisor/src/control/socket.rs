@@ -38,8 +38,9 @@ pub(crate) struct SocketPath {
 }
 
 impl SocketPath {
-    /// The socket in `data_dir`. Its name includes the value of `--only`, because supervisors with
-    /// different values may share a data directory.
+    /// The socket in `data_dir`. With `--only ID`, a supervisor runs just the daemons with that id,
+    /// and several such supervisors may share a data directory. So the socket's name includes the
+    /// id.
     pub(crate) fn new(data_dir: &Path, only: Option<u16>) -> SocketPath {
         let name = only.map_or_else(|| "supervisor.sock".into(), |id| format!("supervisor-{id}.sock"));
         SocketPath { data_dir: data_dir.into(), name }
@@ -49,8 +50,9 @@ impl SocketPath {
         self.data_dir.join(&self.name)
     }
 
-    /// The address to bind or connect to. The address of a Unix socket is limited to 107 bytes, so
-    /// it refers to the descriptor of the open data `directory` instead of its full path.
+    /// The address to bind or connect to. The socket's full path could exceed the limit of 107
+    /// bytes for a Unix socket's address. So this returns a short path through the file descriptor
+    /// of `directory`, which is the open data directory.
     fn address(&self, directory: &File) -> String {
         format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), self.name)
     }
@@ -71,13 +73,14 @@ impl SocketPath {
     }
 
     async fn listen(&self) -> io::Result<Arc<UnixListener>> {
-        // A supervisor that was killed leaves its socket behind.
+        // Remove a stale socket, which a killed supervisor leaves behind.
         let is_socket = self.path().symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
         if is_socket && self.connect().await?.is_none() {
             fs::remove_file(self.path())?;
         }
 
-        // The program's umask denies other users access even before the permissions are set.
+        // Other users can't connect between `bind` and `set_permissions`, because this program's
+        // umask already denies them access.
         let directory = File::open(&self.data_dir)?;
         let listener = UnixListener::bind(self.address(&directory))?;
         fs::set_permissions(self.path(), Permissions::from_mode(0o600))?;

@@ -21,9 +21,11 @@ pub struct ChaosConfig {
     pub downtime_ms: (u64, u64),
     /// The roles whose processes may be killed.
     pub kinds: BTreeSet<RoleKind>,
-    /// Maximum number of processes that are down at once. The default is the number of acceptor
-    /// failures that the quorums tolerate. It is raised to at least 1, and limited to the number of
-    /// processes of the chosen roles that may be down.
+    /// Maximum number of processes that are down at once.
+    ///
+    /// The default is the number of acceptor failures that the cluster tolerates, but at least 1.
+    /// The default never exceeds the sum of the chosen roles' limits. For example, it is 1 if only
+    /// proposers are killed and the cluster has two of them.
     pub at_once: Option<usize>,
     /// Whether more processes may be down than the cluster can tolerate.
     pub beyond_quorum: bool,
@@ -98,8 +100,8 @@ impl Chaos {
         })
     }
 
-    /// Adapts the limits to the current `members`. From here on, only nodes for which
-    /// `is_supervised` is true are killed.
+    /// Adapts the limits to the cluster's current `members`. Afterwards, a node is killed only if
+    /// `is_supervised` is true for it.
     pub(super) fn follow(&mut self, members: &Cluster, is_supervised: impl Fn(NodeId) -> bool) {
         self.max_down = max_down(&self.config, members);
         self.at_once = at_once(&self.config, members);

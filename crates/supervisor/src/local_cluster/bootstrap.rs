@@ -65,8 +65,8 @@ impl LocalCluster {
         rpc::status(&self.cluster, node, STATUS_TIMEOUT).await.ok()
     }
 
-    /// The leader and its status. A deposed leader may still claim to lead, so this returns the
-    /// proposer with the highest ballot among those that make that claim.
+    /// The leader and its status. Several proposers may claim to lead, because a deposed leader may
+    /// not know it yet. This returns the one with the highest ballot.
     pub async fn leader(&self) -> Option<(ProposerId, ProposerStatus)> {
         leader_among(
             self.proposer_poller().once(|mut connection| async move { connection.status().await }).await,

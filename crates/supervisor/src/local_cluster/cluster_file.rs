@@ -1,5 +1,8 @@
 //! Produces the cluster files of new local clusters: reads an existing file or the built-in
-//! example, moves a copy to free ports, and writes the result atomically.
+//! example, replaces its ports if they are taken, and writes the copy atomically.
+//!
+//! To *claim* a port is to reserve it with an advisory lock, so that no other local cluster picks
+//! it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -41,9 +44,9 @@ pub(crate) fn read_for_copy(original: &Path) -> Result<(Cluster, String)> {
 /// Returns the text for a copy of the cluster file `original`, and claims the copy's ports in
 /// `ports`, which must be empty.
 ///
-/// If one of the original ports is in use, or claimed by another cluster, the copy gets other
-/// ports. If `bin_dir` is given and the gateway's executable isn't built, the gateways' ports are
-/// ignored.
+/// If any of the original ports is in use, or claimed by another cluster, the copy gets new ports.
+/// If `bin_dir` is given and the gateway's executable isn't built, no gateway will run, so the
+/// gateways' ports are ignored.
 pub(crate) fn copy_on_free_ports(
     original: &Path,
     bin_dir: Option<&Path>,
@@ -59,8 +62,8 @@ pub(crate) fn copy_on_free_ports(
     let is_claimed = ports.try_claim_cluster(&cluster);
     let taken = if is_claimed { unavailable_addresses(&cluster, None).len() } else { addresses.len() };
     if taken > 0 {
-        // Release the claims on the original ports, because the cluster that uses those ports may
-        // need to claim them.
+        // The copy won't use the original ports, so release any claims on them. The cluster that
+        // does use those ports may need to claim them.
         *ports = Ports::default();
         let free = ports.claim(addresses.len())?;
         println!(

@@ -21,8 +21,8 @@ use synod_protocol::{AcceptorId, Cluster, NodeId};
 use super::ports::Ports;
 use super::program::{GATEWAY_PROGRAM, Program, add_lifeline_and_log};
 
-/// The name of the file that marks a data directory whose acceptors are new, and may not be formed
-/// yet.
+/// The name of a marker file in the data directory. It exists from the creation of a new cluster
+/// until the cluster's formation has finished.
 const FORMING_MARKER: &str = "forming";
 
 /// A cluster on this host, and the paths of its files.
@@ -40,8 +40,9 @@ pub struct LocalCluster {
     pub only: Option<u16>,
 }
 
-/// The addresses of the gateways that run on this host. If `only` is set, these are the gateways on
-/// loopback addresses, and those on the host of the acceptor with that id.
+/// The addresses of the gateways that run on this host. Without `only`, all gateways do. With
+/// `only`, a gateway runs here if it has a loopback address, or the same host as the acceptor whose
+/// id is `only`.
 pub(super) fn gateways(cluster: &Cluster, only: Option<u16>) -> impl Iterator<Item = &str> {
     let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_string());
     let own_host =
@@ -50,8 +51,8 @@ pub(super) fn gateways(cluster: &Cluster, only: Option<u16>) -> impl Iterator<It
     cluster.gateways.iter().map(String::as_str).filter(runs_here)
 }
 
-/// Whether `node` runs on this host. If `only` is set, that is true only for the daemons with that
-/// id.
+/// Whether `node` runs on this host. Without `only`, all daemons do. If `only` is 2, for example,
+/// just a2, p2 and l2 do.
 pub(super) fn runs_here(node: NodeId, only: Option<u16>) -> bool {
     let id = match node {
         NodeId::Acceptor(id) => id.0,
@@ -101,9 +102,11 @@ impl LocalCluster {
         acceptors.chain(self.cluster.learners.keys().copied().map(NodeId::from))
     }
 
-    /// Configures a node's fault-injecting disk. `faults` has the syntax of the journal's
-    /// `DiskFaults`, such as `full` or `slow=20`. A process uses that disk only if this function
-    /// was called for it at least once before the process started.
+    /// Sets the disk faults that a node simulates, in a debug build. `faults` has the syntax of the
+    /// journal's `DiskFaults`, such as `full` or `slow=20`.
+    ///
+    /// A process enables fault injection only at its start. So call this once before starting the
+    /// process, even if `faults` is empty. Later calls then affect the running process.
     ///
     /// # Errors
     /// If the configuration file can't be written.
@@ -144,8 +147,9 @@ impl LocalCluster {
         }
     }
 
-    /// The command that starts `node` with its own data directory. If `ports` has relocated the
-    /// node, the node listens at its new address.
+    /// The command that starts `node` with its default data directory. The node listens at its
+    /// address in the cluster file, unless `Ports::relocate` has assigned it another address in
+    /// `ports`.
     ///
     /// # Errors
     /// If the node's log can't be opened.
@@ -162,8 +166,8 @@ impl LocalCluster {
         self.log_dir().join("gateway.log")
     }
 
-    /// The command that starts a gateway at `address`. Like a daemon, the gateway stops when its
-    /// standard input (the lifeline) is closed.
+    /// The command that starts a gateway at `address`. Like a daemon, the gateway gets a pipe as
+    /// its standard input (the *lifeline*), and stops when that pipe is closed.
     ///
     /// # Errors
     /// If the gateway's log can't be opened.
@@ -173,9 +177,12 @@ impl LocalCluster {
         add_lifeline_and_log(command, &self.gateway_log())
     }
 
-    /// Whether the acceptors must be formed into a cluster. That is the case if no acceptor has a
-    /// data directory yet and no learner has data, or if an earlier formation didn't finish. If the
-    /// acceptors run on several hosts, only the first acceptor's host forms them.
+    /// Whether this host must form (bootstrap) the cluster. That is so in two cases:
+    ///
+    /// - The cluster is new: no acceptor has a data directory, and no learner has data.
+    /// - An earlier formation didn't finish.
+    ///
+    /// If the acceptors run on several hosts, only the first acceptor's host forms the cluster.
     ///
     /// For a new cluster, this writes a marker file, so that formation is resumed if this process
     /// is killed.

@@ -14,8 +14,9 @@ use rand::RngExt;
 use synod_protocol::cluster::tables;
 use synod_protocol::{Cluster, NodeId};
 
-/// The ports that are allocated. They are below Linux's ephemeral range, because a process that
-/// dials an ephemeral port without a listener can be connected to itself.
+/// The range from which ports are allocated. It is below Linux's ephemeral ports, from which the
+/// kernel picks source ports. A process that dials an ephemeral port without a listener may get the
+/// same port as its source, and end up connected to itself.
 const PORT_RANGE: Range<u16> = 12_000..32_000;
 /// How many random ranges are tried before a claim fails.
 const MAX_ATTEMPTS: usize = 100;
@@ -24,7 +25,7 @@ const MAX_ATTEMPTS: usize = 100;
 #[derive(Debug, Default)]
 pub struct Ports {
     locks: Vec<UdpSocket>,
-    /// The addresses of nodes that aren't in the cluster file, or that have moved to another port.
+    /// The addresses that `relocate` has assigned. They override or supplement the cluster file.
     relocated: BTreeMap<NodeId, String>,
 }
 
@@ -41,7 +42,8 @@ impl Ports {
         for _ in 0..MAX_ATTEMPTS {
             let first = rand::rng().random_range(PORT_RANGE.start..PORT_RANGE.end - count);
             let ports = first..first + count;
-            // Lock before probing: a probe of another cluster's port could make its daemon fail.
+            // Claim the ports before testing them. The test briefly listens on each port. If
+            // another cluster owned the port, its daemon could fail to bind at that moment.
             if let Some(locks) = lock_all(ports.clone())
                 && ports.clone().all(is_free)
             {
@@ -73,15 +75,15 @@ impl Ports {
     pub fn try_claim_cluster(&mut self, cluster: &Cluster) -> bool {
         let addresses = cluster.nodes().map(|(_, address)| address);
         let addresses = addresses.chain(cluster.gateways.iter().map(String::as_str));
-        // All processes lock ports in ascending order, so if two compete for the same ports, one of
-        // them gets all.
+        // Lock the ports in ascending order. If two processes compete for the same ports, one then
+        // gets them all, instead of both getting some and failing.
         let ports: BTreeSet<u16> =
             addresses.filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).collect();
         lock_all(ports).map(|locks| self.locks.extend(locks)).is_some()
     }
 
-    /// Returns the member tables of a cluster file, with each member on a newly claimed port.
-    /// `sizes` gives the numbers of acceptors, proposers and learners.
+    /// Returns the TOML tables that list the members in a cluster file. Each member gets a newly
+    /// claimed port. `sizes` gives the numbers of acceptors, proposers and learners.
     ///
     /// # Errors
     /// As for [`Ports::claim`].

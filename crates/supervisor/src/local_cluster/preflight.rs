@@ -68,7 +68,8 @@ pub enum LayoutError {
     },
 }
 
-/// How long the daemons of a killed supervisor may take to release their ports.
+/// How long to wait for ports that are in use. The daemons of a killed supervisor need some time to
+/// exit.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LocalCluster {
@@ -135,8 +136,8 @@ impl LocalCluster {
     }
 }
 
-/// A copy of `cluster` without its gateways if the gateway's executable isn't built. Those gateways
-/// won't run, so they need no ports.
+/// Returns a copy of `cluster`. If the gateway's executable isn't built, the copy has no gateways,
+/// because they won't run and so need no ports.
 pub(super) fn without_unbuilt_gateways(cluster: &Cluster, bin_dir: &Path) -> Cluster {
     let mut cluster = cluster.clone();
     if gateway_dir(bin_dir).is_none() {
@@ -152,8 +153,8 @@ fn listeners(cluster: &Cluster, only: Option<u16>) -> impl Iterator<Item = (Stri
     nodes.map(|(node, address)| (node.to_string(), address)).chain(gateways)
 }
 
-/// The name and address of each daemon and gateway that isn't on a loopback address, and so could
-/// be reached from other hosts. Gateways with their own certificates are left out.
+/// The name and address of each daemon and gateway that listens on a non-loopback address. Gateways
+/// are left out if they have their own TLS certificates (`gateway_tls`).
 fn remote_listeners(cluster: &Cluster) -> Vec<String> {
     let has_own_tls =
         |address| cluster.gateway_tls.is_some() && cluster.gateways.iter().any(|gateway| gateway == address);

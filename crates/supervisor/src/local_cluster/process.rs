@@ -1,9 +1,9 @@
-//! Handles of running processes: [`OwnedProcess`] for an owner that polls, and [`WatchedProcess`]
-//! for an event loop that is notified of exits.
+//! Handles for child processes. With an [`OwnedProcess`], the caller polls for the exit. With a
+//! [`WatchedProcess`], the exit is reported on a channel, which suits an event loop.
 //!
-//! Both hold the process's lifeline, which is the pipe to its standard input. A daemon stops when
-//! that pipe is closed. Both signal a process only until it has been reaped, so a signal never
-//! reaches another process that has reused the process id.
+//! Both types keep the process's *lifeline* open, which is the pipe to its standard input. A daemon
+//! stops when that pipe is closed. Neither type signals a process after reaping it, so a signal
+//! never reaches another process that has reused the process id.
 
 use std::io;
 use std::process::{self, ExitStatus};
@@ -169,7 +169,8 @@ async fn watch(
     mut signals_rx: mpsc::UnboundedReceiver<Signal>,
     exits: mpsc::UnboundedSender<Exit>,
 ) {
-    // Waiting for a child closes its standard input, so the lifeline is taken out first.
+    // `Child::wait` closes the child's standard input, which would stop the daemon. So take that
+    // pipe out first, and keep it open.
     let lifeline = child.stdin.take();
     let mut has_sender = true;
     let status = loop {

@@ -20,8 +20,8 @@ impl ProcessStat {
         let fields = Vec::from_iter(text.rsplit_once(") ")?.1.split(' '));
         let state = *fields.first()?;
 
-        // A zombie keeps its files and locks until its last thread has exited, so it counts as
-        // alive until then.
+        // A process is shown as a zombie once its main thread has exited. But it keeps its files
+        // and locks until its last thread has exited, so it counts as alive until then.
         let threads: u32 = fields.get(17)?.parse().ok()?;
         if matches!(state, "Z" | "X") && threads <= 1 {
             return None;

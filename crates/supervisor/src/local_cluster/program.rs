@@ -54,8 +54,8 @@ impl Program {
         self.complete(Command::new(&self.binary))
     }
 
-    /// Like [`Program::command`], but the command line is appended to that of `wrapper`, such as
-    /// valgrind.
+    /// Like [`Program::command`], but runs the daemon under `wrapper`, such as valgrind. The
+    /// daemon's command line is appended to the wrapper's arguments.
     ///
     /// # Errors
     /// If the log can't be opened.
@@ -83,8 +83,8 @@ pub(crate) fn gateway_dir(bin_dir: &Path) -> Option<PathBuf> {
 /// Gives `command` a lifeline and a process group of its own, and appends its output to `log`.
 pub(super) fn add_lifeline_and_log(mut command: Command, log: &Path) -> io::Result<Command> {
     if let Some(directory) = log.parent() {
-        // The directory exists unless the user has deleted it. Any other error is reported when the
-        // log is opened.
+        // Recreate the log's directory, in case the user has deleted it. Creation normally fails
+        // because the directory exists. Any real problem is reported when the log is opened.
         let _ = std::fs::create_dir(directory);
     }
     let log = File::options().create(true).append(true).open(log).map_err(|error| {

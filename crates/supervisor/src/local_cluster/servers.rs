@@ -1,6 +1,6 @@
 //! Tracks which nodes of a local cluster share a process. A server (`synod-server`) runs all roles
-//! that have the same id, such as a1, p1 and l1. Its process is named after the first of those
-//! roles. Every other node runs as a separate daemon.
+//! that have the same id, such as a1, p1 and l1. The supervisor identifies that process by its
+//! first role, here a1. A node that belongs to no server runs as a separate daemon.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -19,8 +19,9 @@ const SERVER_PROGRAM: &str = "synod-server";
 pub(crate) struct Servers(Vec<Vec<NodeId>>);
 
 impl Servers {
-    /// Plans a server for each of `ids`. The log files of a server's other roles become symbolic
-    /// links to the log of its first role.
+    /// Groups the roles into one server for each of `ids`. Starts no process. A server writes to
+    /// the log of its first role, so the logs of its other roles are created as symbolic links to
+    /// that file.
     pub(crate) fn prepare(local: &LocalCluster, ids: &[u16]) -> Result<Servers> {
         ensure!(
             ids.is_empty() || local.bin_dir.join(SERVER_PROGRAM).is_file(),
@@ -47,7 +48,8 @@ impl Servers {
         self.0.iter().find(|roles| roles.contains(&node))
     }
 
-    /// The name of the process that runs `node`.
+    /// The node that identifies the process of `node`: the first role of its server, or else `node`
+    /// itself.
     pub(crate) fn process_of(&self, node: NodeId) -> NodeId {
         self.server_of(node).map_or(node, |roles| roles[0])
     }

@@ -1,5 +1,5 @@
-//! The user's default cluster, whose cluster file `up` generates if the user names none. Other
-//! commands find this cluster through [`synod_console::own`].
+//! The user's default cluster. If `up` is run without a cluster file, it generates one for this
+//! cluster. Other commands find the cluster through [`synod_console::own`].
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -20,13 +20,14 @@ pub struct UserCluster {
     /// The path of the cluster file.
     pub file: PathBuf,
     _lock: File,
-    /// The claims on the ports of a cluster file that was just written.
+    /// Keeps other local clusters from picking the ports of a newly generated cluster file.
     _ports: Ports,
 }
 
 impl UserCluster {
-    /// Opens the cluster in `directory`, which by default is in the user's data directory. Writes
-    /// the cluster file if it doesn't exist yet. `is_dev` selects the small cluster of `up --dev`.
+    /// Opens the cluster in `directory`, which by default is under `XDG_DATA_HOME` or the user's
+    /// home directory. Writes the cluster file if it doesn't exist yet. `is_dev` selects the small
+    /// cluster of `up --dev`.
     ///
     /// # Errors
     /// If the cluster is already running, or its directory can't be written.

@@ -1,9 +1,10 @@
-//! Identifies the *caller* of a connection, which is the process on this host that has opened it. A
-//! relay needs to know the caller to decide whether a partition blocks the connection.
+//! Identifies the *caller* of a connection, which here means the process on this host that has
+//! opened it. A relay (the TCP proxy in front of a daemon) needs to know the caller to decide
+//! whether a simulated network partition blocks the connection.
 //!
 //! The method is that of `ss -p`: the kernel reports the inode of the socket, and `/proc/PID/fd`
-//! shows which process owns that inode. This needs no root for the supervisor's own children. It
-//! also works with TLS, which hides the greeting in which a caller names itself.
+//! shows which process owns that inode. This needs no root for the supervisor's own children. A
+//! caller also names itself in its first message, but a relay can't read that message under TLS.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +20,8 @@ use super::sockets::{Ends, Sockets};
 /// The process that has opened a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Caller {
-    /// A member's daemon, or a client that `exec` has placed on that member's side.
+    /// A member's daemon, or a client that `synod-supervisor exec` has placed on that member's side
+    /// of the partition.
     Member(NodeId),
     /// Any other process.
     Client,
@@ -32,7 +34,8 @@ pub(super) type Pids = BTreeMap<NodeId, u32>;
 pub(super) struct Callers {
     pids: Arc<dyn Fn() -> Pids + Send + Sync>,
     guests: Guests,
-    /// The member that owns each socket, by inode.
+    /// For each socket's inode, the member that owns the socket. Concurrent lookups share one scan
+    /// of `/proc`.
     owners: SharedReading<BTreeMap<u64, NodeId>>,
     sockets: Sockets,
 }
@@ -45,8 +48,9 @@ impl Callers {
     /// Finds the caller of the connection with these `ends`. Returns `None` if the caller has
     /// closed its socket.
     pub(super) async fn find(&self, ends: Ends, accepted_at: Instant) -> Option<Caller> {
-        // Read the owners before the inode. In the other order, a socket that a daemon closes
-        // between the two steps would have no owner, and be mistaken for a client's.
+        // List the sockets' owners first, and then look up this socket's inode. In the other order,
+        // a daemon could close the socket between the two steps. The inode would then have no
+        // owner, and the daemon would be mistaken for a client.
         let pids = Arc::clone(&self.pids);
         let guests = self.guests.clone();
         let owners = self.owners.after(accepted_at, move || read_owners(&pids(), &guests)).await?;
@@ -56,7 +60,8 @@ impl Callers {
     }
 }
 
-/// Maps the inode of each socket of a daemon, or of a placed client, to its member.
+/// Maps socket inodes to members. A socket belongs to a member if the member's daemon has it open,
+/// or a client that was placed on the member's side.
 fn read_owners(pids: &Pids, guests: &Guests) -> BTreeMap<u64, NodeId> {
     let mut members = guests.members();
     members.extend(pids.iter().map(|(node, pid)| (*pid, *node)));

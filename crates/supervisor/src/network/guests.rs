@@ -1,8 +1,9 @@
 //! Tracks the clients that `synod-supervisor exec` has placed on a member's side of a partition. A
 //! partition treats the connections of such a client (a *guest*) as if that member had opened them.
 //!
-//! A separate cluster file for each side wouldn't work, because a client learns the other members'
-//! addresses from the roster. So the relays recognize a client by its process, as they do a daemon.
+//! The relays (the TCP proxies that enforce the partition) recognize a guest by its process id, as
+//! they do a daemon. Giving the clients of each side their own cluster file with separate addresses
+//! wouldn't work, because a client learns the members' real addresses from the roster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +12,7 @@ use synod_protocol::NodeId;
 
 use crate::local_cluster::ProcessStat;
 
-/// The placed processes, each with its member. Clones share one list.
+/// The process of each guest, and the member on whose side it is. Clones share one list.
 #[derive(Clone, Default)]
 pub(crate) struct Guests(Arc<Mutex<Vec<(ProcessStat, NodeId)>>>);
 
@@ -20,8 +21,8 @@ impl Guests {
         self.lock_and_prune().push((process, beside));
     }
 
-    /// Maps the id of each placed process, and of each of its descendants, to the member with which
-    /// it was placed.
+    /// Maps the process id of each guest, and of each of its descendants, to the member on whose
+    /// side that process is.
     pub(super) fn members(&self) -> BTreeMap<u32, NodeId> {
         let mut members =
             BTreeMap::from_iter(self.lock_and_prune().iter().map(|(process, node)| (process.pid, *node)));
@@ -29,7 +30,7 @@ impl Guests {
             return members;
         }
 
-        // Descendants inherit their parent's member, unless they were placed themselves.
+        // A descendant is on its parent's side, unless it was placed by an `exec` of its own.
         let mut others =
             Vec::from_iter(ProcessStat::all().filter(|process| !members.contains_key(&process.pid)));
         while let Some(index) = others.iter().position(|process| members.contains_key(&process.parent)) {

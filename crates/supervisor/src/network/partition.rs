@@ -1,4 +1,5 @@
-//! The network partition that results from all `cut` commands since the last `heal`.
+//! The simulated network partition of a supervised cluster. Each `synod-supervisor cut` command
+//! adds to it, and `heal` clears it.
 
 use std::collections::BTreeSet;
 

@@ -2,15 +2,17 @@
 //! Each relay listens at a member's address, and forwards to that member's daemon, which listens on
 //! another port.
 //!
-//! The torture test uses another design: each process has its own proxies, and the addresses in the
-//! roster are blocked. That doesn't suit a cluster that was formed earlier, or whose clients learn
-//! the addresses from the roster. So a relay instead identifies the process that has opened each
-//! connection (the *caller*). A client reaches all sides of a partition, unless it is one of the
-//! [`Guests`].
+//! All connections to a member go through the same relay. So the relay identifies the process that
+//! has opened each connection (the *caller*), and blocks the connection if the caller is on another
+//! side. A client reaches all sides, unless `exec` has placed it on one side (see [`Guests`]).
 //!
-//! Callers keep reconnecting to a daemon that is paused or starved, and that daemon never closes
-//! the old connections. A relay therefore limits the number of connections that it keeps after
-//! their callers have closed them.
+//! The torture test uses another design: it gives each process its own proxies to dial, and blocks
+//! the addresses in the roster. That doesn't suit a cluster that was formed earlier, or whose
+//! clients learn the addresses from the roster.
+//!
+//! While a daemon is paused or starved of CPU, its callers keep closing their connections and
+//! reconnecting. The daemon doesn't close its end, so half-closed connections would pile up in the
+//! relay. The relay therefore limits their number.
 
 use std::io;
 use std::sync::Arc;
@@ -31,8 +33,8 @@ use super::{ACCEPT_RETRY_DELAY, Guests};
 /// The maximum number of connections that a relay sets up at once. Further connections wait in the
 /// kernel's backlog.
 const MAX_OPENING: usize = 16;
-/// The maximum number of connections that a relay keeps open for the daemon's last reply, after
-/// their callers have finished sending.
+/// The maximum number of half-closed connections per relay. On such a connection, the caller has
+/// finished sending, and the relay waits for the daemon's last reply.
 const MAX_HALF_CLOSED: usize = 8;
 /// How long a daemon may take to accept a connection, or to send its last reply on a half-closed
 /// connection.
@@ -70,7 +72,8 @@ impl Relays {
         guests: Guests,
         pids: impl Fn() -> Pids + Send + Sync + 'static,
     ) {
-        // Each connection in the whole cluster needs two file descriptors in this process.
+        // Raise the limit on open files, because this process needs two file descriptors for every
+        // connection in the cluster.
         file_limit::raise_limit();
 
         let callers = Arc::new(Callers::new(guests, pids));
@@ -108,8 +111,9 @@ impl Relay {
         }
     }
 
-    /// Serves one connection. Whenever the partition changes, forwarding is suspended until it is
-    /// known whether the new partition separates the caller from this relay's member.
+    /// Forwards one connection. Whenever the partition changes, forwarding pauses while the relay
+    /// checks on which side the caller is. Forwarding continues only if the caller can still reach
+    /// this relay's member.
     async fn forward(
         self: Arc<Relay>,
         mut dialer: TcpStream,
@@ -131,8 +135,9 @@ impl Relay {
             }
         };
 
-        // A new connection across a partition is never answered. A partition may last for hours, so
-        // the socket is kept only until the caller gives up or the partition changes.
+        // If the partition blocks a new connection, discard its data and never answer. Close the
+        // socket as soon as the caller gives up or the partition changes. Otherwise sockets would
+        // pile up, because a partition may last for hours.
         let present = partition.borrow_and_update().clone();
         if is_cut_by(present).await? {
             drop(opening);
@@ -144,7 +149,8 @@ impl Relay {
         }
 
         let Ok(Ok(daemon)) = timeout(DAEMON_TIMEOUT, TcpStream::connect(&self.target)).await else {
-            // A reset is the closest thing to a refused connection.
+            // The daemon is unreachable. The relay has already accepted the connection and can't
+            // refuse it any more, so it resets the connection.
             return dialer.set_zero_linger().ok();
         };
         drop(opening);

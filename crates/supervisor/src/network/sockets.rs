@@ -1,5 +1,6 @@
 //! Finds the inode of the socket that has opened a given TCP connection on this host. The relays
-//! use the inode to identify the connecting process.
+//! (the TCP proxies that simulate network partitions) use the inode to identify the connecting
+//! process.
 //!
 //! Like `ss`, this module queries the kernel through sock_diag(7), and falls back on
 //! `/proc/net/tcp`. Reading that file takes tens of milliseconds, because the kernel walks its
@@ -16,8 +17,8 @@ use tokio::time::Instant;
 
 use super::shared_reading::SharedReading;
 
-/// How many times `/proc/net/tcp` is searched for a socket. One read may skip a socket while other
-/// sockets are being opened and closed.
+/// How many times `/proc/net/tcp` is searched for a socket. A single read of that file may miss the
+/// socket, if other sockets are opened or closed during the read.
 const ATTEMPTS: usize = 3;
 
 // The values of these constants and the message layouts are those of sock_diag(7) and netlink(7).
@@ -66,8 +67,9 @@ impl Sockets {
             return Some(inode);
         }
 
-        // Fall back on `/proc`. The query also misses an open socket if the kernel lacks tcp_diag,
-        // if NAT has changed an address, or if the socket is bound to a device.
+        // The query found nothing, but the socket may still be open, so search `/proc`. The query
+        // misses an open socket if the kernel lacks tcp_diag, if NAT has changed an address, or if
+        // the socket is bound to a device.
         for _ in 0..ATTEMPTS {
             let table = self.table.after(Instant::now(), read_table).await?;
             if let Some(inode) = table.get(&(ends.caller.port(), ends.listener.port())) {
@@ -118,7 +120,7 @@ fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
         }
     }
 
-    // The interface of a link-local address, and `INET_DIAG_NOCOOKIE`.
+    // The interface index, which only a link-local address has. Then `INET_DIAG_NOCOOKIE`.
     let interface = if let SocketAddr::V6(address) = local { address.scope_id() } else { 0 };
     request.extend(interface.to_ne_bytes());
     request.extend([u8::MAX; 8]);

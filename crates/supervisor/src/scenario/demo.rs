@@ -57,7 +57,7 @@ pub async fn run(demo: Demo) -> Result<ExitCode> {
     run_scenario(&local, async |supervisor| body(supervisor, &local, &demo, chaos).await).await
 }
 
-/// Forms the cluster, and runs the workload under chaos.
+/// Forms the cluster, and runs the workload while `chaos` kills acceptors.
 async fn body(supervisor: &Supervisor, local: &LocalCluster, demo: &Demo, chaos: Chaos) -> Result<Findings> {
     form_cluster(supervisor, local).await?;
     supervisor.wait_until_serving(RECOVERY_TIMEOUT).await;

@@ -18,7 +18,8 @@ use crate::timeline::{Event, Verbosity};
 
 /// The deadline of each client request.
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(10);
-/// Seconds of workload that one event of the timeline summarizes.
+/// How many seconds of the workload are summarized in one event of the timeline (the run's event
+/// log).
 const SECONDS_PER_LOAD_EVENT: usize = 5;
 
 /// Starts every process, runs `body` until it ends or the user interrupts it, and stops every
@@ -73,9 +74,9 @@ pub(super) async fn run_workload_under_chaos(
         println!("violation: {violation}");
     }
     let findings = findings(&finished.report, &verification, all_serve);
-    // Close the sessions, so that the learners' state stops changing: the expiry of an open session
-    // would be another command in the log. An error does no harm, because the cluster is stopped
-    // next.
+    // Close the clients' sessions, so that the learners' state stops changing. An open session
+    // would expire later, which adds a command to the log. A failure to close does no harm, because
+    // the cluster is stopped next.
     finished.close().await;
     findings
 }

@@ -8,7 +8,8 @@ use anyhow::{Context, Result, bail};
 
 use crate::local_cluster::{LocalCluster, Ports, copy_on_free_ports, write_cluster_file};
 
-/// Time within which every process must serve, after formation or after a fault.
+/// How long to wait until all processes serve requests, after the cluster was formed or a fault has
+/// ended.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Settings of a run with a new cluster.
@@ -26,7 +27,8 @@ pub struct Scenario {
 
 impl Scenario {
     /// Creates the data directory, and runs the preflight checks. Starts no process. The cluster's
-    /// ports stay claimed until this process exits, so that scenarios can run concurrently.
+    /// ports stay reserved until this process exits, so that concurrent runs don't pick the same
+    /// ports.
     ///
     /// # Errors
     /// If anything would keep the cluster from starting.
@@ -48,10 +50,11 @@ impl Scenario {
     }
 }
 
-/// Returns the default directory of the daemons' executables, and the default parent of data
-/// directories. The first is this executable's directory. The second is `synod` in cargo's target
-/// directory if this executable was built there, and otherwise `synod-data` in the current
-/// directory.
+/// Returns two default directories:
+///
+/// - The directory of the daemons' executables, which is the directory of this executable.
+/// - The parent of data directories. It is `synod` in cargo's target directory if this executable
+///   was built there, and otherwise `synod-data` in the current directory.
 ///
 /// # Errors
 /// If this executable can't be found.

@@ -1,9 +1,12 @@
-//! The process table of a supervised cluster: starts the processes, restarts those that die, keeps
-//! them down or paused for faults, and stops them at the end.
+//! The process table of a supervised cluster. It starts the processes, restarts those that die,
+//! kills or pauses them for injected faults, and stops them at the end.
 //!
-//! A process that dies by itself is restarted after its [`Backoff`]. A process stays down until
-//! [`Fleet::restart`] if a fault has killed it, or if it has failed after leaving the cluster. A
-//! process that the user has killed has a [`Hold`], and stays down even when another fault ends.
+//! When a process is restarted depends on why it is down:
+//!
+//! - If it died by itself, it is restarted after its [`Backoff`].
+//! - If an injected fault has killed it, it stays down until [`Fleet::restart`]. The same applies
+//!   if it has left the cluster and then failed.
+//! - If the user has killed it, it has a [`Hold`], and stays down until the user starts it.
 //!
 //! Only processes that were started here are signalled. If a server runs several roles, an
 //! operation on any of those roles affects the whole process.
@@ -32,12 +35,12 @@ const TAIL_BYTES: u64 = 4 << 10;
 const EXIT_CONFIGURATION: i32 = 2;
 /// A daemon's exit code if it was removed from the cluster, or its data is unusable.
 const EXIT_DATA: i32 = 3;
-/// The minimum delay before a restart after `EXIT_DATA`, in milliseconds. If the process was
-/// removed from the cluster, this gives the supervisor time to learn of the removal.
+/// The minimum delay before a restart after `EXIT_DATA`, in milliseconds. The process may have been
+/// removed from the cluster. The delay lets the supervisor learn that in time to skip the restart.
 const DATA_EXIT_DELAY_MS: u64 = 3_000;
 
-/// A state into which the user has put a process with a control command. The end of another fault
-/// doesn't undo it.
+/// Marks a process that the user has killed or paused with a control command. While a process has a
+/// hold, it isn't restarted, even if an injected fault on it ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hold {
     Killed,
@@ -51,14 +54,14 @@ enum Killer {
     User,
 }
 
-/// The numbers of injected kills, of the restarts after them, and of unexpected exits.
+/// Counts the injected kills, the restarts after those kills, and the unexpected exits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessCounts {
-    /// The number of kills by faults. Kills by the user's commands aren't counted.
+    /// The number of kills by injected faults. Kills by the user's commands aren't counted.
     pub kills: u64,
     /// The number of restarts after a kill by a fault.
     pub restarts: u64,
-    /// The number of exits that neither a fault, the user nor the shutdown caused.
+    /// The number of exits that weren't caused by an injected fault, the user or the shutdown.
     pub deaths: u64,
 }
 
@@ -68,13 +71,13 @@ struct Member {
     program: Program,
     backoff: Backoff,
     state: State,
-    /// The origin of the kill, if the process was killed and hasn't been started since.
+    /// Who has killed the process. `None` if it wasn't killed since its last start.
     killer: Option<Killer>,
     /// Whether the process stays down until [`Fleet::restart`] is called.
     kept_down: bool,
     hold: Option<Hold>,
     starts: u64,
-    /// The reason why the process fails. It is set only if another start is unlikely to help.
+    /// The reason why the process is down, if another start is unlikely to help.
     failure: Option<String>,
 }
 
@@ -87,7 +90,7 @@ enum State {
         binary: PathBuf,
     },
     Down {
-        /// The time at which to restart the process, unless it is kept down or held.
+        /// The time at which to restart the process, unless `kept_down` or `hold` prevents that.
         restart_at: Instant,
     },
 }
@@ -141,7 +144,7 @@ impl Fleet {
         fleet
     }
 
-    /// Declares which of the programs are servers.
+    /// Declares which of the programs are servers, each of which runs several roles.
     pub(super) fn with_servers(self, servers: Servers) -> Fleet {
         Fleet { servers, ..self }
     }
@@ -151,7 +154,7 @@ impl Fleet {
         &self.servers
     }
 
-    /// Records an event in the timeline.
+    /// Records an event in the timeline (the supervisor's event log).
     pub fn record(&mut self, event: &Event) {
         self.timeline.record(event);
     }
@@ -168,8 +171,9 @@ impl Fleet {
         self.member(node)?.hold
     }
 
-    /// Sets or clears the user's hold on a process. Also resets the process's failure and backoff,
-    /// because the user may have fixed the cause. The caller sends the signal.
+    /// Sets or clears the user's hold on a process. This doesn't signal the process; the caller
+    /// does that. It also resets the process's `failure` and backoff, because the user may have
+    /// fixed the cause of its crashes.
     pub(crate) fn set_hold(&mut self, node: NodeId, hold: Option<Hold>) {
         let Some(member) = self.members.get_mut(&self.servers.process_of(node)) else { return };
         member.hold = hold;
@@ -206,7 +210,7 @@ impl Fleet {
             .is_some_and(|member| member.killer.is_none() && matches!(member.state, State::Up { .. }))
     }
 
-    /// The nodes of all processes.
+    /// All nodes that these processes run. A server runs several nodes.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.keys().flat_map(|process| self.servers.roles_with(*process))
     }
@@ -314,8 +318,8 @@ impl Fleet {
         self.start_due(Instant::now());
     }
 
-    /// Stops restarting a process that isn't a member of the cluster. This has no effect until the
-    /// process has failed.
+    /// Stops restarting a process that isn't a member of the cluster. This has an effect only once
+    /// the process's `failure` is set, so the caller must repeat the call until then.
     pub(super) fn retire(&mut self, node: NodeId) {
         let Some(member) = self.members.get_mut(&node).filter(|member| !member.kept_down) else { return };
         let Some(why) = member.failure.clone() else { return };
@@ -342,8 +346,7 @@ impl Fleet {
         let log = member.program.log.clone();
         self.counts.deaths += 1;
 
-        // Mark the process as failed if another start is unlikely to help. It is retried all the
-        // same.
+        // Record a failure if another start is unlikely to help. A restart is scheduled anyway.
         let code = exit.status.as_ref().ok().and_then(ExitStatus::code);
         let why = format!("{how}; {}", quote_log_end(&log));
         if restart.crash_loop || matches!(code, Some(EXIT_CONFIGURATION | EXIT_DATA)) {

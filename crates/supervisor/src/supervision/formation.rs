@@ -1,4 +1,4 @@
-//! Forms (bootstraps) a new supervised cluster, and records the formation in the timeline.
+//! Forms (bootstraps) a new supervised cluster, and records that in the supervisor's event log.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use super::supervisor::{ClusterState, Supervisor};
 use crate::local_cluster::LocalCluster;
 use crate::timeline::{Event, Notice};
 
-/// How long one attempt waits for new acceptors to listen, before the missing ones are reported to
-/// the user.
+/// How long one attempt to form the cluster waits for the acceptors to listen. After that time, the
+/// user is told which acceptors are missing.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the first status reply from any acceptor.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts to form the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Whether the acceptors' data was written by a release that had no rosters. Such a cluster must be
-/// formed once more.
+/// Whether the acceptors' data comes from an old release of Synod that had no rosters. Such a
+/// cluster must be formed once more.
 pub async fn predates_rosters(supervisor: &Supervisor) -> bool {
     let is_earlier = |state: &ClusterState| {
         state.statuses.values().find_map(|status| match status {

@@ -1,6 +1,6 @@
 //! Runs the gateways of a supervised cluster: starts one `synod-gateway` at each configured
 //! address, and restarts it when it exits. Like a daemon, a gateway stops when the supervisor
-//! closes its standard input (the lifeline). Faults never target gateways.
+//! closes its standard input (the lifeline). The supervisor doesn't inject faults into gateways.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,9 +24,8 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Starts the gateways, and returns when the cluster serves requests. The gateways run until the
 /// result is dropped.
 ///
-/// This returns immediately if no gateway is configured for this host. It also does so if the
-/// gateway's executable is missing, after printing a notice. The cluster then runs without
-/// gateways.
+/// This returns immediately if no gateway is configured for this host. If the gateway's executable
+/// is missing, this prints a notice and returns, and the cluster runs without gateways.
 ///
 /// # Errors
 /// If a gateway can't start, for instance because its address was taken after the preflight checks.
@@ -54,7 +53,8 @@ pub async fn start_gateways(
         running.spawn(gateway.keep_running(child));
     }
     supervisor.wait_for(|state| is_serving(state).then_some(())).await;
-    // Programs that launch etcd wait for the words at the beginning of this line.
+    // Keep the words "ready to serve client requests". etcd prints them too, and programs that
+    // launch etcd wait for them.
     println!("ready to serve client requests: etcdctl --endpoints {} put hello world", addresses.join(","));
     Ok(running)
 }
@@ -84,7 +84,8 @@ impl Gateway {
 
     async fn keep_running(self, mut child: Child) -> io::Result<Infallible> {
         loop {
-            // Waiting for a child closes its standard input, so the lifeline is taken out first.
+            // `Child::wait` closes the child's standard input, which would stop the gateway. So
+            // take that pipe out first, and keep it open.
             let _lifeline = child.stdin.take();
             let status = child.wait().await?;
             self.supervisor.state().on_gateway(&self.address, None);

@@ -17,8 +17,9 @@ use super::supervisor::{ClusterState, Supervisor};
 
 /// Time between two requests for the current members.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Extra time between two requests while the supervisor is idle. A removal is still noticed
-/// promptly: the removed process exits, which ends the idle state and this pause.
+/// Extra time between two requests while the supervisor is idle, which means that the cluster is
+/// healthy. A member's removal is still noticed promptly: the removed process exits, so the
+/// supervisor stops being idle, and the pause ends early.
 const IDLE_PAUSE: Duration = Duration::from_secs(9);
 /// Timeout for a member's reply. If the cluster has no quorum, each control command is delayed by
 /// this time.
@@ -40,13 +41,14 @@ impl MemberTracker {
 
     pub(crate) async fn run(&self) -> Infallible {
         loop {
-            // Requests would only slow down the start of a cluster that has no roster yet.
+            // Wait until the cluster is formed. Before that it has no roster, and requests would
+            // only slow down its start.
             self.supervisor.wait_for(|state| has_roster(state).then_some(())).await;
             self.refresh().await;
 
             sleep(INTERVAL).await;
-            // The result doesn't matter: refresh when the pause is over, or when the supervisor
-            // stops being idle.
+            // Pause for as long as the supervisor is idle, but at most for `IDLE_PAUSE`. Reaching
+            // that timeout is not an error.
             let _ =
                 timeout(IDLE_PAUSE, self.supervisor.wait_for(|state| (!state.is_idle()).then_some(()))).await;
         }
@@ -63,16 +65,16 @@ impl MemberTracker {
         }
         let Ok(found) = found else { return };
 
-        // Ignore an older roster of the same cluster. It comes from a process that was down or
-        // partitioned.
+        // Ignore a roster that is older than the known one. It comes from a process that was down
+        // or partitioned. (`members` is the roster's version number.)
         let known = self.supervisor.state().members();
         if self.id.get() == Some(found.id) && found.cluster.members < known.members {
             return;
         }
         self.id.set(Some(found.id));
 
-        // Don't tie the members to this cluster's identity, so that the supervisor keeps polling
-        // their addresses if a new cluster is formed there.
+        // Remove the cluster's id from the list of members. The supervisor then accepts status
+        // replies from any cluster at these addresses, including one that is formed there later.
         let mut members = ScopedCluster::any(&found.cluster).to_cluster();
         if members.members == known.members {
             let state = self.supervisor.state();
@@ -90,11 +92,12 @@ fn has_roster(state: &ClusterState) -> bool {
     state.leader().is_some() || state.statuses.values().any(shows_it)
 }
 
-/// Resets the address of each supervised member to the address with which its process is started.
+/// For each member that this supervisor runs, restores the address at which the supervisor starts
+/// that member.
 ///
-/// The cluster file may have newer ports than the roster, and discovery reports the roster's
-/// address for a member that is down. This is called only if the roster is unchanged, so such a
-/// member hasn't really moved.
+/// The user may have changed a port in the cluster file, while the roster still has the old port.
+/// For a member that is down, `discover` reports the roster's address, so the member would seem to
+/// have moved. This is called only if the roster is unchanged, so no member has really moved.
 fn keep_own_addresses<Id: Copy + Into<NodeId>>(addresses: &mut BTreeMap<Id, String>, state: &ClusterState) {
     for (id, address) in addresses {
         let node = (*id).into();

@@ -1,6 +1,6 @@
-//! Prints the `ready` line when a supervised cluster begins to serve requests, and warns the user
-//! if members have lost their data. A warning says what was found, what that means, and which
-//! command repairs the cluster.
+//! Prints a line that begins with `ready:` when a supervised cluster begins to serve requests, and
+//! warns the user if members have lost their data. A warning says what was found, what that means,
+//! and which command repairs the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,21 +15,23 @@ use super::supervisor::{ClusterState, Supervisor};
 use super::tolerance::Tolerance;
 use crate::local_cluster::LocalCluster;
 
-/// How long a finding must persist before it is reported. The `ready` line waits up to twice this
-/// time for processes that don't serve yet.
+/// How long evidence of data loss must persist before it is reported. Also, the `ready` line is
+/// delayed by up to twice this time while some processes don't serve yet.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// Whether the cluster answers client requests.
 pub(super) fn is_serving(state: &ClusterState) -> bool {
-    // The supervisor's polls don't show whether the processes are connected to each other, so a
-    // learner must report that it has found the leader.
+    // The processes may all answer the supervisor's polls before they are connected to each other.
+    // So also require that a learner has found the leader.
     let has_follower = state.learners().any(|(_, learner)| !learner.leader.is_none());
     has_follower && Tolerance::of(state).is_serving()
 }
 
-/// Prints the `ready` line when the cluster serves, and reports lost data at any time. Call this
-/// once the cluster is formed; it never returns. `synod` is the command to show in messages,
-/// including any flag that the command needs to find this cluster.
+/// Prints the `ready` line when the cluster serves, and warns whenever members turn out to have
+/// lost data. Call this once the cluster is formed; it never returns.
+///
+/// `synod` is how the printed example commands begin. It includes any flag that the `synod` client
+/// needs to find this cluster.
 pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String) {
     let ready = async {
         let serving = || supervisor.wait_for(|state| is_serving(state).then(|| state.down()));
@@ -112,7 +114,7 @@ impl Finding {
     }
 }
 
-/// Advice for the user about the current `members` that lack data. Returns `None` if the problem
+/// Advice for the user if some of the current `members` lack data. Returns `None` if the problem
 /// will resolve itself.
 fn advice(
     Finding { without_data: lost, was_formed }: &Finding,
@@ -129,7 +131,8 @@ fn advice(
     let (names, dir) = (empty.join(", "), data_dir.display());
 
     let finding = if !was_formed {
-        // The other acceptors are slow to answer, or are being formed.
+        // If only some acceptors report an empty disk, give no advice yet. The others are slow to
+        // answer, or are being formed.
         if empty.len() < quorums.count() {
             return None;
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 const BACKOFF_MIN_MS: u64 = 100;
 /// Maximum delay before a restart, in milliseconds.
 const BACKOFF_MAX_MS: u64 = 5_000;
-/// Uptime in milliseconds after which the backoff is reset.
+/// A process that has run for this many milliseconds counts as healthy, and its backoff is reset.
 const HEALTHY_UPTIME_MS: u64 = 10_000;
 /// The number of consecutive deaths that counts as a crash loop.
 const CRASH_LOOP_DEATHS: u32 = 3;
@@ -30,7 +30,8 @@ pub struct Restart {
 }
 
 impl Backoff {
-    /// Registers that the process died by itself after `uptime_ms`. Injected kills aren't counted.
+    /// Records that the process died by itself after running for `uptime_ms`. Don't call this for a
+    /// process that was killed deliberately.
     pub fn on_death(&mut self, uptime_ms: u64) -> Restart {
         if uptime_ms >= HEALTHY_UPTIME_MS {
             self.deaths = 0;

@@ -16,14 +16,14 @@ use tokio::time::{sleep, timeout};
 
 /// Time between two status requests to the same process.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Extra time between two requests while the supervisor is idle, because polls take CPU time from
-/// the cluster.
+/// Extra time between two requests while the supervisor is idle, which means that the cluster is
+/// healthy. Polls take CPU time from the cluster.
 const IDLE_PAUSE: Duration = Duration::from_millis(1_900);
 /// Time after which a process that doesn't answer counts as down.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// A learner counts as serving only if it lags behind the chosen slots by at most this many. Under
-/// load, every learner lags a little.
+/// The maximum number of chosen slots that a learner may have left to apply, and still count as
+/// serving. This isn't zero, because every learner lags a little under load.
 const MAX_LAG_SLOTS: u64 = 200;
 
 /// The result of one status request.
@@ -78,8 +78,8 @@ impl Reporter {
 }
 
 impl PollHandler for Reporter {
-    /// Keeps polling on one connection until a request fails, so that a process counts as down only
-    /// after it has failed to answer.
+    /// Polls repeatedly on the same connection, and returns only when a request fails. So a process
+    /// is reported as down only if it has failed to answer.
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         loop {
             self.report(node, Some(connection.status().await?));
@@ -99,10 +99,13 @@ impl PollHandler for Reporter {
     }
 }
 
-/// Whether a process with this status serves. An acceptor serves if it can vote, and a proposer
-/// always does. A learner serves if it follows a leader, has applied nearly all chosen slots, isn't
-/// fetching a snapshot, and isn't suspected of divergence. A learner that is still catching up
-/// answers no requests, so it counts as down.
+/// Whether a process with this status is doing its job, rather than merely running:
+///
+/// - An acceptor serves if it can vote.
+/// - A proposer always serves.
+/// - A learner serves if it follows a leader, has applied nearly all chosen slots, isn't fetching a
+///   snapshot, and isn't suspected of divergence. A learner that is still catching up doesn't
+///   serve, because it answers no requests.
 pub fn serves(status: &Status) -> bool {
     match status {
         Status::Acceptor(acceptor) => matches!(acceptor.formation, Formation::Open { .. }),

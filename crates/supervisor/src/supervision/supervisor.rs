@@ -1,8 +1,9 @@
 //! The supervisor's event loop. One task handles process exits, status replies and timers, one
 //! event at a time, and restarts processes that die.
 //!
-//! Formation, workloads and faults run concurrently with that task, each with a clone of the
-//! [`Supervisor`]. They read the shared state, or wait for a condition on it.
+//! Other tasks form the cluster, run workloads and inject faults. Each has a clone of the
+//! [`Supervisor`] handle, through which it reads the shared state, or waits for a condition on that
+//! state. Notable events are recorded in the *timeline*, which is the supervisor's event log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,7 +27,7 @@ use crate::timeline::{Event, Notice, Timeline, Verbosity};
 /// The absence of a leader is reported only if it lasts this long. Statuses are polled only every
 /// 100 ms, so a handover can look like a short time without a leader.
 const HANDOVER_GRACE: Duration = Duration::from_millis(150);
-/// Time between two checks for due restarts and reports.
+/// Time between two checks whether a restart is due, or the absence of a leader must be reported.
 const TICK: Duration = Duration::from_millis(20);
 /// Time between SIGTERM and SIGKILL at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -41,7 +42,7 @@ pub struct Supervisor {
     wake: Arc<Notify>,
 }
 
-/// The process id of a gateway, unless it is down, and the number of times that it was started.
+/// The process id of a gateway (`None` while it is down), and how many times it was started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct GatewayProcess {
     pub(crate) pid: Option<u32>,
@@ -62,8 +63,8 @@ pub struct ClusterState {
     highest_ballot: Option<Ballot>,
     /// Number of elections, counted each time a leader with a higher ballot is seen.
     pub elections: u64,
-    /// Whether the supervisor may poll less often while the cluster is healthy, because no task
-    /// needs fresh statuses.
+    /// Whether the supervisor may poll less often while the cluster is healthy. This is set only if
+    /// no task needs fresh statuses.
     may_idle: bool,
     /// Whether `members` was reported by the cluster, rather than just read from the cluster file.
     follows_members: bool,
@@ -71,14 +72,16 @@ pub struct ClusterState {
     members: watch::Sender<Cluster>,
     /// The nodes whose first poll has ended, with or without an answer.
     polled: BTreeSet<NodeId>,
-    /// The network partition that the user has created with `cut`. The relays enforce it.
+    /// The network partition that the user has created with `cut`. The relays (TCP proxies in front
+    /// of the daemons) enforce it.
     partition: watch::Sender<Partition>,
     /// The gateways, by address.
     gateways: BTreeMap<String, GatewayProcess>,
     cluster_file: PathBuf,
-    /// Whether the line "ready" was printed.
+    /// Whether the `ready:` line was printed, which tells the user that the cluster serves
+    /// requests.
     is_ready: bool,
-    /// The reason that the last line of the timeline will give.
+    /// Why the supervisor stops. This is written to the last line of the timeline.
     stop_reason: String,
 }
 
@@ -87,8 +90,8 @@ impl ClusterState {
         self.members.borrow().clone()
     }
 
-    /// Whether `node` is a current member, and this supervisor runs the process at that member's
-    /// address.
+    /// Whether `node` is a current member that this supervisor runs. The addresses must match too,
+    /// because a member that has moved to another address is run by something else.
     pub(crate) fn is_supervised(&self, node: NodeId) -> bool {
         let program = self.fleet.program(node);
         program.is_some_and(|program| self.members.borrow().address(program.node) == Some(&program.address))
@@ -149,19 +152,21 @@ impl ClusterState {
         })
     }
 
-    /// Whether a process runs and serves.
+    /// Whether a process runs and does its job. For example, a learner that lags far behind doesn't
+    /// serve.
     pub fn serves(&self, node: NodeId) -> bool {
         self.fleet.is_up(node) && self.statuses.get(&node).is_some_and(status_poller::serves)
     }
 
-    /// The processes that aren't running or aren't serving, except those that were removed from the
-    /// cluster.
+    /// The members whose processes don't run or don't serve. Processes that were removed from the
+    /// cluster are left out.
     pub fn down(&self) -> BTreeSet<NodeId> {
         let is_member = |node| self.members.borrow().address(node).is_some();
         self.fleet.nodes().filter(|node| is_member(*node) && !self.serves(*node)).collect()
     }
 
-    /// Whether there is nothing to do until a process exits or a poll shows a change.
+    /// Whether the event loop may stop its timer and poll less often. That requires `may_idle`, and
+    /// a cluster that is completely healthy.
     pub(super) fn is_idle(&self) -> bool {
         self.may_idle
             && self.leader().is_some()
@@ -298,14 +303,15 @@ impl Supervisor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From here on, the supervisor polls only every two seconds while there is a leader and every
+    /// Makes the supervisor poll only every two seconds whenever there is a leader and every
     /// process serves. A process that exits is still noticed at once.
     pub fn idle_while_healthy(&self) {
         self.state().may_idle = true;
     }
 
-    /// See [`Fleet::set_hold`]. A process that the user has killed or paused counts as down at
-    /// once.
+    /// Records that the user has killed or paused a process, or clears that mark; see
+    /// [`Fleet::set_hold`]. A marked process counts as down at once, without waiting for a poll to
+    /// fail.
     pub(crate) fn set_hold(&self, node: NodeId, hold: Option<Hold>) {
         let mut state = self.state();
         state.fleet.set_hold(node, hold);
@@ -383,8 +389,8 @@ impl Supervisor {
         self.state().fleet.restart(node);
     }
 
-    /// Restarts every process that is kept down, and resumes every paused one. This cleans up after
-    /// faults that didn't run to their end.
+    /// Restarts every process that an injected fault has killed, and resumes every paused process.
+    /// This cleans up after faults that were interrupted.
     pub fn restore_all(&self) {
         let mut state = self.state();
         let nodes: Vec<_> = state.fleet.nodes().collect();
@@ -430,14 +436,14 @@ impl Supervisor {
         self.state().stop_reason = why.into();
     }
 
-    /// Records that the line "ready" was printed.
+    /// Records that the `ready:` line was printed.
     pub(super) fn set_ready(&self) {
         self.state().is_ready = true;
         self.wake.notify_one();
     }
 
-    /// Waits until the line "ready" was printed, and at least `gateways` gateways have begun to
-    /// listen.
+    /// Waits until the `ready:` line was printed, and the number of gateways that have begun to
+    /// listen is at least `gateways`.
     pub(crate) async fn wait_until_ready(&self, gateways: usize) {
         self.wait_for(|state| (state.is_ready && state.gateways.len() >= gateways).then_some(())).await;
     }

@@ -1,6 +1,8 @@
 //! Assesses whether a supervised cluster can serve requests, and how many more failures it
-//! tolerates. The supervisor knows which faults it has injected, so unlike `synod status` it
-//! needn't wait until the processes have noticed them.
+//! tolerates.
+//!
+//! `synod status` can report a fault only after the processes have noticed it. The supervisor knows
+//! which faults it has injected, so this assessment includes them at once.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,8 +47,9 @@ impl Tolerance {
         let nodes = || members.nodes().map(|(node, _)| node);
         let partition = state.partition().borrow();
         for node in nodes() {
-            // A process's own report about its links may predate the latest control command. So
-            // keep only its `NoSpace` alarm, and derive the unreachable peers from the partition.
+            // A process may not have noticed the latest `cut` or `heal` yet, so its report about
+            // unreachable peers can be outdated. Derive those peers from the partition instead. Of
+            // the report, keep only the `NoSpace` alarm.
             let report = reports.entry(node).or_default();
             report.troubles.retain(|trouble| trouble.kind == TroubleKind::NoSpace);
             report.symptoms =
@@ -68,7 +71,8 @@ impl Tolerance {
         self.assessment.active.contains(&node)
     }
 
-    /// Whether requests are answered. A full store still serves reads and deletes.
+    /// Whether the cluster answers requests. This is true even if the storage quota is reached,
+    /// because reads and deletes still work.
     pub(super) fn is_serving(&self) -> bool {
         self.assessment.outage().is_none_or(|outage| outage.kind == ProblemKind::StoreFull)
     }
@@ -84,8 +88,8 @@ impl fmt::Display for Tolerance {
         }
         write!(f, "{voters} of {} acceptors vote ({needed} needed)", quorums.count())?;
 
-        // Ignore a missing leader: an election that can succeed is over before the user's next
-        // command.
+        // Don't mention a missing leader. If an election is possible at all, it will be over before
+        // the user's next command.
         let mut kinds = assessment.problems.iter().map(|problem| problem.kind);
         f.write_str(match kinds.find(|kind| *kind != ProblemKind::NoLeader) {
             _ if voters < quorums.phase2() => ": no quorum, so writes wait",
