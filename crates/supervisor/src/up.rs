@@ -23,7 +23,7 @@ use crate::supervision::{
 use crate::timeline::Verbosity;
 use upkeep::Upkeep;
 
-/// How long to wait for the daemons behind relays to listen.
+/// With `--relays`, how long to wait for the daemons to listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster that is ready to be started.
@@ -40,9 +40,10 @@ pub struct Up {
     /// Whether connections pass through relays (TCP proxies), so that the user can partition the
     /// cluster.
     pub has_relays: bool,
-    /// Whether `synod` finds the cluster from any directory, without flags.
+    /// Whether the `synod` client finds this cluster from any directory, without flags. If not, the
+    /// example commands that are printed include `--cluster`.
     pub is_found_by_synod: bool,
-    /// Whether this process is the child of [`Up::detach`].
+    /// Whether this is the background process that [`Up::detach`] has started.
     pub is_detached: bool,
 }
 
@@ -88,18 +89,20 @@ impl Up {
         let chaos = self.chaos.take();
         let local = &self.local;
         let socket = self.open_socket().await?;
-        // An error is tolerable: without the registration, commands still find this supervisor in a
-        // default directory, or through --data-dir.
+        // Register this supervisor, so that control commands can find it wherever its data
+        // directory is. A failure is tolerable: they still find it in a default directory, or
+        // through `--data-dir`.
         let _registration = Registration::publish(local).ok();
 
-        // Claim the ports, so that a demo or test that starts at the same moment avoids them. A
-        // failure is ignored, because the code that wrote the cluster file may already have claimed
-        // the ports for this cluster.
+        // Reserve the cluster's ports, so that a demo or test that starts at the same moment avoids
+        // them. Ignore a failure: if this program has just generated the cluster file, it already
+        // holds the reservation.
         let mut ports = Ports::default();
         ports.try_claim_cluster(&local.cluster);
 
-        // In a clone of the repository, this lock lets `synod` find the example cluster. If locking
-        // fails, the user has to name the cluster file.
+        // When running the repository's example cluster file, lock that file's directory. The lock
+        // tells the `synod` client that this cluster is running. If locking fails, the user has to
+        // name the cluster file.
         let _lock = match local.cluster_file.parent() {
             Some(directory) if local.cluster_file.ends_with(EXAMPLE) => local_cluster::claim(directory).ok(),
             _ => None,
@@ -273,8 +276,9 @@ impl Up {
     }
 }
 
-/// Waits until every daemon has answered or failed. This is needed with relays: a relay accepts
-/// connections before its daemon listens, so formation wouldn't recognize that it must wait.
+/// Waits until every daemon has answered a status request, or has failed. Call this before forming
+/// a cluster that has relays. A relay accepts connections before its daemon listens, so formation
+/// would wrongly assume that the daemon is up.
 async fn wait_for_daemons(supervisor: &Supervisor) {
     let all_started = supervisor.wait_for(|state| {
         let has_started = |node| state.statuses.contains_key(&node) || state.fleet.failure(node).is_some();

@@ -1,5 +1,5 @@
-//! The catalog of the torture test's faults. Each kind of fault has a name, and a function that
-//! creates a random instance of it.
+//! The faults that the torture test injects into a running cluster, one per round. Each kind of
+//! fault has a name, and a function that creates a random instance of it.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -19,8 +19,9 @@ use crate::network::{Conditions, between};
 /// A kind of fault: its name in the report, and the function that creates a random instance.
 pub(super) type FaultKind = (&'static str, fn(&Targets, &mut StdRng) -> Box<dyn Fault>);
 
-/// How many times a pair of simultaneous faults is drawn in one cycle through all kinds. Pairs get
-/// more weight than other kinds because there are many possible pairs.
+/// How many times the kind "two faults at once" appears in the list from which faults are drawn.
+/// Every other kind appears once. This kind gets more weight because it has many possible
+/// combinations.
 const PAIR_WEIGHT: usize = 8;
 
 /// The kinds whose name contains `word`.

@@ -1,7 +1,9 @@
-//! The torture test's final check for resource leaks (I14: queues and memory stay bounded). Once
-//! all clients have disconnected and all keys are deleted, each process must return to within fixed
-//! limits on memory, disk, descriptors, threads and sessions. The limits don't depend on how long
-//! the test has run.
+//! The torture test's final check for resource leaks. It tests the invariant that queues and memory
+//! stay bounded (I14 in `tests/README.md`).
+//!
+//! The check runs after all clients have disconnected and all keys are deleted. Each process must
+//! then be within fixed limits on memory, disk, descriptors, threads and sessions. The limits don't
+//! depend on how long the test has run.
 
 use std::time::Duration;
 
@@ -42,9 +44,9 @@ fn current_leaks(targets: &Targets) -> Vec<String> {
     let mut leaks = Vec::new();
     for (node, pid) in daemons.into_iter().filter_map(|node| Some((node, state.fleet.pid(node)?))) {
         let usage = ResourceUsage::of(pid, &targets.local.data_dir.join(node.to_string()));
-        // Each role of a server has its own connections and directory, so the socket limit is
-        // multiplied by the number of roles. The limits on memory, threads and open files apply to
-        // the whole process.
+        // A server runs several roles, and each role has its own connections. So multiply the
+        // socket limit by the number of roles. The disk limits apply to each role's directory, and
+        // the limits on memory, threads and open files apply to the whole process.
         let roles = targets.servers.roles_with(node).len() as u64;
         let limits = ResourceUsage { sockets: roles * sockets, ..limits };
         leaks.extend(usage.excess_over(&limits).map(|excess| format!("{node} has {excess}")));

@@ -1,5 +1,6 @@
 //! The mixed-version torture test, in which processes switch between an earlier release and this
-//! one. This module defines the additional faults of that test, and their schedule.
+//! one. Like the usual torture test, it injects one fault per *round*. This module defines its
+//! additional faults, and decides in which rounds they are used. The test has four stages:
 //!
 //! | stage | what happens in addition to the usual faults |
 //! |---|---|
@@ -28,7 +29,8 @@ use outdated::Outdated;
 use switch::{Rollback, RoundTrip, Switch};
 use upgrade::Upgrade;
 
-/// How many times each kind of [`MIXED`] and [`UPGRADED`] is drawn in one cycle through all kinds.
+/// How many times each fault of [`MIXED`] and [`UPGRADED`] appears in the list from which faults
+/// are drawn. A usual single fault appears once.
 const WEIGHT: usize = 3;
 
 /// The faults that are added until the cluster version is raised.
@@ -67,8 +69,8 @@ const UPGRADED: &[FaultKind] = &[
     ("a learner starts an outdated release", |targets, random| {
         Box::new(Outdated::new(targets, targets.sample(RoleKind::Learner, 1, random)))
     }),
-    // Downgrade all proposers, because a single one would have no reason to campaign while another
-    // proposer leads.
+    // Downgrade all proposers. A single outdated proposer wouldn't even try to lead while another
+    // proposer is the leader, so the fault would test nothing.
     ("all proposers start an outdated release", |targets, _| {
         Box::new(Outdated::new(targets, targets.all(RoleKind::Proposer)))
     }),
@@ -102,8 +104,9 @@ impl UpgradeSchedule {
         UpgradeSchedule { upgrade_round, upgrade_at: Instant::now() + duration * 3 / 4, afterwards: UPGRADED }
     }
 
-    /// Keeps switching between the releases after the upgrade. This is for releases that support
-    /// the same cluster version, where the earlier release never becomes outdated.
+    /// Makes the test keep switching processes between the releases after the upgrade. Use this if
+    /// both releases support the same cluster version, because the earlier release then remains
+    /// usable.
     pub(super) fn allow_downgrades(self) -> UpgradeSchedule {
         UpgradeSchedule { afterwards: MIXED, ..self }
     }
@@ -123,7 +126,7 @@ impl UpgradeSchedule {
         }
     }
 
-    /// The round of the upgrade, if that is `round` or an earlier one.
+    /// The round in which the upgrade happens, or `None` if the upgrade comes later than `round`.
     pub(super) fn upgraded_by(&self, round: u64) -> Option<u64> {
         self.upgrade_round.filter(|upgrade| *upgrade <= round)
     }
@@ -135,7 +138,7 @@ impl UpgradeSchedule {
     }
 }
 
-/// Whether a kind of fault that needs two releases has `word` in its name.
+/// Whether `word` occurs in the name of any fault that this module adds.
 pub(super) fn has_kind(word: &str) -> bool {
     MIXED.iter().chain([&UPGRADE]).chain(UPGRADED).any(|(name, _)| name.contains(word))
 }

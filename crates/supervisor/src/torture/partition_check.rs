@@ -1,9 +1,9 @@
-//! Checks that the partitions that the torture test injects can't be bypassed.
+//! Checks that no process can bypass the network partitions of the torture test.
 //!
-//! A partition is effective only if every process and client reaches the others through its own
-//! proxies, which its cluster file lists. The only other addresses that it can learn are those in
-//! the roster. Those addresses (the *admin links*) must therefore be blocked, except during
-//! administration commands.
+//! The test injects partitions in TCP proxies. Each process and client has its own proxies, and a
+//! cluster file that lists their addresses. But a process can also learn the addresses in the
+//! roster, and could use those to get around a partition. So the roster's addresses (the *admin
+//! links*) are blocked, except while an administration command needs them.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use crate::network::Network;
 /// Timeout for a member's answer.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Wraps a fault whose `end` performs a reconfiguration. The addresses in the roster are unblocked
-/// while `end` runs.
+/// Wraps a fault whose `end` changes the cluster's membership. That change needs the addresses in
+/// the roster, so they are unblocked while `end` runs.
 pub(super) struct WithAdminLinks<F>(pub(super) F, pub(super) Network);
 
 impl<F: Fault> fmt::Display for WithAdminLinks<F> {
@@ -46,7 +46,8 @@ impl<F: Fault> Fault for WithAdminLinks<F> {
 /// Whether any member answers at its address in the roster, which would bypass every partition.
 pub(super) async fn can_be_bypassed(targets: &Targets) -> bool {
     let file = &targets.local.cluster;
-    // If the cluster doesn't answer at all, the round fails for that reason.
+    // If the cluster doesn't answer at all, report no bypass. Other checks fail the test in that
+    // case.
     let Ok(present) = membership::discover(file, REPLY_TIMEOUT).await else { return false };
     membership::discover(&file.with_rosters(&present.rosters, None), REPLY_TIMEOUT).await.is_ok()
 }

@@ -102,12 +102,14 @@ impl BinDirs {
     }
 }
 
-/// Moves the processes of a cluster between the releases. Clones share one list of findings.
+/// Switches the processes of a cluster between the two releases, and collects the test failures
+/// that are detected on the way. Clones share one list of failures.
 #[derive(Clone, Debug)]
 pub(super) struct Releases {
     bin_dirs: BinDirs,
     supervisor: Supervisor,
-    /// The cluster file for `synod admin`. Its addresses are those of the roster.
+    /// The cluster file for `synod admin`. It has the roster's addresses, whereas each daemon's
+    /// file has the addresses of that daemon's proxies.
     admin_file: PathBuf,
     /// A description of each test failure that the faults have detected.
     findings: Rc<RefCell<Vec<String>>>,
@@ -185,8 +187,8 @@ impl Releases {
         clauses
     }
 
-    /// Chooses at random the release with which each process restarts, if this round's fault kills
-    /// it.
+    /// Picks a random release for the next start of each process. This takes effect only if a fault
+    /// kills the process.
     pub(super) fn draw_next_releases(&self, random: &mut StdRng) {
         for node in self.nodes() {
             self.set_next_release(node, if random.random() { Release::This } else { Release::Earlier });
@@ -220,7 +222,7 @@ impl Releases {
         self.supervisor.state().fleet.replace_program(program);
     }
 
-    /// Restarts a process that is kept down, using the executable of `release`.
+    /// Restarts a process that was stopped or killed, using the executable of `release`.
     pub(super) fn start(&self, node: NodeId, release: Release) {
         self.set_next_release(node, release);
         self.supervisor.restart(node);

@@ -1,4 +1,5 @@
-//! Selects the processes and links that the torture test's faults hit, and builds those faults.
+//! Helpers for the torture test's faults: they select the processes, disks and network links to
+//! hit, and build the faults.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -51,8 +52,8 @@ impl Targets {
         sorted_sample(&self.all(kind), count, random)
     }
 
-    /// Like `sample`, but leaves out the nodes that share a process with `from`, because `from`
-    /// doesn't reach those over the network.
+    /// Like `sample`, but leaves out the nodes that run in the same process as `from`. No network
+    /// link connects them to `from`, so a partition can't separate them.
     pub(super) fn sample_remote(
         &self,
         from: NodeId,
@@ -88,9 +89,9 @@ impl Targets {
         Box::new(WipeLearner::new(learner, victim, &self.supervisor, &self.local))
     }
 
-    /// A fault that applies `conditions` to each direction for which `is_affected(from, to)` is
-    /// true. The roles of a server share its proxies, so a fault on one role's link affects all
-    /// roles of that server.
+    /// A fault that applies `conditions`, such as a delay, to the traffic from one node to another
+    /// wherever `is_affected(from, to)` is true. Links are simulated per process. So a fault on the
+    /// link of one role of a server affects all roles of that server.
     pub(super) fn links(
         &self,
         description: String,
@@ -109,7 +110,7 @@ impl Targets {
         Box::new(Links::new(&self.network, description, directions))
     }
 
-    /// Partitions the directions for which `is_affected` is true.
+    /// Blocks the traffic from one node to another wherever `is_affected(from, to)` is true.
     pub(super) fn partition_one_way(
         &self,
         description: String,
@@ -118,7 +119,7 @@ impl Targets {
         self.links(description, Conditions::SILENT, is_affected)
     }
 
-    /// Partitions both directions of a link if `is_affected` is true for either of them.
+    /// Blocks both directions of a link if `is_affected` is true for either direction.
     pub(super) fn partition(
         &self,
         description: String,
@@ -127,7 +128,8 @@ impl Targets {
         self.partition_one_way(description, |from, to| is_affected(from, to) || is_affected(to, from))
     }
 
-    /// The nodes of a random half of all processes. Each client host counts as a process.
+    /// Picks a random half of all processes, and returns their nodes. The clients on one simulated
+    /// host count as one process.
     pub(super) fn random_half(&self, random: &mut StdRng) -> Vec<NodeId> {
         let mut processes = self.network.parties().to_vec();
         processes.retain(|node| self.servers.process_of(*node) == *node);

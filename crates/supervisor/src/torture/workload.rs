@@ -2,8 +2,10 @@
 //! has several *callers*, which are loops that send one put, delete or get at a time. Half of the
 //! sessions are repeatedly closed and reopened.
 //!
-//! Callers don't pause between rounds: each request belongs to the history of the round in which it
-//! begins. Callers are rate-limited, so histories take bounded memory however fast the cluster is.
+//! The test runs in *rounds*, with one fault each. The requests and replies of a round form its
+//! *history*, which is checked for linearizability. Callers don't pause between rounds, so a
+//! request belongs to the round in which it begins. Callers are rate-limited, so that a history
+//! takes bounded memory however fast the cluster is.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,10 +24,10 @@ use super::history::{KEYS, Request, RoundHistory};
 
 /// Every request must end within this time.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// Extra time before a request counts as having missed its deadline. It is needed because this
-/// process shares its CPUs with the whole cluster.
+/// Extra time before a request counts as having missed its deadline. This process shares its CPUs
+/// with the whole cluster, so its timers may fire late.
 const GRACE: Duration = Duration::from_secs(1);
-/// Number of concurrent sessions. Every second session is closed and reopened repeatedly.
+/// Number of concurrent sessions. Half of them are closed and reopened repeatedly.
 const SESSIONS: usize = 8;
 /// Number of callers per session, each with one request in flight.
 const CALLERS: usize = 8;
@@ -53,7 +55,7 @@ impl ReplyGap {
     }
 }
 
-/// The longest intervals during which any one session received no successful reply.
+/// The longest time that any session went without a successful reply, for writes and for reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Gaps {
     /// The longest time without an answer to a write.
@@ -65,7 +67,7 @@ pub(super) struct Gaps {
 #[derive(Debug)]
 struct Shared {
     history: Mutex<Arc<RoundHistory>>,
-    /// For each session, the gaps between answers to writes and between answers to reads.
+    /// For each session, one entry for its writes and one for its reads.
     reply_gaps: Mutex<Vec<[ReplyGap; 2]>>,
     /// The number of requests that didn't end by their deadline.
     missed_deadlines: AtomicU64,
@@ -87,8 +89,8 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    /// Starts the sessions, distributed over `hosts`. Each host is given as the cluster
-    /// configuration that its clients use.
+    /// Starts the sessions, and spreads them over the simulated hosts. `hosts` has the cluster
+    /// configuration that each host's clients use.
     pub(super) fn start(hosts: &[Cluster], round: u64, seed: u64) -> Workload {
         let gap = ReplyGap { last: Instant::now(), longest: Duration::ZERO };
         let shared = Arc::new(Shared {
@@ -166,8 +168,8 @@ impl Workload {
             }
         };
         stream::iter(0..KEYS).for_each_concurrent(CLEANUP_CONCURRENCY, close).await;
-        // Wait until no other request refers to this history. That doesn't take long, because the
-        // round's requests began at least a round ago and have a deadline.
+        // Wait until no request in flight still refers to this history. That doesn't take long,
+        // because those requests began at least a round ago, and each has a deadline.
         let mut history = history;
         loop {
             match Arc::try_unwrap(history) {
@@ -191,7 +193,7 @@ impl Workload {
     }
 }
 
-/// Runs sessions on one host, one after the other.
+/// Keeps one session running on one host. If the session is closed, the loop opens a new one.
 struct SessionLoop {
     number: usize,
     cluster: Cluster,
@@ -259,7 +261,8 @@ impl Caller {
             0..9 => {
                 self.puts += 1;
 
-                // The caller's number and its count of puts make the label unique.
+                // The label identifies the value in the history. It is unique, because it combines
+                // this caller's number and its count of puts.
                 let label = self.puts << 16 | self.number;
                 let large = self.random.random_ratio(1, 50);
                 let bytes = self.random.random_range(if large { 4_000..40_000 } else { 16..600 });

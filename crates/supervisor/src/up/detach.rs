@@ -1,7 +1,7 @@
-//! `up --detach`: runs the same command again as a child process in its own session, and waits
-//! until the child's cluster serves. As in s6's readiness notification, the child reports readiness
-//! by writing one byte to an inherited descriptor. Here, that descriptor is the child's standard
-//! input.
+//! `up --detach`: runs the same command again as a child process in its own Unix session, and waits
+//! until the child's cluster serves. The child reports that by writing one byte to its standard
+//! input, which is a socket to the parent. The s6 supervision suite uses the same kind of readiness
+//! notification.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, SeekFrom};

@@ -48,8 +48,9 @@ impl<'a> Upkeep<'a> {
     /// Restores deleted files. Returns only if the data directory was removed or replaced.
     pub(super) async fn run(&self, supervisor: &Supervisor) -> Error {
         let mut missed_before = BTreeSet::new();
-        // The directory is also checked at each of the supervisor's events, including a daemon's
-        // exit. Its loss is thus noticed before a daemon is restarted in a new directory.
+        // Check the directory not only at each interval, but also after each event in the
+        // supervisor, such as a daemon's exit. Otherwise a daemon could be restarted in a new
+        // directory before the loss of the old one is noticed.
         let loss = || supervisor.wait_for(|_| self.is_directory_lost().then_some(()));
         while timeout(INTERVAL, loss()).await.is_err() {
             let cluster_file = supervisor.state().cluster_file().to_path_buf();
@@ -57,8 +58,9 @@ impl<'a> Upkeep<'a> {
                 supervisor.state().set_cluster_file(&self.local.cluster_file);
             }
 
-            // Restore a file only when it is missing for the second time, because the user may be
-            // in the middle of removing the whole directory.
+            // Restore a file only if it is missing at two consecutive checks. The user may be in
+            // the middle of removing the whole directory, and a recreated file would get in the
+            // way.
             let files =
                 [cluster_file, self.local.timeline()].into_iter().chain(self.socket.map(ControlSocket::path));
             let missing: BTreeSet<PathBuf> = files.filter(|file| !file.exists()).collect();
@@ -86,7 +88,8 @@ impl<'a> Upkeep<'a> {
         }
     }
 
-    /// Restores the deleted `file`. Returns a phrase that describes the action, for the timeline.
+    /// Restores the deleted `file`. Returns a phrase that describes the action, for the
+    /// supervisor's event log.
     async fn restore(&self, file: &Path, supervisor: &Supervisor) -> io::Result<String> {
         if file == self.local.timeline() {
             supervisor.state().fleet.timeline().restore()?;

@@ -2,9 +2,11 @@
 //! starts the earlier release by mistake.
 //!
 //! The outdated process must exit with an error, or be refused by its peers. It must not become the
-//! leader, vote on a new slot, or apply a new slot. It runs outside the supervisor's `Fleet`,
-//! because its exit must not count as an unexpected death. Once this release is running again, the
-//! round's usual checks show that the outdated process did no harm.
+//! leader, vote on a new slot, or apply a new slot.
+//!
+//! The fault starts that process directly, because the supervisor would count its exit as an
+//! unexpected death. Afterwards, the fault restarts the current release, and the test's usual
+//! checks verify that the outdated process did no harm.
 
 use std::fmt;
 use std::time::Duration;
@@ -37,8 +39,8 @@ pub(super) struct Outdated {
     releases: Releases,
     cluster: Cluster,
     nodes: Vec<NodeId>,
-    /// For each outdated process: a sender whose drop stops the process, and the task that returns
-    /// an error if the process misbehaved.
+    /// A sender and a task for each outdated process. Dropping the sender stops the process. The
+    /// task returns an error if the process has misbehaved.
     running: Vec<(oneshot::Sender<()>, JoinHandle<Result<()>>)>,
 }
 
@@ -111,9 +113,10 @@ async fn run(program: Program, cluster: Cluster, reached: Slot, ended: oneshot::
 /// Polls the process, and returns an error if it participates in the protocol. Otherwise this never
 /// returns.
 ///
-/// The process participates if it leads, or advances beyond a limit. The limit is `reached`, a slot
-/// that the cluster had reached before the process started. The process's data may already have
-/// been further than that, so its first status can raise the limit.
+/// The process participates if it becomes the leader, or if it votes on or applies a slot beyond a
+/// limit. `reached` is a slot that the cluster had reached before the process started. The
+/// process's disk may already hold later slots, so the limit is the higher of `reached` and the
+/// first slot that the process reports.
 async fn detect_participation(cluster: &Cluster, node: NodeId, reached: Slot) -> Result<()> {
     let mut limit = None;
     loop {

@@ -1,5 +1,5 @@
-//! The faults of the mixed-version torture test that upgrade and downgrade processes, while the
-//! cluster version still allows both releases.
+//! The faults of the mixed-version torture test that switch processes between an earlier release
+//! and this one. They are used only while the cluster version is low enough for both releases.
 
 use std::fmt;
 
@@ -57,9 +57,10 @@ pub(super) enum Rollback {
     AfterCrash,
 }
 
-/// Upgrades every process, lets the cluster serve for a while, and then rolls all processes back. A
-/// release might begin to write new formats only when all processes run it, and random switches
-/// would seldom reach that state.
+/// Upgrades every process, lets the cluster serve for a while, and then rolls all processes back.
+///
+/// This catches a release that begins to write new formats once all processes run it, which would
+/// break the rollback. Switching single processes at random would seldom upgrade them all.
 pub(super) struct RoundTrip {
     releases: Releases,
     order: Vec<NodeId>,

@@ -1,5 +1,5 @@
-//! The round of the mixed-version torture test that upgrades the cluster under load, as an operator
-//! would: with a rolling restart, followed by `synod admin upgrade`.
+//! The step of the mixed-version torture test that upgrades the cluster under load. Like an
+//! operator, it does a rolling restart, and then runs `synod admin upgrade`.
 
 use std::fmt;
 
@@ -38,8 +38,8 @@ impl Upgrade {
             ensure!(!is_upgraded, "`synod admin upgrade` succeeded while {last} ran the earlier release");
         }
 
-        // With all processes on this release, the upgrade must succeed, and so must a repetition of
-        // it.
+        // With all processes on this release, the command must succeed. Running it a second time
+        // must succeed too.
         self.releases.rolling_restart(&[*last], Release::This).await;
         for time in ["first", "second"] {
             let (is_upgraded, stderr) = self.admin_upgrade().await?;
@@ -51,9 +51,10 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Runs `synod admin upgrade`, and returns whether it succeeded, and its standard error. The
-    /// command connects to the addresses in the roster, which are normally blocked, so they are
-    /// unblocked while it runs.
+    /// Runs `synod admin upgrade`. Returns whether it succeeded, and its standard error.
+    ///
+    /// The command connects to the addresses in the roster. The test normally blocks those, so that
+    /// no process can bypass a partition. They are unblocked while the command runs.
     async fn admin_upgrade(&self) -> Result<(bool, String)> {
         self.network.set_admin_links_open(true);
         let ended = self.releases.admin(Release::This, "upgrade").await;
