@@ -1,4 +1,4 @@
-//! The flags that select the cluster that `synod-view live` watches. [`ClusterSource`] defines the
+//! The flags that tell `synod-view live` which cluster to watch. [`ClusterSource`] defines the
 //! precedence of flags and environment variables.
 
 use anyhow::{Result, bail};
@@ -10,8 +10,9 @@ use synod_console::{ClusterSource, eprintln};
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, printable};
 
-/// The flags that select a cluster. Their parser is written by hand, because it must distinguish a
-/// value that was given as a flag from a value in an environment variable.
+/// The flags that select a cluster. Their parser is written by hand, because a flag takes
+/// precedence over an environment variable, and a derived parser wouldn't show where a value came
+/// from.
 #[derive(Debug)]
 pub(crate) struct ClusterChoice {
     flags: ClusterFlags,
@@ -20,8 +21,8 @@ pub(crate) struct ClusterChoice {
 }
 
 impl ClusterChoice {
-    /// Discovers the cluster from its members or reads its cluster file, and prints the cluster's
-    /// name.
+    /// Loads the cluster's configuration, either by querying the members at `endpoints` or from the
+    /// cluster file. Prints the cluster's name.
     pub(crate) async fn find(self) -> Result<Cluster> {
         let (cluster, source) = if let Some(addresses) = &self.endpoints {
             let endpoints = Endpoints::from(addresses).protection(self.protection()?);

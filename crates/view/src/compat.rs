@@ -17,7 +17,8 @@ pub(crate) mod play {
     pub use crate::play::{PlayRequest as Question, PlayResponse as Answered};
 }
 
-/// The name, title and tasks of a lesson. A [`Lesson`] contains the same information.
+/// The name, title and tasks of one of the interactive Paxos lessons. A [`Lesson`] contains the
+/// same information.
 #[derive(Debug, Serialize)]
 pub struct Contents {
     name: String,

@@ -1,6 +1,10 @@
-//! The interface of the judge's rule checkers. The judge tests a student's acceptor or proposer.
-//! After each step of the student's program, the checker for that role receives the program's
-//! input, its output, and its earlier crashes.
+//! The interface of the judge's rule checkers. The *judge* tests a student's implementation of a
+//! Paxos acceptor or proposer. That program reads and prints one protocol message per line, and
+//! prints a `save` line to persist its state. The judge simulates crashes, and restarts the program
+//! with its saved state.
+//!
+//! After each step of the program, the checker for its role receives the program's input, its
+//! output, and its earlier crashes.
 
 use super::habits::Habits;
 use super::rule::Violation;
@@ -14,7 +18,8 @@ pub(super) struct Exchange<'a> {
     /// The number of the acceptor that sent the input line, or 0 if no acceptor sent it.
     pub(super) from: u16,
     pub(super) read: &'a Line,
-    /// The lines that the program printed before any crash, except for `save` lines.
+    /// The lines that the program printed in this step, without `save` lines. If a crash
+    /// interrupted the step, these are only the lines before the crash.
     pub(super) said: &'a [Line],
     /// Whether a crash interrupted the step. In that case, a missing response isn't a mistake.
     pub(super) is_cut: bool,
@@ -24,17 +29,20 @@ pub(super) struct Exchange<'a> {
 
 pub(super) struct Crash {
     pub(super) step: usize,
-    /// Whether the crash came after the program had sent a message, and before the `save` line of
-    /// the same step.
+    /// Whether the program had sent a message, but hadn't yet printed that step's `save` line, when
+    /// the crash came.
     pub(super) is_before_save: bool,
     /// The saved state with which the program restarted.
     pub(super) state: String,
 }
 
 impl Exchange<'_> {
-    /// If the program has crashed at `step` or later, returns an explanation that blames the first
-    /// such crash for the loss of `what`. The crash is very likely the cause, because a shrunk
-    /// (minimized) run contains only the crashes that are needed to reproduce the mistake.
+    /// Explains a mistake as the result of a crash. `what` names something that the program knew at
+    /// `step` and has since forgotten, such as "your promise". Returns `None` unless the program
+    /// has crashed at `step` or later, and otherwise blames the first such crash.
+    ///
+    /// The crash is very likely the cause, because the judge minimizes a failing run until only the
+    /// necessary crashes remain.
     pub(super) fn blame_crash(&self, step: usize, what: &str) -> Option<String> {
         let Crash { step, is_before_save, state } = self.crashes.iter().find(|crash| crash.step >= step)?;
         Some(match is_before_save {
@@ -50,7 +58,7 @@ impl Exchange<'_> {
 
 /// Checks the rules of one role.
 pub(super) trait RuleChecker {
-    /// Checks one step, and records in `habits` what the step reveals about the program's
-    /// behaviour.
+    /// Checks one step. Also records in `habits` any patterns that the step reveals, such as always
+    /// taking the first reported value. The judge uses those for hints.
     fn check(&mut self, exchange: &Exchange<'_>, habits: &mut Habits) -> Result<(), Violation>;
 }

@@ -1,5 +1,6 @@
-//! Turns the protocol messages (lines) that a student's program reads and prints into phrases for
-//! the judge's report. The phrases use the terms of "Paxos Made Simple".
+//! Turns protocol messages into phrases for the report of the *judge*, which tests a student's
+//! Paxos implementation. A `Line` is one message that the student's program reads or prints. The
+//! phrases use the terms of "Paxos Made Simple".
 
 use super::json::visible;
 use crate::play::{NO_OP, join_with_and};
@@ -8,7 +9,8 @@ use crate::trace::{Line, NOTHING, Vote};
 /// How many items of a long list are shown at each of its ends.
 const SHOWN_AT_EACH_END: usize = 4;
 
-/// A phrase such as ` for slot 2`. It is empty unless the program implements a log.
+/// A phrase such as ` for slot 2`. It is empty unless `is_log`, which means that the program
+/// implements a log of slots (Multi-Paxos).
 pub(super) fn slot(slot: u64, is_log: bool) -> String {
     if is_log { format!(" for slot {slot}") } else { String::new() }
 }
@@ -27,8 +29,9 @@ pub(super) fn proposal(vote: &Vote, is_log: bool) -> String {
     format!("proposal {} ({}){}", vote.ballot, value(&vote.value), slot(vote.slot, is_log))
 }
 
-/// Shortens the list that begins at index `first` of `items`, if it is long. Its middle is replaced
-/// by one item, which `more` creates from the number of omitted items.
+/// Shortens a long list by replacing its middle with one item, such as "5 more". `more` creates
+/// that item from the number of omitted items. The items before index `first` aren't part of the
+/// list, and are kept.
 pub(super) fn abridge<T>(items: &mut Vec<T>, first: usize, more: impl FnOnce(usize) -> T) {
     let middle = first + SHOWN_AT_EACH_END..items.len().saturating_sub(SHOWN_AT_EACH_END);
     if middle.len() > 1 {
@@ -47,7 +50,7 @@ fn abridged(items: impl Iterator<Item = String>) -> Vec<String> {
     items
 }
 
-/// The last item in the text that [`lines`] returns.
+/// The phrase for the last line, which is also the last item that [`lines`] would list.
 pub(super) fn last_of(lines: &[Line], is_log: bool) -> Option<String> {
     abridged(lines.iter().map(|it| line(it, is_log))).pop()
 }

@@ -1,10 +1,10 @@
-//! Infers why a student's program broke a rule, so that the judge can give a hint. A *habit* is a
-//! possible explanation of the program's behaviour, such as "it takes the value that was reported
-//! first".
+//! Infers why a student's Paxos implementation broke a rule, so that the *judge*, which tests that
+//! program, can give a hint. A *habit* is a possible explanation of the program's behaviour, such
+//! as "the proposer takes the value that was reported first".
 //!
-//! One run seldom proves an explanation: the value that the program took may be the first that it
-//! read, and also the greatest. So the checkers test each habit wherever it applies, across all
-//! schedules (simulated runs). A hint names a habit only if no run has refuted it.
+//! One run seldom proves a habit. For example, the value that the proposer took may be both the
+//! first that was reported and the greatest. So evidence for each habit is collected across all
+//! *schedules* (simulated runs). A hint names a habit only if no run has refuted it.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ pub(super) enum Habit {
 /// The evidence for one habit.
 #[derive(Clone, Copy, Default)]
 struct Evidence {
-    /// The number of cases in which the program followed the habit, and the reference solution
-    /// wouldn't have.
+    /// The number of cases in which the program followed the habit. Only cases in which the
+    /// reference solution would act differently are counted.
     cases: usize,
     /// Whether the program has acted against the habit in any case.
     is_refuted: bool,
@@ -87,8 +87,8 @@ impl Habit {
 }
 
 impl Habits {
-    /// Records whether the program followed `habit`, in a case in which the reference solution
-    /// wouldn't.
+    /// Records whether the program followed `habit`. Call this only if the habit and the reference
+    /// solution would lead to different actions.
     pub(super) fn observe(&mut self, habit: Habit, is_followed: bool) {
         let evidence = self.0.entry(habit).or_default();
         evidence.cases += usize::from(is_followed);
@@ -103,9 +103,12 @@ impl Habits {
         }
     }
 
-    /// A hint that names the habit that broke `rule`. `self` holds the evidence from all schedules,
-    /// and `run` the evidence from the failing one. Returns `None` unless exactly one habit fits
-    /// both, with at least `MIN_CASES` cases.
+    /// Returns a hint that names the habit that broke `rule`. `self` holds the evidence from all
+    /// schedules, and `run` the evidence from the failing one.
+    ///
+    /// A habit fits if it can break `rule`, was followed in the failing schedule, and was never
+    /// refuted. There is a hint only if exactly one habit fits, and it has at least `MIN_CASES`
+    /// cases.
     pub(super) fn hint(&self, rule: Rule, run: &Habits) -> Option<String> {
         let mut fitting = self.0.iter().filter_map(|(habit, all)| {
             let shows = run.0.get(habit).is_some_and(|own| own.cases > 0 && !own.is_refuted);
@@ -115,8 +118,8 @@ impl Habits {
         fitting.next().is_none().then(|| format!("In all {cases} cases in which it mattered, {mistake}."))
     }
 
-    /// Descriptions of the safe variants that the program has shown. They count as safe only if the
-    /// program has broken no rule.
+    /// Describes the safe variants of Paxos that the program has used. The descriptions call them
+    /// safe, which holds only if the program has broken no rule.
     pub(super) fn variants(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().filter(|(_, evidence)| evidence.cases > 0).filter_map(|(habit, _)| habit.variant())
     }

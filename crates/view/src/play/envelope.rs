@@ -1,19 +1,19 @@
-//! The messages that the sandbox (the simulated cluster of the lessons) shows to the user. This
-//! module decides which kinds of messages are visible, and records what happened to each visible
-//! message.
+//! The messages that the sandbox shows to the user. The sandbox is the simulated cluster of the
+//! interactive Paxos lessons. This module decides which kinds of messages are visible, and records
+//! what happened to each visible message.
 
 use synod_protocol::message::Message;
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId, SlotRange};
 
-/// The outcome of a message that has stopped being in flight.
+/// What has become of a message that is no longer in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Fate {
     Arrived,
     Refused,
-    /// A client's command has reached a proposer that isn't the leader. This is not a refusal in
-    /// the sense of Paxos.
+    /// The message was a client's command, and reached a proposer that isn't the leader. This is
+    /// kept apart from `Refused`, because it isn't a refusal in the sense of Paxos.
     Redirected,
     Lost,
 }
@@ -36,7 +36,8 @@ pub(crate) struct Envelope {
     pub(crate) end: Option<(f64, Fate)>,
 }
 
-/// Whether this kind of message is visible, so that the user decides when it is delivered.
+/// Whether this kind of message is visible. The user decides when a visible message is delivered.
+/// All other messages are delivered automatically.
 pub(super) fn is_shown(summary: MessageSummary) -> bool {
     match summary {
         MessageSummary::Prepare { .. }

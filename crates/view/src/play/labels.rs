@@ -1,5 +1,6 @@
-//! Short labels for the processes and messages on a board, which is the interactive diagram of a
-//! simulated cluster. Text between `**` is shown in bold.
+//! Short labels for the processes and messages in the interactive diagram of the Paxos lessons. The
+//! diagram shows a simulated cluster, the *sandbox*. Its values are drinks, such as tea. In a
+//! label, text between `**` is shown in bold.
 
 use synod_protocol::message::{Message, PhaseName, ProposeRefusal, ToClient, ToProposer};
 use synod_protocol::trace::summary::MessageSummary;
@@ -180,8 +181,9 @@ fn proposer_label(sandbox: &Sandbox, node: NodeId) -> String {
     }
 }
 
-/// The number of acceptors whose votes for the latest accept request of the leader `node` have
-/// reached that leader. `None` if it has sent no accept request at `ballot`.
+/// How many acceptors have confirmed the latest accept request of the leader `node`. Only
+/// confirmations that have reached the leader count. `None` if the leader has sent no accept
+/// request at `ballot`.
 fn votes_received(sandbox: &Sandbox, node: NodeId, ballot: Ballot) -> Option<usize> {
     let asked = sandbox.envelopes().iter().rev().find_map(|envelope| match envelope.summary {
         MessageSummary::Accept { ballot: asked, slots } if (envelope.from, asked) == (node, ballot) => {

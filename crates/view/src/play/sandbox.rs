@@ -1,17 +1,20 @@
-//! The sandbox: a small simulated cluster that runs the real acceptor, proposer and learner code,
-//! and that the user steps through manually. Only this file and `actions` change its state. The
-//! code for pictures, narration and verdicts only reads it.
+//! The sandbox: the small simulated cluster of the interactive Paxos lessons. It runs the real
+//! acceptor, proposer and learner code, and the user steps through it manually. For comparison, it
+//! can run two-phase commit instead. Only this file and `actions` change its state. The code that
+//! draws, narrates and grades a run only reads it.
 //!
-//! A *move* is one action of the user, such as delivering a message or killing a process. A
-//! *moment* is one or more moves that form one step of a lesson. Clients *order drinks*: each put
-//! writes a value such as tea or coffee. The *lanes* are the timelines of the processes in the
-//! diagram.
+//! The sandbox has some terms of its own:
 //!
-//! A visible message stays in flight until a move delivers or drops it. Background messages
-//! (pre-votes, heartbeats, subscriptions) are delivered automatically, and never overtake a visible
-//! message between the same two processes. A heartbeat is dropped if it would change any visible
-//! state. An asynchronous network allows all of this, so any run of the sandbox could also happen
-//! in a real cluster.
+//! - A *move* is one action of the user, such as delivering a message or killing a process.
+//! - A *moment* is one step of a lesson, and consists of one or more moves.
+//! - The values are *drinks*, such as tea or coffee. A client *orders* a drink by sending a put.
+//! - The *lanes* are the timelines of the processes in the diagram.
+//!
+//! There are two kinds of messages. A *visible* message stays in flight until a move delivers or
+//! drops it. *Background* messages (pre-votes, heartbeats, subscriptions) are delivered
+//! automatically, but never overtake a visible message between the same two processes. A heartbeat
+//! is dropped if it would change anything that the user sees. A real network may delay and drop
+//! messages in the same way, so any run of the sandbox could also happen in a real cluster.
 //!
 //! The sandbox deliberately uses neither real time nor random numbers, so the same moves always
 //! give the same picture.
@@ -50,8 +53,8 @@ pub(crate) struct Process {
     pub(crate) actor: Option<Actor>,
     /// The process's disk, which survives a crash.
     pub(crate) disk: Option<Disk>,
-    /// For an acceptor with the deliberate bug "saves nothing": the initial disk, to which each
-    /// crash resets it.
+    /// Set only for an acceptor into which a lesson has injected the bug that it saves nothing.
+    /// Each crash resets that acceptor's disk to this initial state.
     initial_disk: Option<Disk>,
     /// How many times the process was started.
     incarnation: u64,
@@ -71,7 +74,7 @@ struct BackgroundMessage {
 
 /// A cluster whose messages, faults and clocks are controlled by moves.
 pub(crate) struct Sandbox {
-    /// The number of processes of each role.
+    /// The number of processes of each role, and whether they run Paxos or two-phase commit.
     cast: Cast,
     cluster: Cluster,
     id: ClusterId,
@@ -89,10 +92,10 @@ pub(crate) struct Sandbox {
     served_at: Option<f64>,
     /// The deliberate bug that a lesson has injected, if any.
     mistake: Option<Mistake>,
-    /// If the deliberate bug has caused two values to be chosen for one slot, a description of
-    /// that.
+    /// Set when the deliberate bug has caused two values to be chosen for one slot. The text
+    /// describes the conflicting votes.
     broken: Option<String>,
-    /// The text of each moment that has been played.
+    /// The moves of each moment that has been played, as text such as `kill-a2`.
     played: Vec<String>,
     /// The current time in the diagram. It advances by 1 for each moment, and a little more if the
     /// moment has several moves.
@@ -130,8 +133,9 @@ impl Sandbox {
                 NodeId::Acceptor(acceptor) => {
                     let mut disk = formed.disk(acceptor);
                     if cast.first_slot > Slot::FIRST {
-                        // The learners have already synced the preceding slot, so the acceptors
-                        // have truncated it.
+                        // This lesson begins at a later slot than slot 1. Make it look as if the
+                        // earlier part of the log had been applied by the learners and then
+                        // truncated.
                         disk.0.apply(&Record::Truncated { floor: cast.first_slot });
                     }
                     let initial_disk = (mistake == Some(Mistake::Forgets(node))).then(|| disk.clone());
@@ -145,8 +149,8 @@ impl Sandbox {
             }
         }
 
-        // Start the processes in the order of their ids. Acceptors open no connections, so they
-        // start first. Learners connect to proposers, so they start last.
+        // Start the processes in the order of their ids: acceptors, proposers, learners. Each
+        // process thus starts after the processes to which it opens connections.
         for node in sandbox.processes.keys().copied().collect::<Vec<_>>() {
             sandbox.start(node);
         }
@@ -331,8 +335,8 @@ impl Sandbox {
         }
     }
 
-    /// The values that a message is about. An `Accepted` message names only slots, so its values
-    /// are read from the sender's disk.
+    /// The names of the values that a message is about. An `Accepted` message contains only slot
+    /// numbers, so its values are read from the sender's disk.
     fn drinks_of(&self, from: NodeId, message: &Message, summary: MessageSummary) -> Vec<String> {
         let durable = || Some(&self.processes.get(&from)?.disk.as_ref()?.0);
         match summary {
@@ -344,7 +348,8 @@ impl Sandbox {
         }
     }
 
-    /// Delivers background messages, until all that remain are waiting behind a visible message.
+    /// Delivers background messages. A background message stays queued while an earlier visible
+    /// message with the same sender and receiver is in flight.
     fn deliver_background(&mut self) {
         for _ in 0..MAX_BACKGROUND_MESSAGES {
             let free = |background: &BackgroundMessage| {
@@ -366,9 +371,10 @@ impl Sandbox {
         unreachable!("processes talk without end");
     }
 
-    /// Whether a background message can be delivered without changing visible state. A heartbeat,
-    /// for example, could raise an acceptor's promise. It is therefore delivered only if the
-    /// acceptor has promised exactly its ballot, or isn't a member.
+    /// Whether a background message can be delivered without changing anything that the user sees.
+    /// A heartbeat with a higher ballot, for example, would raise an acceptor's promise. So a
+    /// heartbeat is delivered only if its ballot equals the acceptor's promise, or the acceptor
+    /// isn't a member.
     fn is_harmless(&self, to: NodeId, message: &Message) -> bool {
         let ballot = match message {
             Message::Acceptor(
@@ -432,15 +438,16 @@ impl Sandbox {
             }
         }
 
-        // Check all votes again, because after a membership change, earlier votes may form a
-        // quorum.
+        // Check all votes, not just the new ones. A membership change alters which votes count, so
+        // old votes may form a quorum only afterwards.
         for vote in self.lanes.votes.clone() {
             self.note_chosen(&vote);
         }
     }
 
-    /// Records the value of `vote` as chosen if its ballot has a quorum in that slot. Only a
-    /// deliberate bug may cause a second value to be chosen (S1 to S6, the safety rules of Paxos).
+    /// Records the value of `vote` as chosen if a quorum has voted at its ballot in its slot.
+    /// Panics if a different value is already chosen there, unless the lesson has injected a bug.
+    /// (S1 to S6 in the message are the safety rules of Paxos, as listed in `tests/README.md`.)
     fn note_chosen(&mut self, vote: &Vote) {
         let needed = if self.cast.two_phase { 1 } else { self.cluster.quorums.phase2() };
         if self.is_won(vote.slot, vote.ballot) || self.voters(vote.slot, vote.ballot).len() < needed {
@@ -462,8 +469,8 @@ impl Sandbox {
         self.lanes.won.contains(&(slot, ballot))
     }
 
-    /// The acceptors that have voted in `slot` at `ballot`. Only votes on the disks of current
-    /// members count.
+    /// The acceptors that have voted in `slot` at `ballot`. A vote counts only if it was cast with
+    /// a disk that is in the current roster, so the votes of a replaced disk are left out.
     pub(crate) fn voters(&self, slot: Slot, ballot: Ballot) -> BTreeSet<NodeId> {
         let now = self.rosters().now;
         let counts = |vote: &&Vote| {
@@ -474,7 +481,8 @@ impl Sandbox {
         votes.map(|vote| vote.acceptor).collect()
     }
 
-    /// Whether the current roster names the disk that this acceptor has.
+    /// Whether this acceptor's current disk is in the roster. After a wipe, its new disk isn't,
+    /// until a membership change admits it.
     pub(super) fn is_member(&self, node: NodeId) -> bool {
         let disk =
             self.processes.get(&node).and_then(|process| process.disk.as_ref()?.0.head().formation.disk());
@@ -508,8 +516,8 @@ impl Sandbox {
         proposed.chain(self.chosen.keys().copied()).max().unwrap_or(self.cast.first_slot)
     }
 
-    /// If so many acceptors have promised a higher ballot that `ballot` can't reach a quorum in
-    /// `slot`, describes those promises. Otherwise returns `None`.
+    /// Explains why `ballot` can't reach a quorum in `slot` any more, by listing the acceptors that
+    /// have promised higher ballots. Returns `None` if a quorum is still possible.
     pub(super) fn why_cannot_win(&self, slot: Slot, ballot: Ballot) -> Option<String> {
         let voters = self.voters(slot, ballot);
         let mut higher: BTreeMap<Ballot, Vec<NodeId>> = BTreeMap::new();
@@ -562,8 +570,8 @@ impl Sandbox {
         matches!(node, NodeId::Proposer(_)) && !self.cast.two_phase && !self.leaders().contains(&node)
     }
 
-    /// The name under which the diagram shows a value. Two-phase commit sends its abort as a no-op,
-    /// so that value is renamed.
+    /// The name under which the diagram shows a value. Two-phase commit encodes an abort as a
+    /// no-op, so there a no-op is shown as "abort".
     pub(super) fn name(&self, drinks: String) -> String {
         if self.cast.two_phase && drinks == NO_OP { "abort".into() } else { drinks }
     }
@@ -583,8 +591,8 @@ impl Sandbox {
         self.chosen.get(&slot).map_or("unknown".to_string(), |(_, value)| drinks([value]))
     }
 
-    /// In two-phase commit: the ballot of the transaction for whose decision the participant `node`
-    /// is waiting.
+    /// In two-phase commit, a participant that has voted yes must wait for the decision. If `node`
+    /// is waiting, this returns the ballot of that transaction.
     pub(crate) fn waits_for(&self, node: NodeId) -> Option<Ballot> {
         let disk = self.processes.get(&node)?.disk.as_ref()?;
         Participant::waits_for(&disk.0)
@@ -615,8 +623,9 @@ impl Sandbox {
         }
     }
 
-    /// Describes what the promises that elected the leader of `ballot` reported for `slot`. Also
-    /// returns whether any of those promises reported a vote.
+    /// Describes what the acceptors reported for `slot` in Phase 1 of `ballot`. Only the promises
+    /// that arrived until the proposer became the leader are included. Also returns whether any of
+    /// them reported a vote.
     pub(super) fn describe_phase1(&self, ballot: Ballot, slot: Slot) -> (String, bool) {
         let began =
             self.lanes.leads.values().flatten().find(|lead| lead.2 == ballot).map_or(self.at, |lead| lead.0);

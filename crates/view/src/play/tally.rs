@@ -1,5 +1,6 @@
-//! The vote count that the page shows for one slot of the sandbox: how many acceptors have accepted
-//! each proposal, and whether its value is chosen or can still be chosen.
+//! The vote count that an interactive Paxos lesson shows for one slot of its simulated cluster (the
+//! sandbox). For each proposal, it gives the number of acceptors that have accepted it, and says
+//! whether its value is chosen or can still be chosen.
 
 use serde::Serialize;
 use synod_protocol::{Ballot, Slot};
@@ -34,7 +35,8 @@ pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
     let candidate = |(ballot, value): (Ballot, String)| {
         let is_won = sandbox.cast().two_phase && value != NO_OP
             || !sandbox.cast().two_phase && sandbox.is_won(slot, ballot);
-        // A chosen value has had its quorum, even if one of those disks is lost.
+        // Show at least a quorum of votes for a chosen value, even if one of the voters' disks was
+        // lost afterwards.
         let votes = sandbox.voters(slot, ballot).len().max(if is_won { needed } else { 0 });
         let note = match sandbox.why_cannot_win(slot, ballot) {
             _ if sandbox.cast().two_phase => "The coordinator has decided so.".to_string(),

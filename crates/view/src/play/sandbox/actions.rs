@@ -1,6 +1,13 @@
-//! Applies the user's moves to the sandbox, which is the simulated cluster of the lessons. A move
-//! can deliver or drop a message; kill, start, pause, partition or wipe a process; send a client's
-//! request; or advance the clock of one process.
+//! Applies the user's actions to the sandbox, which is the simulated cluster of the interactive
+//! Paxos lessons. One action is called a *move*. A move can:
+//!
+//! - deliver or drop a message;
+//! - kill, start, pause, partition or wipe a process;
+//! - send a client's request;
+//! - advance the clock of one process.
+//!
+//! A *moment* is one step of a lesson, and consists of one or more moves. A *visible* message is a
+//! message that the diagram shows, and that only a move delivers.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +37,9 @@ const MAX_WAIT_MS: u64 = 2_000;
 const MOVE_SPACING: f64 = 0.28;
 
 impl Sandbox {
-    /// Plays one moment, which consists of moves separated by spaces, and returns its narration. An
-    /// error says what is wrong with a move. After an error, the sandbox must be discarded.
+    /// Plays one moment, given as moves separated by spaces, and returns its commentary. An error
+    /// says what is wrong with a move. After an error, the sandbox must be discarded, because
+    /// earlier moves of the moment have already taken effect.
     pub(crate) fn play(&mut self, moment: &str) -> Result<Moment, String> {
         self.at += 1.0;
         self.played.push(moment.to_string());
@@ -45,7 +53,8 @@ impl Sandbox {
         }
         self.at = self.at.max(start + MOVE_SPACING) - MOVE_SPACING;
 
-        // If this moment has broken agreement, narrate that instead of the individual moves.
+        // If this moment has caused two values to be chosen for one slot, narrate that instead of
+        // the individual moves.
         let narrated = merge(narrated).ok_or("a moment needs a move")?;
         Ok(match self.broken.clone().filter(|_| !was_broken) {
             Some(why) => Moment {
@@ -288,7 +297,8 @@ impl Sandbox {
         Ok(Moment::new(node, if pause { Mark::Fault } else { Mark::Plain }, explanation))
     }
 
-    /// Records in the lanes that a process has become dead or paused (`gone`), or is running again.
+    /// Records for the diagram that a process has died or was paused (`gone` is true), or that it
+    /// runs again.
     fn record_downtime(&mut self, node: NodeId, gone: bool) {
         let at = self.at;
         let spans = self.lanes.gone.entry(node).or_default();
@@ -317,9 +327,11 @@ impl Sandbox {
         Moment::new(node, Mark::Fault, explanation)
     }
 
-    /// Performs the operator's next step in replacing an acceptor's disk. An empty disk first joins
-    /// the cluster, without becoming a member. Each `replace` move then repeats the request that
-    /// the leader change to a roster with this disk.
+    /// Performs the operator's next step in replacing an acceptor's disk. The user repeats this
+    /// move until the replacement is complete.
+    ///
+    /// If the disk is still empty, it first joins the cluster, which doesn't yet make it a member.
+    /// Each move then asks the leader for a membership change that admits the disk.
     fn on_replace(&mut self, acceptor: AcceptorId) -> Result<Moment, String> {
         let node = NodeId::from(acceptor);
         if !self.runs(node) {
@@ -406,8 +418,8 @@ impl Sandbox {
         reply
     }
 
-    /// Re-establishes the connections of an acceptor that has just joined the cluster, because its
-    /// peers talk to it only from that point on.
+    /// Re-establishes the connections of an acceptor that has just joined the cluster. Its peers
+    /// didn't talk to it while its disk was empty.
     fn reconnect(&mut self, node: NodeId) {
         for peer in self.peers(node) {
             self.link(node, peer, false);
@@ -513,8 +525,8 @@ impl Sandbox {
         }
         let before = self.status(node);
         if self.is_follower(node) {
-            // The acceptors hear from no leader during this time either, so fire their next timers
-            // too.
+            // Time must pass for the acceptors too, so fire their next timers. Otherwise they would
+            // believe that the leader is alive, and this follower's pre-vote would fail.
             for acceptor in self.cluster.acceptors.keys().copied().collect::<Vec<_>>() {
                 if !self.is_cut(node, acceptor.into()) {
                     self.step(acceptor.into(), |actor| {
@@ -534,8 +546,8 @@ impl Sandbox {
         })
     }
 
-    /// Lets time pass for a proposer, but not for the acceptors. The proposer's pre-vote thus finds
-    /// out whether the acceptors have recently heard from a leader.
+    /// Lets time pass for a proposer, but not for the acceptors. If the acceptors have recently
+    /// heard from a leader, the proposer's pre-vote therefore fails.
     fn on_probe(&mut self, node: NodeId) -> Result<Moment, String> {
         if !self.is_follower(node) || !self.runs(node) || self.processes[&node].is_paused {
             return Err(format!("{node} doesn't watch for a leader"));

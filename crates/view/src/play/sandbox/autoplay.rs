@@ -1,8 +1,10 @@
-//! Autoplay for the sandbox: chooses the move that the Next button plays, or explains why the
-//! cluster can't make progress.
+//! Autoplay for the sandbox, which is the simulated cluster of the interactive Paxos lessons. This
+//! module chooses the action (*move*) that the Next button plays, or explains why the cluster can't
+//! make progress. A move is a short text: `p1-a2` delivers a message from p1 to a2, `p1-a2x` drops
+//! it, and `wait-p1` lets time pass for p1.
 //!
 //! Messages in flight are delivered first. Then time passes for the waiting nodes in round-robin
-//! order, so that no node is starved, and every put completes if enough processes are running.
+//! order. So no node is starved, and every put completes if enough processes are running.
 
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{NodeId, Slot};
@@ -73,7 +75,8 @@ impl Sandbox {
 
         let viable_proposers = self.viable_proposers().ok()?;
 
-        // Retransmissions to dead processes would pile up, so they are dropped.
+        // Drop a message if an identical one is in flight too. Otherwise retransmissions to a dead
+        // process would pile up.
         let key = |envelope: &Envelope| (envelope.from, envelope.to, envelope.summary);
         let is_repeated =
             |envelope: &&Envelope| self.waiting().filter(|other| key(other) == key(envelope)).count() > 1;
@@ -81,8 +84,8 @@ impl Sandbox {
             return Some(format!("{}-{}x", envelope.from, envelope.to));
         }
 
-        // The candidates are a timeout at each waiting node, and the next step of each disk
-        // replacement.
+        // Collect the candidate moves: a timeout for each waiting node, and the next step of each
+        // unfinished disk replacement.
         let mut moves: Vec<String> =
             self.nodes_awaiting_timeout(viable_proposers).iter().map(|node| format!("wait-{node}")).collect();
         let has_joined =
@@ -90,8 +93,8 @@ impl Sandbox {
         let new =
             self.acceptors().filter(|node| has_joined(node) && !self.is_member(*node) && self.is_up(*node));
 
-        // A membership change may need a process that is dead or partitioned. Repeating the request
-        // then achieves nothing, so give up after six moments without other progress.
+        // A disk replacement can be stuck, because it needs a process that is dead or partitioned.
+        // Stop retrying it if the last six steps were all retries or dropped messages.
         let is_idle = |played: &&String| played.starts_with("replace-") || played.ends_with('x');
         let is_replacement_stuck = self.played.iter().rev().take_while(is_idle).count() >= 6;
         moves.extend(
@@ -110,8 +113,8 @@ impl Sandbox {
         })
     }
 
-    /// The nodes that need a timeout to make progress, because no message in flight will bring what
-    /// they are waiting for.
+    /// The nodes that can make progress only when a timer fires, because no message in flight will
+    /// bring what they are waiting for.
     fn nodes_awaiting_timeout(&self, viable_proposers: Vec<NodeId>) -> Vec<NodeId> {
         let clients: Vec<NodeId> =
             self.clients.values().filter(|client| client.order.is_some()).map(|client| client.id()).collect();
@@ -120,13 +123,16 @@ impl Sandbox {
             return if leaders.is_empty() { clients } else { leaders };
         }
 
-        // Without a viable leader, an election is needed.
+        // If no current leader could complete a put, the proposers need timeouts to hold an
+        // election.
         if !leaders.iter().any(|leader| viable_proposers.contains(leader)) {
             return leaders.into_iter().chain(viable_proposers).collect();
         }
 
-        // A leader must act if it has slots in flight, if the clients' learner is behind, or if
-        // clients are waiting and an acceptor has promised a higher ballot.
+        // A leader needs a timeout in any of these cases:
+        // - It has slots in flight.
+        // - The learner that answers the clients hasn't applied all chosen slots.
+        // - Clients are waiting, and an acceptor has promised a higher ballot than this leader's.
         let chosen = self.chosen.keys().next_back().copied().unwrap_or(Slot::ZERO);
         let attached_learner = self
             .attached_learner()
@@ -141,7 +147,7 @@ impl Sandbox {
             nodes.extend((status.in_flight > 0 || is_needed).then_some(leader));
         }
 
-        // A learner must act if it has received a read and hasn't answered it.
+        // A learner needs a timeout if it has received a read and hasn't answered it.
         let has_unanswered_read = |learner: &NodeId| {
             let asked = |envelope: &&Envelope| {
                 envelope.to == *learner && matches!(envelope.summary, MessageSummary::Read { .. })

@@ -1,9 +1,9 @@
-//! Writes the commentary for the sandbox's Paxos runs: one sentence about what a node did with a
-//! message or a timeout, and one about why.
+//! Writes the commentary for the sandbox, which is the simulated cluster of the interactive Paxos
+//! lessons. Each commentary has two parts: what a node did with a message or a timeout, and why.
 //!
-//! [`explain`] describes a message in isolation. This module adds what it knows from the whole
-//! sandbox, such as how many votes a proposal has, and which other proposers believe that they
-//! lead. The texts use the terms of Lamport's "Paxos Made Simple".
+//! The function [`explain`] describes a message in isolation. This module adds facts about the
+//! whole cluster, such as how many votes a proposal has, and which other proposers believe that
+//! they lead. The texts use the terms of Lamport's "Paxos Made Simple".
 
 pub(super) mod two_phase;
 
@@ -27,13 +27,13 @@ pub(crate) const PROPOSER_RESTARTS: &str = "It must never use a proposal number 
 
 /// A message that has just been delivered, and its effects.
 pub(crate) struct Delivered {
-    /// The message's index among the visible messages.
+    /// The message's index in `Sandbox::envelopes`, the list of messages that the diagram shows.
     pub(crate) envelope: usize,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) summary: MessageSummary,
     pub(crate) drinks: String,
-    /// The visible messages that the receiver sent in response.
+    /// The messages that the receiver sent in response, as indexes into the same list.
     pub(crate) replies: Range<usize>,
     pub(crate) before: BeforeDelivery,
 }
@@ -271,8 +271,9 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     Moment::new(to, Mark::Ballot, explanation).at(ballot)
 }
 
-/// A phrase such as `proposal 1.p1 (tea)`. In the paper, a proposal has only one value, so for a
-/// message that covers several slots, the phrase also names the slots.
+/// A phrase such as `proposal 1.p1 (tea)`. If the message covers several slots, the phrase also
+/// names the slots. Otherwise one proposal would seem to have several values, which the paper
+/// doesn't allow.
 fn proposal(ballot: Ballot, drinks: &str, slots: SlotRange) -> String {
     match slots.first == slots.last {
         true => format!("proposal {ballot} ({drinks})"),
@@ -414,8 +415,8 @@ pub(super) fn probe(
     Moment::new(node, Mark::Plain, explanation)
 }
 
-/// Narrates what a process did when its clock advanced. `before` is its earlier status if it is a
-/// proposer, and `sent` are the visible messages that it sent.
+/// Narrates what a process did when its clock advanced. If the process is a proposer, `before` is
+/// its earlier status. `sent` are the messages that it sent, as indexes into `Sandbox::envelopes`.
 pub(super) fn wait(
     sandbox: &Sandbox,
     node: NodeId,

@@ -1,6 +1,7 @@
-//! Writes the commentary for the sandbox's runs of two-phase commit, which a lesson compares with
-//! Paxos. That protocol reuses the messages of Paxos: `Prepare` asks a participant for its vote,
-//! `Promise` means yes, `Nack` means no, and `Accept` carries the decision.
+//! Writes the commentary for the interactive lesson that compares two-phase commit with Paxos. In
+//! the lesson's simulated cluster (the sandbox), two-phase commit reuses the messages of Paxos:
+//! `Prepare` asks a participant for its vote, `Promise` means yes, `Nack` means no, and `Accept`
+//! carries the decision.
 
 use std::ops::Range;
 
