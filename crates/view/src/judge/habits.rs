@@ -87,8 +87,9 @@ impl Habit {
 }
 
 impl Habits {
-    /// Records whether the program followed `habit`. Call this only if the habit and the reference
-    /// solution would lead to different actions.
+    /// Records whether the program followed `habit` in one case. The caller skips a case in which
+    /// the program followed the habit and the reference solution would have done the same, because
+    /// that proves nothing.
     pub(super) fn observe(&mut self, habit: Habit, is_followed: bool) {
         let evidence = self.0.entry(habit).or_default();
         evidence.cases += usize::from(is_followed);
