@@ -5,7 +5,7 @@ use synod_journal::Disk;
 
 use crate::{Acceptor, Durable, Head, Space, VoteLog, VoteLogError};
 
-/// The released path of the types in legacy records.
+/// The path at which that release exported the types in legacy journal records.
 pub mod earlier {
     pub use crate::{Admission, Admit, Row, Rows};
 }

@@ -3,7 +3,8 @@
 use synod_protocol::AcceptorId;
 use synod_protocol::cluster::{Cluster, Limits};
 
-/// The settings with which an acceptor starts. None of them changes the meaning of a vote.
+/// The settings with which an acceptor starts. They don't affect how its stored votes are
+/// interpreted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// This acceptor's id.

@@ -1,6 +1,6 @@
-//! Tracks which votes in the acceptor's journal are corrupt. The acceptor uses this to avoid
-//! serving unreadable votes, and to ask the leader for the log truncation that removes the corrupt
-//! segments. The vote log keeps this state up to date.
+//! Tracks which votes in the acceptor's journal are corrupt. The acceptor never serves such votes.
+//! It also asks the leader to truncate the log, so that the corrupt journal segments can be
+//! deleted. `VoteLog`, which manages the journal, keeps this state up to date.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,8 @@ impl Corruption {
     /// Shortens `fetch` so that it ends before the first unreadable vote.
     ///
     /// Returns `None` if the first requested vote is unreadable. The acceptor must then send no
-    /// reply, because only a timeout makes a leader ask the next acceptor.
+    /// reply at all, so that the request times out. Only a timeout makes the leader ask another
+    /// acceptor.
     pub(crate) fn readable_part(&self, fetch: Fetch, floor: Slot) -> Option<Fetch> {
         match self.unreadable.range(fetch.first.max(floor)..).next() {
             None => Some(fetch),

@@ -12,8 +12,8 @@ use crate::acceptor::Acceptor;
 use crate::config::Config;
 use crate::vote_log::VoteLog;
 
-/// Bytes of the next journal segment that are preallocated in one step. A step must be short,
-/// because it runs between two batches.
+/// The journal preallocates its next segment in steps of this many bytes. A step must be short,
+/// because the acceptor handles no messages while it runs.
 const PREPARE_STEP_BYTES: u64 = 256 << 10;
 
 /// Opens the acceptor whose votes are stored in `data_dir`.
@@ -21,8 +21,8 @@ pub fn open(setup: Setup, data_dir: &Path) -> Result<Service, Failure> {
     Ok(recover(setup, data_dir)?)
 }
 
-/// Like `open`, but returns the error as a `Halt`, so that a server can add the advice that fits
-/// its own deployment.
+/// Like `open`, but returns the error as a `Halt`, which has no advice for the operator yet. A
+/// server can then add the advice that fits the way it is deployed.
 pub fn recover(setup: Setup, data_dir: &Path) -> Result<Service, Halt> {
     let config = Config::new(AcceptorId(setup.id), &setup.cluster);
     let segment_bytes = setup.cluster.tuning.segment_bytes.next_multiple_of(4096);
@@ -33,8 +33,8 @@ pub fn recover(setup: Setup, data_dir: &Path) -> Result<Service, Halt> {
     })?;
     tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
 
-    // This is normal at every first start, so it is only logged as information. A warning follows
-    // if a running cluster connects to this acceptor.
+    // A disk without a cluster is normal at the first start, so this is not a warning. A warning
+    // follows if a running cluster connects to this acceptor.
     if durable.cluster().is_none() {
         let remedy = Remedy::OpenDisk(config.id).worded(Deployment::of(&setup.cluster.name));
         tracing::info!(formation = ?durable.head().formation, "its disk isn't part of any cluster, so it doesn't vote; {remedy}");

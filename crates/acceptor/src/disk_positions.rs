@@ -1,21 +1,21 @@
 //! Detects that an acceptor's disk was rolled back. A disk that is restored from an old copy has
-//! forgotten votes, and must never be counted again (S12).
+//! forgotten votes, and must never count in a quorum again (safety rule S12).
 //!
-//! A disk's position is the number of journal records that it has applied. Each acceptor reports
-//! its position in its replies ([`OwnPosition`]), and the leader forwards the highest positions to
-//! the other acceptors. They store these positions in their journals and segment heads, and report
-//! them to candidates and in quorum reads. For example, if a2 once reported 500 and later reports
-//! 400, its disk was rolled back.
+//! A disk's *position* is the number of records that were ever applied from its journal. If a2 once
+//! reported 500 and later reports 400, its disk was rolled back. Positions spread as follows:
 //!
-//! The candidate or learner that counts the replies checks all disks. An acceptor checks only its
-//! own disk. If that disk was rolled back, the acceptor records the fact, because further records
-//! would raise the position and hide the rollback.
+//! 1. Each acceptor reports its position in its replies to the leader ([`OwnPosition`]).
+//! 2. The leader forwards the highest positions to the other acceptors, which store them on disk.
+//! 3. Those acceptors report the stored positions in Phase 1 and in quorum reads.
 //!
-//! An intact disk is never mistaken for a rolled-back disk, even when messages are delayed. An
-//! acceptor reports its position to a leader only while it has promised no higher ballot, and other
-//! acceptors record that position only while their promise is exactly that leader's ballot. So a
-//! candidate's Phase 1 finds only positions that the disk had reached before it promised the
-//! candidate's ballot.
+//! The proposer or learner that counts such replies checks all disks. An acceptor checks only its
+//! own disk. If it finds a rollback, it records that fact permanently. Otherwise new records would
+//! raise its position again, and hide the rollback.
+//!
+//! A delayed Promise carries an old position, but it never makes an intact disk look rolled back.
+//! An acceptor reports its position to a leader only until it promises a higher ballot. The other
+//! acceptors store that position only while their promised ballot is that leader's. So every stored
+//! position that a later Phase 1 finds is at most the position in the disk's own Promise.
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions, POSITION_STEP};
 use synod_protocol::{Ballot, ClusterVersion, ProposerId};
@@ -26,17 +26,20 @@ use crate::record::Record;
 
 /// The position that an acceptor reports for its own disk.
 ///
-/// The position is rounded down to a multiple of `POSITION_STEP`. From cluster version 3 on, it is
-/// also at least the exact position of the last vote. Exact positions must wait for that version
-/// because older releases always round: after a downgrade, a rounded position would look like a
-/// rollback.
+/// Below cluster version 3, the position is rounded down to a multiple of `POSITION_STEP`. From
+/// version 3 on, the acceptor reports the exact position of its last vote if that is higher. It
+/// can't do so earlier, because it might still be downgraded to a release that always rounds, and
+/// the lower, rounded position would look like a rollback.
 ///
-/// Records other than votes don't advance the exact position. Otherwise acceptors would endlessly
-/// record each other's positions, and a promise to a new leader could hide the loss of a vote.
+/// Only votes and rosters advance the exact position, for two reasons:
+///
+/// - Storing another disk's position takes a record. If that record counted, acceptors would
+///   endlessly store each other's new positions.
+/// - If a promise counted, it could make up for a lost vote, and hide the loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct OwnPosition {
-    /// The position just after the last vote. Until there is a new vote, it is the position at
-    /// which exact reporting began. `None` below cluster version 3.
+    /// The position just after the last vote or roster. It starts at the position that the disk had
+    /// when exact reporting began. `None` below cluster version 3.
     exact: Option<u64>,
 }
 
@@ -76,14 +79,16 @@ impl OwnPosition {
         DiskPosition { position: rounded.position.max(self.exact.unwrap_or(0)), ..rounded }
     }
 
-    /// Returns the position that `check` compares with the position that other processes remember.
-    /// Below cluster version 3 it is not rounded, because only reports need rounding.
+    /// Returns this disk's position for `check`, which compares it with the position that other
+    /// processes remember. Below cluster version 3 this is the true number of records, because only
+    /// reported positions need rounding.
     pub(crate) fn for_check(self, head: &Head) -> DiskPosition {
         self.exact.map_or(DiskPosition { position: head.position, ..head.disk() }, |_| self.of(head))
     }
 
-    /// Returns the positions to record after `reported` has shown that this disk was rolled back.
-    /// The rollback is stored as an entry for this disk among the positions of the other disks.
+    /// Returns the entry that marks this disk as rolled back, after `reported` has revealed the
+    /// rollback. `Head::positions` normally lists only other disks, so an entry for this disk
+    /// serves as the mark.
     ///
     /// Returns `None` below cluster version 3, and if the rollback is already recorded.
     pub(crate) fn evidence(self, head: &Head, reported: &DiskPositions) -> Option<DiskPositions> {
@@ -106,9 +111,9 @@ pub(crate) fn check_own_record(head: &Head) -> Result<(), String> {
     ))
 }
 
-/// Checks the positions that the proposer of `ballot` has sent. Returns the new positions of other
-/// disks that should be recorded, if there are any. Fails if this acceptor's disk was rolled back,
-/// so that the acceptor must stop.
+/// Checks the disk positions that the proposer of `ballot` has sent. Returns the positions of other
+/// disks that have advanced and should be stored, if there are any. Fails if this acceptor's own
+/// disk was rolled back. The acceptor must then stop.
 pub(crate) fn check(
     head: &Head,
     own: DiskPosition,

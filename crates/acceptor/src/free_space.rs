@@ -1,16 +1,20 @@
-//! Backpressure from the disk: limits the acceptor's votes to the space that the vote log has
-//! preallocated in the journal.
+//! Backpressure from the disk: limits the acceptor's votes to the space that is preallocated in its
+//! journal. The vote log ([`crate::VoteLog`]) manages the journal, and updates the free space after
+//! each batch of messages.
 //!
-//! The acceptor casts a vote only if the vote is sure to fit, so its state in memory never runs
-//! ahead of the disk (S3: a failed write ends the process). If a vote doesn't fit but the disk has
-//! free space, the vote log preallocates more, and the acceptor handles the Accept again, as if the
-//! network had delayed it. Waiting for the leader to resend the Accept would be slow when the
-//! election timeout is long. If the disk is full, the acceptor reports that instead.
+//! A failed write would end the process (safety rule S3). So the acceptor casts a vote only if the
+//! vote is sure to fit on the disk. If a vote doesn't fit, there are two cases:
 //!
-//! Every `Accepted` reply reports the free space, so that learners write checkpoints in time and
-//! old votes can be deleted. Only votes are limited. Promises and new floors use a separate
-//! reserve, so that even on a full disk a new leader can take over and the log can be truncated.
-//! [`crate::VoteLog`] updates the free space after each batch.
+//! - The disk has free space. The vote log preallocates more, and the acceptor handles the Accept
+//!   again, as if the network had delayed it. Waiting for the leader to resend the Accept would be
+//!   slow when the election timeout is long.
+//! - The disk is full. The acceptor reports that instead of voting.
+//!
+//! Every `Accepted` reply reports the free space. This lets learners write checkpoints before the
+//! disk fills up, after which old votes can be deleted.
+//!
+//! Only votes are limited. Promises and new floors use a separate reserve, so that even on a full
+//! disk a new leader can take over and the log can be truncated.
 
 use synod_protocol::Value;
 use synod_protocol::message::Accept;
@@ -38,13 +42,14 @@ pub enum Space {
     DiskFull(u64),
 }
 
-/// The free space that is left in this batch.
+/// The space that is left for votes in the current batch of messages, and the Accepts that are
+/// waiting for more space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FreeSpace {
     left: Space,
     /// Whether a vote was refused because the disk is full.
     full: bool,
-    /// Bytes of the largest vote that didn't fit, though the disk may have space for it.
+    /// The size of the largest vote that didn't fit into the preallocated space.
     wanted_bytes: u64,
     /// The Accepts whose votes are waiting for more space to be preallocated.
     deferred: Vec<Accept>,

@@ -3,8 +3,9 @@
 //!
 //! This lets proposers probe rarely while the leader is healthy, and still learn immediately when
 //! the leader falls silent. It is the acceptor's part of
-//! [quiescence](synod_protocol::transport#quiescence). To the proposer, the second reply looks as
-//! if the network had duplicated and delayed the probe.
+//! [quiescence](synod_protocol::transport#quiescence), a mode in which a connection reports changes
+//! promptly but rarely repeats unchanged messages. To the proposer, the second reply looks as if
+//! the network had duplicated and delayed the probe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +54,9 @@ impl StandingProbes {
     }
 
     pub(crate) fn record(&mut self, probe: Probe, answer: Answer) {
-        // The proposer of the promised ballot gets no standing probe. In a one-way partition, it
-        // would mistake an unsolicited reply for proof that its own messages arrive.
+        // Don't remember a probe from the proposer of the promised ballot. If a one-way partition
+        // blocked that proposer's messages, it would mistake a repeated reply for proof that they
+        // still arrive.
         if probe.from == answer.promised.proposer {
             self.answered.remove(&probe.from);
         } else if self.allowed.contains(&probe.from) {

@@ -2,8 +2,9 @@
 //! turned into text only here.
 //!
 //! The same problem is fixed with `synod admin` in a cluster that has a cluster file, and with
-//! `etcdctl` in etcd mode. Journals, roles and handshakes don't know which applies. So they report
-//! only the fact, and the code that displays the error adds the remedy for its [`Deployment`].
+//! `etcdctl` in etcd mode. The code that detects a problem, such as the journal or the handshake,
+//! doesn't know which applies. So it reports only what happened, and the code that displays the
+//! error adds the remedy for its [`Deployment`].
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -13,20 +14,22 @@ use crate::ids::AcceptorId;
 /// The name of every cluster in etcd mode. Such clusters are distinguished by their IDs.
 pub const LIKE_ETCD: &str = "like-etcd";
 
-/// How long a peer may be unreachable, or a start may have to wait, before a warning is logged.
-/// Shorter waits are normal, because processes start, join and stop one after another.
+/// A warning is logged only after a peer has been unreachable for this long, or a starting process
+/// has waited this long. Shorter waits are normal, because processes start, join and stop one after
+/// another.
 pub const ROUTINE_WAIT: Duration = Duration::from_secs(10);
 
-/// The text of [`Remedy::NewDisk`] for separate daemons. It is a constant because the released API
-/// exports it.
+/// The text of [`Remedy::NewDisk`] for separate daemons. It must be a constant, because the public
+/// API exports it as `NEW_DISK_ADVICE`.
 pub(crate) const NEW_DISK: &str = "keep its data directory as it is; once `synod status` says that a quorum of acceptors is up without it, start \
      it with a new data directory and run `synod admin change --replace` with its name";
 
 /// How the roles are deployed, which determines the commands that fix a problem.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Deployment {
-    /// Separate daemons with a cluster file. This advice must also work for servers, because a
-    /// remote process can't distinguish them from daemons.
+    /// Separate daemons with a cluster file. The advice for this deployment must also work for
+    /// servers, because a process that reports on a remote role can't tell whether it runs in a
+    /// server.
     #[default]
     Daemons,
     /// A `synod-server` with a cluster file.
@@ -46,7 +49,7 @@ impl Deployment {
         if self == Deployment::Daemons { Deployment::Server } else { self }
     }
 
-    /// Names the event that the acceptors of a new cluster are waiting for, to complete a message.
+    /// Completes the message "the acceptors wait for ...", about a cluster that isn't formed yet.
     pub fn founder(self) -> &'static str {
         if self == Deployment::LikeEtcd { "all members to answer" } else { "`synod admin form`" }
     }
@@ -81,12 +84,13 @@ pub enum Remedy<'a> {
     FinishFormation,
     /// Form a cluster without the initial members that don't answer.
     FormWithoutSilent,
-    /// Like `FormWithoutSilent`, when the initial members have restored a snapshot.
+    /// Like `FormWithoutSilent`, for initial members whose data was restored from a backup.
     RestoreWithoutSilent,
-    /// Let an acceptor with an empty disk vote, when it is unknown whether its cluster is already
-    /// formed.
+    /// Get an acceptor with an empty disk to vote. The advice covers both a new cluster and a
+    /// cluster that is already formed.
     OpenDisk(AcceptorId),
-    /// Mount the acceptor's old disk, or admit its empty disk to a cluster that is known to exist.
+    /// Mount the acceptor's old disk, or else admit its empty disk. The cluster is known to be
+    /// formed.
     FindOrReplaceDisk(AcceptorId),
     /// Replace a disk that has lost votes.
     NewDisk,
@@ -147,8 +151,8 @@ impl Remedy<'_> {
                 "keep its data directory as it is; once `synod status` says that a quorum of acceptors is up without it, move \
                  that directory aside, restart this server, and run `synod admin change --replace` with the acceptor's name".into()
             }
-            // This may be the best copy of the data that is left, so the member checks the other
-            // members before it gives further advice.
+            // Only advise keeping the directory, because it may be the best copy of the data that
+            // is left. The member gives further advice after it has checked the other members.
             (Remedy::NewDisk, LikeEtcd) => "keep its data directory as it is".into(),
             (Remedy::NewDirectory, LikeEtcd) => {
                 format!("if it is lost and the other members serve, {}", Remedy::Replace(None).worded(deployment))

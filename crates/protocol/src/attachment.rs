@@ -1,10 +1,12 @@
-//! Process-local data that is attached to a [`Cluster`](crate::Cluster), and shared by all its
-//! clones: the cluster that the process belongs to, and the source of its member key.
+//! Process-local data that is attached to a [`Cluster`](crate::Cluster) (a parsed cluster file),
+//! and shared by all its clones. The data says which running cluster the process belongs to, and
+//! where to find the key with which it authenticates to members.
 //!
-//! A request may be answered only by the cluster that its client intends (S13), but functions of
-//! the released API take only a `Cluster`. That struct can't gain fields, and only its `quorums`
-//! field has private contents, so the attachment is stored there. The attachment is never compared,
-//! hashed, stored on disk or sent.
+//! A request may be answered only by the cluster that its client intends (safety rule S13), so code
+//! that connects needs this data. But the public functions take only a `Cluster`, and new fields in
+//! that struct would break its users. So the attachment is stored inside the `quorums` field, the
+//! only field with private contents. The attachment is never compared, hashed, stored on disk or
+//! sent.
 
 use std::any::Any;
 use std::hash::{Hash, Hasher};

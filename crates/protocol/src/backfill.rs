@@ -9,8 +9,9 @@ use crate::ids::{LearnerId, Revision, Slot};
 /// A message about a backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum BackfillNote {
-    /// Asks a peer for the pages of history that directly precede this position, which is a slot
-    /// and an entry number. A peer that lacks the pages but may get them later doesn't reply.
+    /// Asks a peer for the pages of history that directly precede this position. A position is a
+    /// slot, and the number of a history entry within that slot. The peer doesn't reply if it lacks
+    /// the pages but may get them later.
     Ask((Slot, u64)),
     /// The reply to `Ask`: the requested position and the pages before it, newest first. The list
     /// is empty if the peer has no such pages.
@@ -23,8 +24,8 @@ pub enum BackfillNote {
 /// How far back a learner's history reaches, and whether a backfill is extending it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HistoryExtent {
-    /// The learner has every change after this revision. The value is 0 if only compacted revisions
-    /// are missing.
+    /// The learner has every change after this revision. The value is 0 if the history is complete,
+    /// apart from the revisions that were compacted.
     pub after: Revision,
     /// Whether a backfill, or the snapshot transfer that precedes it, is making progress.
     pub is_growing: bool,

@@ -1,10 +1,9 @@
-//! Serialization of single values, its size limits, and the hashes of encoded values. The only
-//! module that uses bincode; [`crate::wire`] builds frames on top of it.
+//! Serializes single values within size limits, and hashes their encodings. [`crate::wire`] builds
+//! network frames on top of this module.
 //!
 //! The format is bincode's, with little-endian integers of fixed width. bincode 2.0.1 is
-//! unmaintained (RUSTSEC-2025-0141), so it is confined to this module, and always runs with a size
-//! limit (I14: memory is bounded). The golden bytes in the tests of `wire` make it possible to
-//! replace bincode without changing the format.
+//! unmaintained (RUSTSEC-2025-0141), so only this module uses it, and always with a size limit. The
+//! tests of `wire` check the exact bytes, so bincode can be replaced without changing the format.
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::de::{Decode, Decoder};
@@ -14,9 +13,9 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, Deserializer, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-/// Maximum bytes of a frame that arrives before the peer's hello has identified it.
+/// Maximum bytes of a frame during the handshake, before the peer has identified itself.
 pub const CAP_BEFORE_HELLO: usize = 4 << 10;
-/// Maximum bytes of the greeting that lists all members.
+/// Maximum bytes of the handshake message that lists all members.
 pub const CAP_MEMBERS: usize = 64 << 10;
 /// Maximum bytes of a frame from a client.
 pub const CAP_CLIENT: usize = 8 << 20;
@@ -41,9 +40,9 @@ pub fn encode_opaque<T: Serialize>(value: &T) -> Bytes {
 
 /// Decodes a value from the start of `bytes`. Also returns the number of bytes that were read.
 ///
-/// The decoder's limit is lowered to about the length of `bytes`, to keep memory bounded (I14).
-/// bincode allocates for any claimed length up to its limit before it checks whether that many
-/// bytes follow.
+/// When the input claims a length, bincode allocates that much memory before it checks whether the
+/// bytes really follow. Only its size limit prevents a huge allocation. So the limit is lowered to
+/// about the length of `bytes`.
 #[inline]
 pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
     let unused = CAP_PEER.saturating_sub(bytes.len() + CAP_BEFORE_HELLO);
@@ -71,9 +70,9 @@ pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option
     (read == bytes.len()).then_some(value)
 }
 
-/// Lowers the decoder's limit at run time, by claiming the unneeded part of the limit before
-/// decoding a `T`. bincode's limit is part of the decoder's type, so using several limits would
-/// compile every decoder several times.
+/// Decodes a `T` with a lower size limit, by first counting the unneeded part of the limit as
+/// already read. Configuring a lower limit isn't practical: it is part of the decoder's type, so
+/// every decoder would be compiled once per limit.
 struct Bounded<T>(T);
 
 impl<T: DeserializeOwned> Decode<usize> for Bounded<T> {
@@ -84,9 +83,9 @@ impl<T: DeserializeOwned> Decode<usize> for Bounded<T> {
     }
 }
 
-/// Decodes a list without reserving memory in advance. Greetings use this because they come from
-/// unauthenticated peers: by default, serde would reserve up to 1 MiB for the length that the list
-/// claims (I14: memory is bounded).
+/// Decodes a list without reserving memory in advance. By default, serde reserves up to 1 MiB for
+/// the length that a list claims. Handshake messages use this function, so that unauthenticated
+/// peers can't cause such allocations.
 pub(crate) fn growing_list<'a, D: Deserializer<'a>, T: Deserialize<'a>>(
     input: D,
 ) -> Result<Vec<T>, D::Error> {

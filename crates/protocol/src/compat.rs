@@ -1,8 +1,10 @@
 //! Backward compatibility: re-exports and forwarding methods that keep the public names of release
-//! 15f95a26 compiling. No other code uses them.
+//! 15f95a26 compiling. A *released* name or path is one that this release had. No other code in
+//! Synod uses them.
 //!
-//! If a module has kept its released path, its old names are in an `in_*` module here, which it
-//! re-exports. For example, `command` re-exports `in_command`.
+//! Some modules still have their released path, but have renamed items. The old names of those
+//! items are in an `in_*` module here. For example, `command` re-exports everything in
+//! `in_command`.
 
 use std::net::IpAddr;
 use std::path::Path;

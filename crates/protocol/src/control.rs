@@ -1,5 +1,5 @@
-//! Control messages: all messages between processes that aren't in [`crate::message`]. The enums of
-//! that module are released and can't gain variants, so new messages go here.
+//! Control messages: all messages between processes that aren't in [`crate::message`]. New variants
+//! in that module's enums would break the public API, so new messages go here.
 //!
 //! To add a message, add a variant at the end of [`Control`], send it with
 //! [`Effects::send_control`](crate::role::Effects::send_control), and handle it in
@@ -42,29 +42,30 @@ pub enum Control {
     Versions(VersionReport),
     /// Asks a learner for its [`Control::Divergence`].
     AskDivergence,
-    /// An operator resolves a divergence by declaring that this learner's state is correct (S7).
-    /// The reply is [`Control::Divergence`].
+    /// An operator resolves a divergence between learners by declaring that this learner's state is
+    /// correct. The reply is [`Control::Divergence`].
     Trust(LearnerId),
     /// The peers whose state hashes differ from the learner's, each with the lowest slot at which
     /// the hashes are known to differ.
     Divergence(Vec<(LearnerId, Slot)>),
-    /// Asks a learner for the digests of the keys after this key. The learner answers even while it
-    /// serves no reads.
+    /// Asks a learner for a page of `KeyDigest`s, starting after this key. The learner answers even
+    /// while it serves no reads.
     AskDigests(Option<Bytes>),
-    /// Digests in key order, and the key after which to continue if more digests may follow.
+    /// The reply to `AskDigests`: the digests in key order, and the key after which the next page
+    /// starts, if there may be one.
     Digests(Vec<KeyDigest>, Option<Bytes>),
     /// A learner asks a peer for its [`Control::LeaseAges`]. The request id is echoed in the reply.
     AskLeaseAges(u64),
-    /// The reply to `AskLeaseAges`: the request id, and a list of slots, each with the number of
-    /// expiry ticks that the sender has counted since that slot was chosen. A lease's age is the
-    /// age of the slot that last renewed it (D24).
+    /// The reply to `AskLeaseAges`: the request id, and a list of slots with their ages. A slot's
+    /// age is the number of ticks that the sender's lease timer has counted since the slot was
+    /// chosen. A lease is as old as the slot that last renewed it.
     LeaseAges(u64, Vec<(Slot, u64)>),
     /// The reason why a learner isn't applying slots. A stalled learner sends this message before
     /// its [`Control::Versions`]. It also sends it to a backup or an archiver whose request has to
     /// wait.
     Stall(StallReport),
-    /// A learner reports to the leader its applied slot, and the cost of one transaction of each of
-    /// these callers, in bytes of work. The leader needs the costs for fair scheduling (A8).
+    /// A learner reports to the leader its applied slot, and how much work one transaction of each
+    /// of these tenants causes, in bytes. The leader needs these costs for fair scheduling.
     TxnCosts(Slot, Vec<(CallerId, u64)>),
     /// A client without a cluster file asks a daemon for its [`Control::ClientSettings`].
     AskClientSettings,
@@ -77,12 +78,13 @@ pub enum Control {
         /// Milliseconds without any command after which a session expires.
         session_ttl_ms: u64,
     },
-    /// The changes of sites and priorities that the sender knows. A daemon merges them with its
-    /// own, and forwards any that are new.
+    /// The changes that operators have made to the members' sites and priorities, as far as the
+    /// sender knows them. The receiving daemon merges them with those that it knows, and forwards
+    /// any that are new.
     Placement(PlacementEdits),
     /// Asks a daemon for its [`Control::Health`].
     AskHealth,
-    /// A daemon's recent health, and its placement.
+    /// A daemon's recent health, and the sites and priorities that it knows.
     Health(Box<HealthReport>),
     /// A handover message between two proposers, which an acceptor relays. On the way to the
     /// acceptor, the id names the receiver. On the way from the acceptor, it names the sender.
@@ -92,20 +94,24 @@ pub enum Control {
     MoveLeader(Option<ProposerId>),
     /// The reply to [`Control::MoveLeader`].
     LeaderMoved(MoveReply),
-    /// The sender is still reading a message from the receiver, so a
-    /// [transfer](crate::transport#transfers) is under way.
+    /// The sender is still reading a large message from the receiver. Such a slowly arriving
+    /// message is called a [transfer](crate::transport#transfers).
     Receiving,
-    /// A transfer between servers is delaying messages. A daemon sends this to a client with a
-    /// pong, to explain why replies may be late. An acceptor sends it to a proposer with the reply
-    /// to a probe, while the leader's messages are arriving slowly.
+    /// A large message that is still arriving delays other messages between daemons. There are two
+    /// uses:
+    ///
+    /// - A daemon sends this to a client along with the reply to a ping, to explain why replies may
+    ///   be late.
+    /// - An acceptor sends it along with the reply to a pre-vote, while the leader's messages are
+    ///   arriving slowly.
     Delayed,
     /// A learner that has lost contact with the leader asks a peer whether the peer still hears the
     /// leader.
     Follow {
-        /// Whether the peer should relay the leader's stream for a while.
+        /// Whether the peer should relay the leader's stream of chosen values for a while.
         wants_stream: bool,
-        /// The highest slot that the sender's reads are waiting for. The leader should fill the log
-        /// up to this slot.
+        /// The highest slot that the sender's reads are waiting for. The leader should fill any
+        /// empty slots up to this one with no-ops.
         awaited: Slot,
     },
     /// The reply to [`Control::Follow`] from a learner that hears the leader.
@@ -115,28 +121,29 @@ pub enum Control {
     /// The leader's timestamp of the requested slot, in microseconds since 1970, if the learner
     /// knows it.
     SlotTime(Option<u64>),
-    /// Asks an acceptor that belongs to a cluster for its votes above this slot. This is Phase 1
-    /// without the promise: nothing changes, and the reply is a
-    /// [`Promise`](crate::message::Promise) for the ballot that is already promised. Unlike a
-    /// candidate, the sender also gets the votes within the held prefix.
+    /// Asks an acceptor for its votes above this slot. The acceptor must belong to a cluster. The
+    /// reply is a [`Promise`](crate::message::Promise) as in Phase 1, but for the ballot that is
+    /// already promised, so nothing changes. Unlike Phase 1, it also includes the votes within the
+    /// acceptor's held prefix.
     AskVotes(Slot),
     /// Asks a learner for its [`Control::Freshness`].
     AskFreshness,
     /// How up to date a learner's state is.
     Freshness(Freshness),
-    /// A gateway asks that the stale reads on this connection wait until the learner has caught up
-    /// after a crash, as etcd's serializable reads do. From then on, the connection also gets a
-    /// `Receipt` for the writes that need one.
+    /// A gateway announces itself to a learner. This has two effects on the connection. Stale reads
+    /// wait until the learner has caught up after a crash, as etcd's serializable reads do. Writes
+    /// get a `Receipt` if they need one.
     SerializableReads,
-    /// Additional results of a gateway's write. This message precedes the write's reply.
+    /// Details that a gateway needs for etcd's response to a write. This message precedes the
+    /// write's reply.
     #[doc(hidden)]
     Receipt(Receipt),
     /// The history before this revision is compacted at every learner, so a client needn't try the
-    /// other learners. This message precedes a reply which says that the requested history is
-    /// missing, and a page that was read at a compacted revision.
+    /// other learners. This message precedes two kinds of replies: a report that the requested
+    /// history is missing, and a page that was read at a compacted revision.
     #[doc(hidden)]
     Compacted(Revision),
-    /// An archiver asks a learner for its replicated state without the keys.
+    /// An archiver asks a learner for all of its replicated state except the keys.
     AskKeylessState,
     /// A chunk of the state that `AskKeylessState` requested, and whether more chunks follow. An
     /// empty chunk means that the learner can't send its state at the moment.
@@ -147,17 +154,18 @@ pub enum Control {
     /// The control messages that a daemon has sent and received recently, oldest first.
     #[doc(hidden)]
     ControlTrace(Vec<ControlEvent>),
-    /// A learner reports to the proposers the handicap that a leader would have if this were its
-    /// only learner. It sends the report whenever the handicap changes, and on each new connection
-    /// while there is a handicap.
+    /// A learner tells the proposers whether it can serve clients. The value is the handicap that a
+    /// leader would have if this were its only learner. The learner sends it whenever it changes,
+    /// and on each new connection unless it is `None`.
     #[doc(hidden)]
     Handicap(Handicap),
-    /// A learner that has lost contact with the leader has reads that are waiting for this slot.
-    /// The learner sends the message to an acceptor, which forwards it to the leader.
+    /// Asks the leader to get all slots up to this one chosen, because reads are waiting for them.
+    /// A learner that has lost contact with the leader sends this to the acceptors, which forward
+    /// it.
     #[doc(hidden)]
     Settle(Slot),
-    /// A proposer measures its link to an acceptor. The fields are the number of the measurement,
-    /// and padding.
+    /// A proposer measures the bandwidth of its link to an acceptor. The fields are the number of
+    /// the measurement, and padding.
     #[doc(hidden)]
     LinkProbe(u64, Bytes),
     /// The reply to [`Control::LinkProbe`]: the number of the measurement, and the length of the
@@ -171,22 +179,21 @@ pub enum Control {
     /// quorum yet that could record the new address.
     #[doc(hidden)]
     AlsoAt(NodeId, String),
-    /// A learner that can't reach a quorum of acceptors asks a peer to perform a quorum read. The
-    /// fields are the sender's round of quorum reads, and the number of its roster.
+    /// A learner that can't reach a quorum of acceptors asks a peer to perform a quorum read for
+    /// it. The fields are the number of the sender's quorum read, and the number of its roster.
     #[doc(hidden)]
     AskReadSlot(u64, u64),
-    /// The reply to `AskReadSlot`: the round from the request, and the slot that the reads must
-    /// wait for. The peer's own quorum read began after the request arrived, so the reads see every
-    /// acknowledged write (S10). As in an acceptor's reply, the rosters are included if they are
-    /// newer than the requester's.
+    /// The reply to `AskReadSlot`: the number of the quorum read, and the slot that the reads must
+    /// wait for. The replying learner began its own quorum read after the request arrived, so the
+    /// reads are linearizable. The rosters are included if they are newer than the requester's.
     #[doc(hidden)]
     ReadSlot(u64, Slot, Option<Box<Rosters>>),
     /// An acceptor reports to proposers and learners how many milliseconds its slow syncs take. It
     /// sends 0 when its syncs are fast again.
     #[doc(hidden)]
     SyncTime(u64),
-    /// The milliseconds that slow disks add to a write. A daemon sends this to a client with a
-    /// pong.
+    /// The milliseconds that slow disks add to a write. A daemon sends this to a client along with
+    /// the reply to a ping.
     #[doc(hidden)]
     DiskDelay(u64),
     /// A message of a backfill, in which a learner fetches the older history that it lacks.
@@ -200,22 +207,24 @@ pub enum Control {
     #[doc(hidden)]
     Defragmentation(Defragmentation),
     /// The leader of this ballot reports to the learners that writes are stalled: the log is chosen
-    /// up to this slot, and the votes for the next slot are overdue. No lease can be renewed during
-    /// that time, so it must not count towards expiry (D24).
+    /// up to this slot, and the votes for the next slot are overdue. Clients can't renew leases
+    /// during such a stall, so learners must not count that time towards a lease's expiry.
     #[doc(hidden)]
     WritesStalled(Ballot, Slot),
-    /// Asks an acceptor or learner to scrub its files now. The reply is [`Control::Health`].
+    /// Asks an acceptor or learner to check its files for corruption now. The reply is
+    /// [`Control::Health`].
     #[doc(hidden)]
     Scrub,
     /// An acceptor asks the leader to truncate the log up to this slot as soon as that is safe, so
     /// that the acceptor can drop a corrupt segment.
     #[doc(hidden)]
     AskTruncation(Slot),
-    /// Whether the watch requests that follow on this connection want old values.
+    /// Whether the following watch requests on this connection want each event to include the key's
+    /// previous value.
     #[doc(hidden)]
     OldValues(OldValues),
-    /// Precedes the range query with this id, and selects the records of its page that the client
-    /// needs. The page's count still includes the other records.
+    /// Tells a learner which records the client needs from the range query with this id, which
+    /// follows. The learner may omit the other records from the page, but still counts them.
     #[doc(hidden)]
     Select(u64, Box<Selection>),
     /// A busy learner notifies a client that the range queries with these ids are only waiting for
@@ -264,9 +273,9 @@ pub struct ControlEvent {
 impl Control {
     /// A description of the message for the trace, without keys or values.
     ///
-    /// Returns `None` for messages that aren't traced. These are read-only queries and their
-    /// replies, with which monitors would flood the trace, and messages that only accompany another
-    /// request or reply.
+    /// Returns `None` for two kinds of messages that aren't traced. Read-only queries and their
+    /// replies would flood the trace, because monitors keep polling. Other messages only accompany
+    /// another request or reply.
     #[doc(hidden)]
     pub fn summary(&self) -> Option<&'static str> {
         Some(match self {
@@ -359,9 +368,9 @@ impl Control {
     }
 }
 
-/// The details that etcd's response to a write needs, and that the released
-/// [`Outcome`](crate::command::Outcome) has no fields for. Puts and transactions have no receipt,
-/// because their outcomes and results are complete.
+/// The details that a gateway needs for etcd's response to a write, but that
+/// [`Outcome`](crate::command::Outcome) lacks. New fields in `Outcome` would break the public API.
+/// Puts and transactions need no receipt, because their ordinary replies have all the details.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Receipt {
@@ -390,7 +399,7 @@ pub struct Freshness {
     pub revision: Revision,
     /// The time of that slot, in microseconds since 1970; 0 if unknown.
     pub time_us: u64,
-    /// The state's stage with respect to a restore. Release 0.1.1 doesn't report it.
+    /// Whether the state is new, being loaded, or serving. Release 0.1.1 doesn't report it.
     pub stage: Option<Stage>,
     /// The source from which the state was restored or recovered, if the state records one.
     pub lineage: Option<Lineage>,

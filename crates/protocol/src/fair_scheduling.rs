@@ -1,11 +1,11 @@
 //! Fair scheduling among callers (tenants), so that no user can take all of a process's time or
-//! memory (A8). Leaders, learners and gateways use it.
+//! memory. Leaders, learners and gateways use it.
 //!
 //! [`RoundRobin`] is deficit round robin (Shreedhar and Varghese, "Efficient Fair Queuing using
-//! Deficit Round Robin", 1995). All work is measured in bytes. It is charged after it is done,
-//! because the size of a reply isn't known in advance. In each *round*, a flow (one queue of
-//! requests) is served until it has used a *quantum*. Its remaining requests wait for the next
-//! round.
+//! Deficit Round Robin", 1995). Requests wait in queues, which are called *flows*. In each *round*,
+//! a flow is served until it has used a fixed amount of work, the *quantum*. Its remaining requests
+//! wait for the next round. All work is measured in bytes. It is charged after it is done, because
+//! the size of a reply isn't known in advance.
 //!
 //! The accounting determines the order of requests, never their rate. There is no clock: the
 //! scheduler's owner begins the next round as soon as it has capacity for more work.
@@ -34,7 +34,8 @@ pub fn quantum_bytes(tuning: &Tuning) -> u64 {
 /// on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum CallerId {
-    /// Several callers that this process can't distinguish. Their gateway schedules among them.
+    /// Callers that this process can't distinguish, such as the anonymous clients of one gateway.
+    /// That gateway schedules among them.
     Several,
     /// A user, as a hash of the name.
     User(u128),
@@ -43,7 +44,8 @@ pub enum CallerId {
 }
 
 impl CallerId {
-    /// The caller that this actor counts as.
+    /// The caller for a request that is made as this user. An actor without a name counts as
+    /// `Several`.
     pub fn of_actor(actor: Actor<&str>) -> CallerId {
         match actor.name() {
             "" => CallerId::Several,
@@ -78,7 +80,8 @@ impl Flow {
     }
 }
 
-/// A caller's usage of a learner. Learners of protocol version 14 and earlier report it.
+/// A caller's usage of a learner. Only learners that speak version 14 or earlier of the wire
+/// protocol report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CallerUsage {
     /// Bytes of the caller's reads.
@@ -92,9 +95,10 @@ pub fn is_keepalive(operation: Operation<&[u8]>) -> bool {
     matches!(operation, Operation::KeepAlive | Operation::Renew { .. })
 }
 
-/// Checks a per-user quota. Returns whether a user who has `own` entries in a table may add
-/// another, when `all` of the table's `max` entries are in use. Replicated commands depend on this
-/// rule.
+/// Checks a per-user quota on a table, such as the sessions or the leases. The table has space for
+/// `max` entries, `all` are in use, and `own` of those are the user's. Returns whether the user may
+/// add another entry. Learners use this rule when they apply commands, so it must give the same
+/// result in every release.
 ///
 /// A sixteenth of the table is reserved for operators. A user may have three quarters of the
 /// entries that the other users leave free. For example, if `max` is 1,600, then 100 entries are
@@ -119,8 +123,8 @@ struct Account<T> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RoundRobin<K, T> {
     accounts: BTreeMap<K, Account<T>>,
-    /// The flows with a backlog whose turn in this round isn't over. The first flow is being
-    /// served.
+    /// The flows that have waiting requests, and haven't finished their turn in this round. The
+    /// first flow is being served.
     turns: VecDeque<K>,
     /// Bytes of memory that all waiting requests take.
     queued_bytes: u64,
@@ -201,9 +205,10 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
         self.turns.pop_front();
     }
 
-    /// Begins a round, and returns the number of flows that have a backlog. Rounds in which none of
-    /// these flows could be served are skipped, so a flow that exceeded its quantum is delayed only
-    /// if that benefits another flow.
+    /// Begins a round, and returns the number of flows that have waiting requests. A flow that has
+    /// exceeded its quantum normally sits out rounds until it has paid off the excess. But rounds
+    /// in which no waiting flow could be served are skipped, so a flow waits only if another flow
+    /// benefits.
     pub fn next_round(&mut self) -> usize {
         let waiting = self.accounts.values().filter(|account| !account.backlog.is_empty());
         let min_used = waiting.map(|account| account.used_bytes).min().unwrap_or(u64::MAX);

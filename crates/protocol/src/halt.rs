@@ -17,21 +17,19 @@ pub struct Halt {
 pub enum HaltCause {
     /// The role's configuration is wrong.
     Misconfigured,
-    /// A write, a sync or another system call failed. A failed sync is never retried (S3).
+    /// A write, a sync or another system call failed. A failed sync is never retried.
     Failed,
     /// The data directory was removed or renamed while the role was running.
     DirectoryLost,
-    /// The acceptor's disk was rolled back, and lacks votes that other processes have counted
-    /// (S12).
+    /// The acceptor's disk was rolled back, and lacks votes that other processes have counted.
     LostVotes,
     /// The acceptor's journal is corrupt, so this disk will never vote again.
     Damaged,
-    /// The learner's state differs from the state of the other learners, which have outvoted it
-    /// (S7).
+    /// The learner's state differs from the state of the other learners, which have outvoted it.
     Diverged,
-    /// The role was removed from the cluster (M10).
+    /// The role was removed from the cluster.
     Removed,
-    /// Another cluster, such as a successor, has taken the place of the role's cluster (S13).
+    /// Another cluster, such as a successor, has taken the place of the role's cluster.
     Displaced,
     /// The role's data can't be used for another reason.
     Unusable,

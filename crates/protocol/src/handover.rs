@@ -2,8 +2,8 @@
 //! Raft's leadership transfer (Ongaro's dissertation, section 3.10).
 //!
 //! Proposers have no connections to each other, so acceptors relay these messages, which are called
-//! notes. A note may be lost, duplicated or delayed. No safety rule depends on the notes, because
-//! the successor runs a complete Phase 1.
+//! *notes*. A note may be lost, duplicated or delayed. That is safe, because the new leader still
+//! runs a complete Phase 1.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,11 +39,11 @@ pub enum HandoverNote {
     Bandwidth(u64),
 }
 
-/// A condition that prevents a proposer from getting writes chosen, applied and answered promptly,
-/// although it reaches a quorum.
+/// A condition that prevents a proposer from serving writes promptly, although it reaches a quorum
+/// of acceptors.
 ///
-/// The variants are ordered from best to worst. Elections and handovers compare handicaps first,
-/// before priorities.
+/// The variants are ordered from best to worst. In elections and handovers, a better handicap
+/// counts for more than a higher configured priority.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Handicap {
@@ -55,8 +55,8 @@ pub enum Handicap {
     NarrowLinks,
     /// The best learner that the proposer reaches is catching up, or has a full disk.
     LearnerBehind,
-    /// The proposer reaches no member learner, or only learners that suspect divergence or can't
-    /// catch up.
+    /// The proposer reaches no usable learner. Observers don't count, and neither do learners that
+    /// suspect divergence or can't catch up.
     NoLearner,
 }
 
@@ -99,7 +99,7 @@ impl Pace {
 pub enum MoveReply {
     /// The replying proposer isn't the leader.
     NotLeading,
-    /// This proposer is already the leader, or has been asked to take over.
+    /// The named proposer is already the leader, or has been asked to take over.
     Moved(ProposerId),
     /// No proposer has accepted the offer.
     NoSuccessor,

@@ -23,9 +23,9 @@ pub struct HealthReport {
     pub symptoms: Vec<Symptom>,
     /// The duration of the slowest recent sync in microseconds, if there has been a sync.
     pub sync_us: Option<u64>,
-    /// The placement according to the daemon's cluster file.
+    /// The members' sites and priorities according to the daemon's cluster file.
     pub placement: Placement,
-    /// The operators' edits of that placement.
+    /// The changes that operators have made to `placement` since.
     pub edits: PlacementEdits,
     /// Whether `edits` are saved in the daemon's data directory.
     pub are_edits_durable: bool,
@@ -33,7 +33,8 @@ pub struct HealthReport {
     /// them.
     #[doc(hidden)]
     pub troubles: Vec<Trouble>,
-    /// A cluster that has a quorum, and has recently dialed this daemon as one of its own members.
+    /// The cluster that has recently dialed this daemon, if that cluster has a quorum and lists the
+    /// dialed address as a member's.
     #[doc(hidden)]
     pub claimed_by: Option<ClusterId>,
     /// From a proposer or learner: the milliseconds that slow disks add to a quorum's votes.
@@ -52,7 +53,8 @@ pub struct HealthReport {
     /// The disk that holds the data directory. Releases before 0.1.5 don't report it.
     #[doc(hidden)]
     pub disk: Option<DiskReport>,
-    /// The integrity of the data files. Releases before 0.1.5 don't check it.
+    /// The results of the background checks of the data files for corruption. Releases before 0.1.5
+    /// don't run such checks.
     #[doc(hidden)]
     pub scrub: Option<ScrubReport>,
     /// From a learner: the number of lease expiries that it has applied since it started. Releases
@@ -100,9 +102,9 @@ pub struct FileReport {
     pub gateway_certificate: Option<String>,
 }
 
-/// A reason why a role isn't doing its job. Health probes and the assessment of a whole cluster
-/// both use this type. It is sent as a [`Trouble`], which is text, so that an older release can
-/// show a new reason.
+/// A reason why a role isn't doing its job. Both a process's health checks and the assessment of a
+/// whole cluster use this type. On the wire it is converted to a [`Trouble`], which is text, so
+/// that an older release can show a new reason.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -140,7 +142,8 @@ pub enum RoleProblem {
 }
 
 impl RoleProblem {
-    /// The most serious problem that `status` shows. This works with daemons of every release.
+    /// The most serious problem that `status` shows. Every release sends a status, so this also
+    /// works for daemons that report no troubles.
     pub fn of(status: &Status) -> Option<RoleProblem> {
         Some(match status {
             Status::Acceptor(it) if !matches!(it.formation, Formation::Open { .. }) => RoleProblem::NotOpen,
@@ -176,13 +179,15 @@ pub struct MemoryReport {
     pub used_bytes: u64,
     /// The memory that the process may use.
     pub limit_bytes: u64,
-    /// Whether the learner is moving its keys to the disk engine.
+    /// Whether the learner is moving its keys from memory to the disk-based storage engine.
     pub is_moving: bool,
-    /// If the learner should move to the disk engine but doesn't: the reason, and the remedy.
+    /// If the learner should move its keys to disk but doesn't, this text gives the reason and the
+    /// remedy.
     pub warning: Option<String>,
 }
 
-/// A reason why a role isn't healthy. Probes, alarms and `synod status` all show these.
+/// A reason why a role isn't healthy. Health checks, etcd's alarms and `synod status` all show
+/// these.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Trouble {
     /// The consequence of the problem.
@@ -196,7 +201,9 @@ pub struct Trouble {
 pub enum TroubleKind {
     /// The role can't do its work.
     NotReady,
-    /// The role answers, but couldn't compensate for the loss of a peer.
+    /// The role answers, but the cluster can't count on it if another member fails. Examples are an
+    /// acceptor whose vote doesn't count, and a member that couldn't reconnect because its
+    /// certificate has expired.
     Unreliable,
     /// The storage quota is refusing writes. This is etcd's NOSPACE alarm.
     NoSpace,

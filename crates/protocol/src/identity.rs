@@ -1,13 +1,13 @@
 //! Cluster identity: how a process describes its cluster, and how two clusters are related.
 //!
 //! An address doesn't identify a cluster, because hosts are reused, backups are restored for tests,
-//! and old machines come back. This module upholds S13: a request is answered by the cluster that
-//! its client intends, or not at all.
+//! and old machines come back. This module upholds safety rule S13: a request is answered by the
+//! cluster that its client intends, or not at all.
 //!
 //! As in etcd, a process that has data stays with the cluster ID of that data. Unlike in etcd,
-//! clients keep working across a disaster recovery, which creates a new ID. So [`relation`]
-//! distinguishes a cluster's successor from an unrelated cluster, and the [`policy`] determines
-//! which cluster each kind of process uses.
+//! clients keep working across a disaster recovery, although it creates a cluster with a new ID. So
+//! [`relation`] distinguishes such a successor from an unrelated cluster, and the [`policy`]
+//! determines which cluster each kind of process uses.
 
 pub mod policy;
 mod sightings;
@@ -24,8 +24,8 @@ use crate::membership::roster::Rosters;
 use crate::transport::handshake::Members;
 pub use sightings::Sightings;
 
-/// The maximum number of characters in a name, and of addresses in a layout. With these limits, an
-/// introduction fits into the small frames that are allowed during the handshake.
+/// The maximum number of characters in a `ClusterName`, and of addresses in a `Layout`. With these
+/// limits, an `Introduction` fits into the small frames that are allowed during the handshake.
 const MAX_INTRODUCED: usize = 200;
 
 /// A cluster's human-readable name. Unlike the cluster's ID, it survives restores and recoveries.
@@ -59,31 +59,34 @@ impl fmt::Display for ClusterName {
     }
 }
 
-/// A daemon's description of its cluster, which follows its greeting in the same frame. Releases
-/// before 0.1.3 neither send nor read it.
+/// A daemon's description of its cluster. It is sent in the same frame as the daemon's first
+/// handshake message. Releases before 0.1.3 neither send nor read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     /// The cluster's name.
     pub name: ClusterName,
-    /// The cluster that the sender has adopted, or to which its data belongs.
+    /// The cluster to which the sender belongs, if it has data or has chosen a cluster.
     pub cluster: Option<ClusterId>,
     /// The members of the sender's current roster.
     pub layout: Layout,
-    /// Whether the sender is connected to a quorum of acceptors. If the sender is an acceptor, this
-    /// means a connection to any member, except that in an acceptor's reply it means that a leader
-    /// is receiving the acceptor's votes.
+    /// Whether the sender is in contact with a working cluster. The test depends on the sender:
+    ///
+    /// - A proposer or learner must be connected to a quorum of acceptors.
+    /// - An acceptor that dials must be connected to any other daemon.
+    /// - An acceptor that replies must have a leader that receives its votes.
     pub has_quorum: bool,
     /// From the side that dialed: whether the dialed address is in the sender's current roster.
     pub lists_receiver: bool,
-    /// From a server's acceptor: the starts that its data directory has recorded.
+    /// From an acceptor inside a server: the recent starts of that server from its data directory.
     pub starts: Starts,
 }
 
-/// The random ids of the latest starts of a server from one data directory, with the current start
-/// last. The list is empty if starts aren't recorded.
+/// The latest starts of a server from one data directory. Each start adds a random id to the end of
+/// the list. The list is empty if starts aren't recorded.
 ///
-/// Copies of a directory have the same disk id, but different starts. This distinguishes the
-/// original directory from a rolled-back copy, whose votes must not count (S12).
+/// A copy of a directory has the same disk id as the original, but their lists differ once either
+/// is started. This distinguishes the original from an old copy, which has forgotten votes and must
+/// not count in a quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starts(#[serde(deserialize_with = "crate::codec::growing_list")] pub Vec<u64>);
 
@@ -97,9 +100,9 @@ impl Starts {
         self.0.drain(..self.0.len().saturating_sub(Starts::KEPT));
     }
 
-    /// Whether the last start in `other` may have written to this directory. For example, the
-    /// starts `1, 2, 3` may continue `1, 2`, but not `1, 9`. Also true if the lists are too
-    /// incomplete to rule it out.
+    /// Whether this directory may be the directory that reported `other`, or a later copy of it. In
+    /// that case, this list includes the last start of `other`. For example, `1, 2, 3` may continue
+    /// `1, 2`, but not `1, 9`. Also true if the lists are too incomplete to rule it out.
     pub fn may_continue(&self, other: &Starts) -> bool {
         let reaches_back = self.0.len() < Starts::KEPT || self.0.iter().any(|id| other.0.contains(id));
         self.0.is_empty() || !reaches_back || other.0.last().is_none_or(|last| self.0.contains(last))
@@ -153,9 +156,9 @@ pub struct Profile {
     /// Whether the cluster's servers formed it automatically and with an empty store. Only those
     /// servers know this.
     pub is_unattended: bool,
-    /// The source from which the cluster's state was loaded, if a learner has been asked. The
-    /// roster doesn't record the source if the cluster was formed before the load, or by a release
-    /// before 0.1.4.
+    /// The source from which the cluster's state was loaded, if a learner has been asked for it.
+    /// The roster normally names the source too. It doesn't if the cluster was formed before the
+    /// load, or by a release before 0.1.4.
     pub lineage: Option<Lineage>,
 }
 
@@ -197,8 +200,8 @@ impl Profile {
         self.name.as_ref().zip(name).is_none_or(|(own, name)| own.matches(name))
     }
 
-    /// The message that explains why a process of this cluster counts as down for a process of
-    /// `own`.
+    /// The error message for a process of the cluster `own` that has reached a process of this
+    /// cluster instead.
     pub fn instead_of(&self, own: &Profile) -> String {
         format!("it belongs to another cluster: to {self}, not to {own}")
     }
@@ -221,8 +224,9 @@ impl Profile {
         self.sources().contains(&other.id)
     }
 
-    /// Whether this cluster was loaded from `own` or from an ancestor of `own`, and has the same
-    /// name. etcd's cluster ID isn't compared, because `etcdutl` can assign a new one.
+    /// Whether this cluster has the same name as `own`, and was loaded from `own` or from an
+    /// ancestor of `own`. etcd's cluster ID isn't compared, because a restore with `etcdutl` can
+    /// assign a new one.
     fn is_restore_of(&self, own: &Profile) -> bool {
         let source = self.sources().first().copied().map(Profile::new);
         let is_related =

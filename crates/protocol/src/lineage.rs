@@ -5,9 +5,10 @@
 //! From cluster version 4 on, the state records its [`Lineage`], and so do its backups and
 //! archives.
 //!
-//! A cluster that is formed for a load must not serve its empty store first. So the disk ids in its
-//! first roster carry a mark. A leader that sees the mark proposes a fixed value for the first
-//! slot, which begins the loading stage.
+//! A cluster that is formed in order to be loaded must not serve its empty store before the load
+//! begins. So the disk ids in its first roster have a special bit pattern. A leader that sees this
+//! pattern proposes a fixed value for the first slot, and applying that value begins the loading
+//! stage.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,7 @@ const MARK_MASK: u64 = u64::MAX << 44;
 pub enum Stage {
     /// The cluster has never been written to or loaded, and serves its empty store.
     New,
-    /// The cluster was formed for a load, and no restore has begun.
+    /// The cluster was formed in order to be loaded, but the load hasn't begun.
     AwaitingLoad,
     /// The cluster is being loaded by the restore with this id.
     Loading(u64),
@@ -57,9 +58,9 @@ pub struct Lineage {
     pub is_recovery: bool,
     /// Whether the state was loaded from a running etcd by `synod-gateway import`.
     pub is_import: bool,
-    /// A number above every Raft term that etcd clients saw before the load. Gateways report this
-    /// number plus the round of the leader's ballot as the term. Release 0.1.2 leaves it at 0,
-    /// unless the state came from etcd.
+    /// A number above every Raft term that etcd clients saw before the load. Gateways report the
+    /// term as this number plus the round of the leader's ballot, so the term never decreases.
+    /// Release 0.1.2 leaves the number at 0, unless the state came from etcd.
     pub base_round: u64,
 }
 
@@ -69,9 +70,9 @@ impl Lineage {
         Lineage { checksum, revision, ..Lineage::default() }
     }
 
-    /// The lineage of state that came from etcd, whose Raft term was `elections`. The base round
-    /// gets a large margin, because a snapshot may not record the term, and clients such as Patroni
-    /// refuse a term that is lower than one they have seen.
+    /// The lineage of state that came from an etcd whose Raft term was `elections`. `base_round` is
+    /// set far above that term, because a snapshot may not record the true term. Clients such as
+    /// Patroni refuse a term that is lower than one they have seen.
     #[doc(hidden)]
     pub fn of_etcd(checksum: u64, revision: Revision, elections: u64) -> Lineage {
         Lineage { base_round: elections.min(1 << 62) + (1 << 20), ..Lineage::new(checksum, revision) }
@@ -82,9 +83,9 @@ impl Lineage {
         Revision(self.revision.0.saturating_add(self.skip))
     }
 
-    /// The combined lineage when a restore with the lineage `other` resumes this restore. It keeps
-    /// the larger skip, so that fencing tokens (revisions) rise by as much as either restore
-    /// promised.
+    /// Combines this lineage with `other`, whose restore resumes this unfinished restore. The
+    /// result has the larger `skip`. Clients use revisions as fencing tokens, so the revision must
+    /// rise by at least as much as either restore promised.
     #[must_use]
     pub fn resumed_by(self, other: Lineage) -> Lineage {
         Lineage {
@@ -104,9 +105,9 @@ impl Lineage {
     }
 }
 
-/// Creates the id of a disk in a cluster that is formed for a load. If the new cluster replaces the
-/// cluster `old`, the id records that too. The low 12 bits of `number` must differ between the new
-/// cluster's disks.
+/// Creates the id of a disk in a cluster that is formed in order to be loaded. If the new cluster
+/// replaces the cluster `old`, the id records that too. `number` keeps the ids distinct, so its low
+/// 12 bits must differ between the new cluster's disks.
 #[doc(hidden)]
 pub fn disk_for_load(old: Option<ClusterId>, number: u32, random: u32) -> DiskId {
     let upper = LOAD_MARK | (u64::from(number) << 32 & !MARK_MASK);

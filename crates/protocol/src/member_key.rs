@@ -1,10 +1,14 @@
-//! Member keys, which authenticate connections to a peer port when no certificate authority does.
-//! By presenting a key, a process proves that it can read a member's data directory.
+//! Member keys, which authenticate connections to a peer port if there is no certificate authority.
+//! Each member keeps its own key in its data directory. By presenting a key, a process proves that
+//! it can read that directory.
 //!
-//! A key is a bearer secret, which is sent after the hello. Each member reveals the digest of its
-//! key to any process that asks. The other members learn the digest by dialing the member's listed
-//! address, so they trust that address, as the handshake's callback does. There is no shared secret
-//! that a joining member would lack, or that a removed member would keep.
+//! A key is a bearer secret, which the dialing process sends in the handshake. To verify a key, the
+//! receiver dials the listed address of the key's member, and asks for the digest of the key. Any
+//! process may ask for that digest. So the scheme trusts whichever process answers at a listed
+//! address.
+//!
+//! The members share no secret. So a joining member doesn't have to be given one, and a removed
+//! member can't keep one.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -58,18 +62,18 @@ pub enum KeySource {
 pub struct PublicFacts {
     /// The digest of the member's key.
     pub key_digest: String,
-    /// The cluster's limit on the size of a value, which a joining member needs before it has a
-    /// key.
+    /// The cluster's limit on the size of a value. It is public because a joining member needs it
+    /// before it has a key.
     pub value_bytes: u64,
-    /// In reply to [`Trailer::LookFor`]: the address that the member dialed, and the key digest
-    /// that it received from there.
+    /// Only in reply to [`Trailer::LookFor`]: the address that the replying member dialed, and the
+    /// key digest that it received from there.
     pub found: Option<(String, String)>,
-    /// In the same reply: the cluster of the acceptor at that address, and the number of the roster
-    /// that this acceptor has recorded.
+    /// Only in reply to `LookFor`: the cluster of the acceptor at the dialed address, and the
+    /// number of that acceptor's roster.
     pub found_roster: Option<(crate::ClusterId, u64)>,
 }
 
-/// The last part of a greeting's frame. Releases before 0.1.3 neither send nor read it.
+/// An optional last part of a handshake frame. Releases before 0.1.3 neither send nor read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trailer {
     /// Follows the hello of the side that dialed, and presents its key.
@@ -77,7 +81,7 @@ pub enum Trailer {
     /// Follows the reply to a request for the roster.
     Facts(PublicFacts),
     /// Follows a request for the roster. Asks the receiver to dial the listed address of the member
-    /// with this number before it replies.
+    /// with this number, and to report in its `PublicFacts` what it found there.
     LookFor(u16),
     /// Follows a request for the roster. Reports that the member with this key runs at this URL,
     /// instead of its listed URL. Release 0.1.3 ignores it.

@@ -1,6 +1,6 @@
 //! Cluster membership: the rosters (member lists) that reconfiguration produces, the members'
 //! sites, and the rules for which acceptor disks count in a quorum. A disk counts only if the
-//! roster names it (M1), and if it hasn't lost votes (S12).
+//! roster names it, and if it hasn't lost votes.
 
 pub mod disk_positions;
 pub(crate) mod placement;

@@ -1,9 +1,10 @@
 //! Metamorphic constants, as in CockroachDB: chunk sizes and limits that tests randomly shrink.
 //!
-//! Tests rarely reach the boundary of a chunk of 10,000 keys. So each such constant, a [`Cap`], has
-//! a range of small values in addition to its production value, and a seed picks one of them. All
-//! processes of a cluster must use the same seed, or the learners' states could diverge (S7). This
-//! is deliberately not a setting: release builds of the daemons always use the production values.
+//! Tests would rarely fill a chunk of 10,000 keys, so they would miss bugs at its boundary. Each
+//! such constant is therefore a [`Cap`]: it has a range of small values in addition to its
+//! production value, and a seed picks one of them. All processes of a cluster must use the same
+//! seed, or the learners' states could diverge. This is deliberately not a setting: release builds
+//! of the daemons always use the production values.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -55,7 +56,8 @@ impl<T: Copy + TryFrom<u64> + TryInto<u64>> Cap<T> {
         Cap { production, small, is_limit: true }
     }
 
-    /// The current value. This loads an atomic flag, so read it before a loop over puts or gets.
+    /// The current value. Each call loads an atomic flag, so call this before a hot loop, and not
+    /// inside it.
     #[inline]
     pub fn get(&self) -> T {
         if IS_ENABLED.load(Ordering::Relaxed) {

@@ -82,7 +82,7 @@ impl SlowWrite {
     }
 }
 
-/// The keys of a transaction's first step.
+/// The keys of a transaction's first put, delete or read.
 fn first_keys(body: &[u8]) -> Option<KeyRange> {
     let txn: FlatTxn<&[u8]> = codec::decode_borrowed(body)?;
     txn.steps.iter().find_map(|step| match step {

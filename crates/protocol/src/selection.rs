@@ -3,7 +3,7 @@
 //!
 //! A [`Selection`] is only a hint. Releases up to 0.1.4 ignore it and send every record, so the
 //! client always applies its own filters, order and limit too. No replicated state depends on a
-//! selection, so learners that ignore it don't diverge (S7).
+//! selection, so learners that ignore it don't diverge.
 
 use std::cmp::Ordering;
 
@@ -15,7 +15,8 @@ use crate::ids::Revision;
 use crate::keys::{KeyMetadata, KeyRange, KeyValue};
 use crate::txn::StepResult;
 
-/// Marks the empty range that carries a selection in a transaction.
+/// The key prefix that marks a transaction's read step as an encoded selection. See
+/// `Selection::to_step`.
 const STEP_PREFIX: &[u8] = b"\xffselect";
 
 /// Whether watch events include the previous values of their keys.
@@ -118,12 +119,12 @@ impl Selection {
         ordering.then_with(|| one.key.cmp(&other.key))
     }
 
-    /// Encodes this selection as the range of an extra read step in a transaction. The selection
-    /// applies to the read step before the extra step.
+    /// Encodes this selection for a transaction. The client adds an extra read step with the
+    /// returned range, directly after the read step to which the selection applies.
     ///
-    /// Transactions can't gain new kinds of steps, so the selection is stored in the bounds of an
-    /// empty range, which needs no permission. An older learner finds no keys in that range. A
-    /// newer learner answers with [`Selection::step_result`].
+    /// Older learners wouldn't understand a new kind of step. So the selection is stored in the
+    /// start key of an empty range, which needs no permission. An older learner simply finds no
+    /// keys in that range. A newer learner answers with [`Selection::step_result`].
     pub fn to_step(&self) -> KeyRange {
         KeyRange::range([STEP_PREFIX, &codec::encode_opaque(self)].concat(), Bytes::new())
     }
@@ -137,8 +138,10 @@ impl Selection {
         decoded.ok().map(|(selection, _)| selection)
     }
 
-    /// The result of a step that carries a selection. It reports that the whole range has `count`
-    /// keys, encoded as a `Deleted` result, which an ordinary read step never has.
+    /// The result of the extra step that carries a selection. `count` is the number of keys in the
+    /// preceding step's range, including the omitted keys. It is encoded as `Deleted`, which an
+    /// ordinary read step never returns, so the client can tell that the learner has understood the
+    /// selection.
     pub fn step_result(count: u64) -> StepResult {
         StepResult::Deleted(count)
     }

@@ -1,12 +1,13 @@
-//! The rules of a connection, without its I/O: the handshake, keepalive pings, the timeouts that
-//! are derived from measured round trips, and the transfers that suspend those timeouts.
+//! The rules of a connection, without its I/O: the handshake, keepalive pings, and the timeouts
+//! that are derived from measured round trips. Two further mechanisms are described below.
 //!
 //! # Transfers
 //!
-//! Timeouts are derived from round trips. But a megabyte takes four seconds at 2 Mbit/s, and delays
-//! the pings and heartbeats behind it for just as long. The transport doesn't estimate bandwidth.
-//! Instead, a reader whose bytes keep arriving in the middle of a frame reports *progress*, both to
-//! its own process and, with [`Control::Receiving`](crate::Control::Receiving), to the sender.
+//! Timeouts are derived from round trips, and the transport doesn't estimate bandwidth. But a
+//! megabyte takes four seconds at 2 Mbit/s, and delays the pings and heartbeats behind it for just
+//! as long. That must not look like a failure. So while the bytes of an incomplete frame keep
+//! arriving, the reader reports *progress*. It reports both to its own process and, with
+//! [`Control::Receiving`](crate::Control::Receiving), to the sender.
 //!
 //! Both ends then know that a *transfer* is under way on their connection. During a transfer, the
 //! peer counts as alive, and no message or request to it is repeated, because TCP will deliver the
@@ -27,9 +28,9 @@ pub mod timeouts;
 
 use std::time::Duration;
 
-/// A reader first reports progress when its reads have kept ending in the middle of a frame for
-/// this long, and then repeats the report at this interval. The interval is well below the shortest
-/// timeout of a request.
+/// A reader reports progress once it has been receiving incomplete frames for this long, and then
+/// repeats the report at this interval. The interval is well below the shortest timeout of a
+/// request.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_millis(15);
 
 /// A transfer counts as under way for this long after its last progress. This is longer than TCP

@@ -3,14 +3,15 @@
 //! It works like Kafka's `metadata.version` and CockroachDB's cluster version: it never decreases,
 //! and a new release doesn't raise it until the operator asks. An upgrade has two steps:
 //!
-//! 1. **Fence.** The new version is sent to an acceptor, and every process forwards it before any
-//!    other message. A process that knows a version refuses peers that are too old for it
-//!    ([`ClusterVersion::min_protocol`]), and writes the version to its data directory.
-//! 2. **Apply.** The leader writes the version into its batch headers. From the first such slot on,
-//!    the version is part of the replicated state.
+//! 1. **Fence.** The operator sends the new version to an acceptor. Every process that learns the
+//!    version passes it on to its peers, before any other message. It also writes the version to
+//!    its data directory, and refuses peers that are too old for it
+//!    ([`ClusterVersion::min_protocol`]).
+//! 2. **Apply.** The leader writes the version into the header of each batch of commands. From the
+//!    first such slot on, the version is part of the replicated state.
 //!
-//! So a slot never reaches a process that doesn't support the slot's version, and would apply it
-//! differently (S7).
+//! The fence ensures that a slot never reaches a process that doesn't support the slot's version.
+//! Such a process would apply the slot differently, and its state would diverge.
 
 use std::fmt;
 
@@ -25,7 +26,8 @@ pub struct ClusterVersion(u32);
 impl ClusterVersion {
     /// The version of a batch without a header.
     pub const V1: ClusterVersion = ClusterVersion(1);
-    /// The last version that a cluster reaches without `synod admin upgrade`.
+    /// The highest version to which an existing cluster advances automatically. Higher versions
+    /// need `synod admin upgrade`.
     pub const V2: ClusterVersion = ClusterVersion(2);
     /// The first version at which the cluster version is part of the replicated state.
     pub const V3: ClusterVersion = ClusterVersion(3);
@@ -115,7 +117,7 @@ impl BatchVersion {
     /// Cluster version 2:
     ///
     /// * Users have quotas of sessions and leases, and leases have owners.
-    /// * The size of all keys and values can be limited.
+    /// * The total size of all keys and values can be limited by a storage quota.
     /// * Leases can be restored.
     /// * A transaction may have more conditions and steps, and delete any number of keys.
     /// * When a large range or lease is deleted, the state hash covers only its first keys.
@@ -131,9 +133,9 @@ impl BatchVersion {
     ///
     /// * Acceptors, proposers and learners of release 0.1.1 are refused.
     /// * The state records the revision of the latest compaction.
-    /// * The state records its [`Lineage`](crate::Lineage). A cluster that is formed for a load
-    ///   refuses ordinary writes from its first slot on, and a loading cluster refuses changes to
-    ///   leases or users.
+    /// * The state records its [`Lineage`](crate::Lineage). A cluster that is formed for a restore
+    ///   or recovery refuses ordinary writes from its first slot on. A loading cluster refuses
+    ///   changes to leases or users.
     pub const V4: BatchVersion = BatchVersion(3);
     /// Cluster version 5:
     ///

@@ -1,9 +1,10 @@
-//! Reads journals that were written by old releases, which had no rosters. This file decodes their
-//! segment heads, and applies their records to the [`Head`].
+//! Reads journals that were written by old releases, which had no rosters. The [`Head`] is the
+//! summary of the acceptor's state with which each journal segment begins. This file decodes heads
+//! in the old format, and applies old records to a head.
 //!
 //! These legacy formats are never written. Replaying them produces a [`LegacyFormation`], from
-//! which `synod admin form` derives the first roster. They disappear from the disk when the journal
-//! has replaced its old segments.
+//! which `synod admin form` derives the first roster. The old formats disappear from the disk once
+//! the journal has replaced its old segments.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +76,7 @@ impl Head {
         self.formation = Formation::Earlier(Box::new(legacy));
     }
 
-    /// Applies the legacy record with which this disk replaced a lost disk.
+    /// Applies a legacy record which says that this disk joined `cluster` in place of a lost disk.
     pub(crate) fn apply_entered(&mut self, admission: &Admission, cluster: ClusterId) {
         let Admission { admit, formation, disks, rows, floor, highest } = admission;
         self.apply_opened(admit.disk, cluster, *formation, disks);
@@ -90,8 +91,8 @@ impl Head {
         self.apply_rows(&BTreeMap::from([(acceptor, Row { since: ballot, disk, position: 0 })]));
     }
 
-    /// Records the latest replacement disk of each acceptor. The positions in `rows` are dropped,
-    /// because the disks will report them again.
+    /// For each acceptor whose disk was ever replaced, remembers the newest disk in `rows`. The
+    /// disk positions in `rows` are ignored, because the acceptors will report them again.
     pub(crate) fn apply_rows(&mut self, rows: &Rows) {
         let Formation::Earlier(legacy) = &mut self.formation else { return };
         for (acceptor, Row { since, disk, .. }) in rows.iter().filter(|(_, row)| !row.since.is_none()) {

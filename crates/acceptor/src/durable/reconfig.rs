@@ -1,12 +1,13 @@
 //! The acceptor's part of a membership change: it stores its vote for the next roster, and the
 //! roster that is in effect. The leader's `reconfig.rs` describes the whole protocol.
 //!
-//! A vote for the next roster follows the same rules as a vote for a value (M2): it is refused
-//! below the promised ballot, and it raises the promise. So a leader with a higher ballot either
-//! finds the next roster in its Phase 1, or has made sure that this roster never takes effect.
+//! A vote for the next roster follows the same rules as a vote for a value (membership rule M2). It
+//! is refused below the promised ballot, and it raises the promise. So a leader with a higher
+//! ballot either finds the next roster in its Phase 1, or has made sure that this roster never
+//! takes effect.
 //!
-//! The acceptor neither validates the roster nor determines which votes count. It votes for the
-//! roster that the leader of the ballot proposes.
+//! The acceptor votes for whichever roster the leader proposes. It doesn't validate the roster, and
+//! it doesn't determine whose votes count.
 
 use synod_protocol::Rosters;
 use synod_protocol::message::Formation;
@@ -32,21 +33,25 @@ impl Head {
             self.rosters.version()
         );
 
-        // A disk that has never been a member must not mistake an unrelated reconfiguration for its
-        // removal (M10). Raising `joined` lets it keep waiting for its own admission, which may
-        // already be under way.
+        // A disk regards itself as removed if a roster numbered above `joined` leaves it out. But a
+        // new disk that is waiting to be admitted must not stop because of an unrelated membership
+        // change (rule M10). So `joined` is raised in three cases.
+        //
+        // First, the new roster directly follows roster `joined`, and this disk is outside both the
+        // old and the new roster. Its own admission may already be under way.
         let is_outside =
             |rosters: &Rosters| rosters.now.disks.get(&self.acceptor).copied() != self.formation.disk();
         if rosters.now.number == self.joined + 1 && is_outside(&self.rosters) && is_outside(rosters) {
             self.joined = rosters.now.number;
         }
 
-        // A disk also waits through any number of rosters that announce it as a future member.
+        // Second, the new roster announces this acceptor as a future member.
         if is_outside(&self.rosters) && rosters.now.announces(self.acceptor) {
             self.joined = rosters.now.number;
         }
 
-        // A disk that votes for its own admission waits too, however many rosters it has missed.
+        // Third, the proposed next roster admits this disk. The disk then keeps waiting, however
+        // many rosters it has missed.
         let is_proposed = rosters
             .heir
             .as_ref()

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use synod_protocol::{AcceptorId, Ballot, DiskId, Slot};
 
-/// The disk whose votes count for an acceptor, the ballot since which they count, and the disk's
-/// position.
+/// One acceptor's current disk. The votes of `disk` count from the ballot `since` on, and the disk
+/// is known to have reached `position`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Row {
     pub(crate) since: Ballot,

@@ -24,7 +24,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_nanos(ns as u64))
 }
 
-/// Parses the delay of an optional action: `off`, a duration, or a number of seconds.
+/// Parses the delay before an action that can be disabled. The text is a duration or a number of
+/// seconds. `off` and the empty text give `None`.
 ///
 /// # Errors
 /// If the text is in none of these forms. A plain 0 is refused, because it could mean "immediately"

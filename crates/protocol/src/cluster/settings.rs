@@ -1,5 +1,5 @@
-//! The `[settings]` table of the cluster file. New settings go here, because
-//! [`Cluster`](super::Cluster) and [`Tuning`] are released structs that can't gain fields.
+//! The `[settings]` table of the cluster file. New settings go here, because new fields in
+//! [`Cluster`](super::Cluster) or [`Tuning`] would break the public API.
 //!
 //! To add a setting, add a field to [`Settings`] with its default, and its range to
 //! [`Settings::check`]. Daemons find the values in `Setup::settings`.
@@ -26,16 +26,16 @@ const MIN_SCRUB_BYTES_PER_S: u64 = 64 << 10;
 pub struct Settings {
     /// The cluster version at which `synod admin form` starts a new cluster.
     pub initial_cluster_version: ClusterVersion,
-    /// Bytes of memory that a process may use, instead of the limit that the system reports. Like a
-    /// tuning key, it can also be set by a flag or an environment variable.
+    /// Bytes of memory that a process may use, instead of the limit that the system reports. A flag
+    /// or an environment variable can override it.
     pub memory_bytes: Option<u64>,
     /// If this is set, a server automatically replaces its own acceptor's disk: immediately if the
-    /// disk is corrupt, and after this delay if it is empty. Like a tuning key, it can also be set
-    /// by a flag or an environment variable.
+    /// disk is corrupt, and after this delay if it is empty. A flag or an environment variable can
+    /// override it.
     #[serde(deserialize_with = "super::delay::deserialize_delay")]
     pub heal_after: Option<Duration>,
-    /// Seconds between two scrubs of a data directory. With 0, the directory is scrubbed only on
-    /// request.
+    /// Seconds between two scrubs, which reread a data directory to find corruption. With 0, the
+    /// directory is scrubbed only on request.
     pub scrub_interval_s: u64,
     /// Bytes per second at which a scrub reads a data directory.
     pub scrub_bytes_per_s: u64,
@@ -45,20 +45,22 @@ pub struct Settings {
     pub slow_request_keys: bool,
     /// Whether learners log every write.
     pub audit_log: bool,
-    /// Seconds for which a learner retains its history even beyond `history_bytes`: 600, or 0 if
-    /// `history_bytes` is set explicitly. This field is derived, and is not a key of the file.
+    /// A learner keeps at least this many seconds of history, even if that exceeds the size limit
+    /// `history_bytes`. The value is 600, or 0 if `history_bytes` is set explicitly. It is not a
+    /// key of the file.
     #[serde(skip)]
     pub history_s: u64,
-    /// Whether `join_bytes_per_s` is set explicitly. The limit then applies even while the cluster
-    /// isn't busy.
+    /// Whether `join_bytes_per_s`, which limits how fast a new learner fetches the state, is set
+    /// explicitly. If so, the limit always applies. Otherwise it applies only while the cluster is
+    /// busy.
     #[doc(hidden)]
     #[serde(skip)]
     pub has_join_rate: bool,
     /// The `site` and `priority` keys from the members' tables.
     #[serde(skip)]
     pub placement: Placement,
-    /// The keys of `[tuning]` whose values were clamped to their effective ranges, each as
-    /// `key = value` with the clamped value. This field is derived, and is not a key of the file.
+    /// The keys of `[tuning]` whose values were too low or too high, and were clamped. Each is
+    /// listed as `key = value`, with the clamped value. This field is not a key of the file.
     #[serde(skip)]
     pub clamped_tuning: Vec<String>,
     /// The keys of `[tuning]` that the file or an override sets explicitly.
@@ -141,11 +143,12 @@ impl Settings {
     /// into `memory_bytes`. With 4 GiB or more, they all keep their default sizes.
     #[doc(hidden)]
     pub fn fit_tuning(&self, tuning: &mut Tuning, memory_bytes: u64) {
-        // Each buffer gets a fraction of the memory, but at least `least_mib`. It must still hold
-        // the largest messages, and the windows of peers that have more memory.
+        // Each buffer gets `memory_bytes / divisor`, but at least `least_mib` MiB. The minimum
+        // leaves space for the largest messages, and for the data that a peer with more memory may
+        // have in flight.
         for (key, size, divisor, least_mib) in [
-            // Clients notice this quota, so it shrinks only if there is too little memory for them
-            // to use it anyway.
+            // `held_bytes` limits the memory for one user's requests, and clients notice when it is
+            // lowered. So it shrinks only if it exceeds half of the memory.
             ("held_bytes", &mut tuning.held_bytes, 2, 64),
             ("engine_cache_bytes", &mut tuning.engine_cache_bytes, 16, 8),
             ("retained_bytes", &mut tuning.retained_bytes, 16, 16),

@@ -1,13 +1,14 @@
-//! Administrative commands that are replicated through the log. New commands go here, because
-//! [`Operation`] is a released enum that can't gain variants.
+//! Administrative commands that are replicated through the log. New commands go here, because new
+//! variants of [`Operation`] would break the public API.
 //!
-//! A command is encoded inside [`Operation::Rights`], after a prefix that no change of permissions
-//! has. It therefore needs an operator's permissions, takes effect at most once (S9), and passes
-//! through the clients and proposers of every release.
+//! A command travels inside [`Operation::Rights`], the operation that changes permissions. A prefix
+//! distinguishes it from a real change of permissions. So the command is treated like such a
+//! change: it needs an operator's permissions, takes effect at most once, and passes through the
+//! clients and proposers of every release.
 //!
 //! Below the cluster version that introduced it, a command is refused as
-//! [`Unsound`](super::Refusal::Unsound). A release that doesn't know the command refuses it in the
-//! same way, so all learners keep the same state (S7).
+//! [`Unsound`](super::Refusal::Unsound) (invalid). A release that doesn't know the command refuses
+//! it in the same way, so old and new learners keep the same state.
 //!
 //! To add a command, add a variant at the end of [`AdminCommand`], its arm in
 //! [`AdminCommand::since`], and its arm in the store's `command/admin.rs`.
@@ -31,13 +32,13 @@ pub enum AdminCommand {
     ConfirmVersion(ClusterVersion),
     /// Begins or resumes a restore, and records the source from which the cluster is loaded.
     BeginLoad(Lineage),
-    /// Begins or restarts the initial copy of an import. It removes some of the keys and leases
-    /// that an earlier attempt loaded, and returns the number removed. The importer repeats the
-    /// command until that number is 0.
+    /// Begins or restarts an import from etcd, which starts by copying all keys. The command
+    /// removes some of the keys and leases that an earlier attempt loaded, and returns how many it
+    /// removed. The importer repeats the command until that number is 0.
     #[doc(hidden)]
     BeginImport(Lineage),
-    /// Replays revisions of another store, in order, until a step is refused. Returns the number of
-    /// steps that took effect.
+    /// Replays revisions of the etcd that is being imported, one per step. It stops at the first
+    /// step that is refused, and returns the number of steps that took effect.
     #[doc(hidden)]
     Follow {
         /// If the store isn't at this revision, the command is refused as `NotEmpty`.
@@ -45,18 +46,18 @@ pub enum AdminCommand {
         /// The steps to apply. Each step creates one revision, unless it changes no key.
         steps: Vec<FollowStep>,
     },
-    /// Renews up to 64 leases for an importer, in a way that keeps renewals by other clients
-    /// detectable. Each lease comes with the [renewal slot](prolonged_at) that its last `Prolong`
-    /// recorded. Bit `i` of the returned number is set if lease `i` has been renewed since then, or
-    /// has ended.
+    /// Renews up to 64 leases for an importer, and detects whether other clients have renewed them
+    /// too. Every lease records the slot of its last renewal. The importer sends each lease with
+    /// the [renewal slot](prolonged_at) that its previous `Prolong` recorded. Bit `i` of the
+    /// returned number is set if lease `i` has been renewed since then, or has ended.
     #[doc(hidden)]
     Prolong(Vec<(LeaseId, Slot)>),
     /// Advances the store to this revision and compacts all older revisions. It has no effect if
     /// the store has already reached the revision.
     #[doc(hidden)]
     SkipTo(Revision),
-    /// Stores these bcrypt hashes for snapshots in etcd's format. A hash is dropped if its password
-    /// has changed in the meantime.
+    /// Stores bcrypt hashes of users' passwords, which snapshots in etcd's format need. A hash is
+    /// dropped if its password has changed in the meantime.
     #[doc(hidden)]
     KeepEtcdPasswords(Vec<EtcdPassword>),
     /// Raises the maximum size of a value to this many bytes, unless the limit is already that
@@ -82,7 +83,8 @@ pub enum FollowStep {
 }
 
 /// The renewal slot that a lease records when it is [prolonged](AdminCommand::Prolong) in `slot`.
-/// This is the previous slot, so that a later ordinary renewal in `slot` records a different value.
+/// The result is `slot - 1`, whereas an ordinary renewal records `slot` itself. So the importer can
+/// detect an ordinary renewal even if it follows in the same slot.
 #[doc(hidden)]
 pub fn prolonged_at(slot: Slot) -> Slot {
     Slot(slot.0.saturating_sub(1))

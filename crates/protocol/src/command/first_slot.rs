@@ -8,8 +8,8 @@ use super::{BatchBuilder, BatchHeader, BatchVersion, Command, SessionId};
 use crate::ids::Slot;
 use crate::value::Value;
 
-/// A reserved session id. A command in the first slot that expires this session begins the loading
-/// state. No real session has this id.
+/// A reserved id that no real session has. If the first slot expires this session, learners take
+/// that as the signal to enter the loading state.
 pub const LOAD_SESSION: SessionId = SessionId { slot: Slot::ZERO, position: u32::MAX };
 
 /// The value of the first slot. Every leader proposes exactly the same bytes.

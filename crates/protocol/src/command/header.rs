@@ -1,12 +1,12 @@
 //! The header of a batch of commands. It records the time at which the leader assigned the batch to
 //! its slot, and the cluster version at that time.
 //!
-//! The header is the first entry of the batch. It doesn't decode as a command, so every release
-//! skips it in the same way, and all learners keep the same state (S7).
+//! The header is the first entry of the batch. It doesn't decode as a command, so even a release
+//! that doesn't know headers skips it, and all learners keep the same state.
 //!
 //! Up to cluster version 2, each slot is applied at the version in its own header. From version 3
-//! on, the highest version in any header so far is part of the replicated state, and every later
-//! slot is applied at that version. See [`ClusterVersion`](crate::ClusterVersion).
+//! on, learners store the highest version that any header has had, and apply every later slot at
+//! that version. See [`ClusterVersion`](crate::ClusterVersion).
 
 use bytes::{BufMut, BytesMut};
 

@@ -1,11 +1,12 @@
-//! Backward compatibility: the released path of [`crate::fair_scheduling`], and the released rate
-//! limiter [`Budget`]. Synod's own processes use [`RoundRobin`](crate::fair_scheduling::RoundRobin)
-//! instead.
+//! Backward compatibility: keeps the old path of [`crate::fair_scheduling`], and the rate limiter
+//! [`Budget`], for users of the public API. Synod's own processes use
+//! [`RoundRobin`](crate::fair_scheduling::RoundRobin) instead.
 //!
 //! `Budget` is a token bucket for each caller (tenant), and limits rates only while several callers
-//! are active. Work is measured in bytes, and adds to the caller's debt. Each tick pays off some of
-//! the debt. A caller is throttled while its debt exceeds its credit and another caller is waiting.
-//! Limits are given in *quanta*, which the released names call turns.
+//! are active. Work is measured in bytes, and adds to the caller's *debt*. A periodic *tick* pays
+//! off some of the debt. A caller is throttled while its debt exceeds a fixed *credit* and another
+//! caller is waiting. Limits are multiples of a *quantum* of bytes, which the public names call a
+//! turn.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +23,8 @@ pub const TICK_MS: u64 = 2;
 pub const WAITING_TICKS: u64 = 25;
 /// Maximum size of a quantum: about the work that a single put causes in all processes together.
 const QUANTUM_BYTES: u64 = 24 << 10;
-/// Cost of a new session, in quanta. It is high because a new client has connected to many
-/// processes.
+/// Cost of a new session, in quanta. It is high because it includes the connections that a new
+/// client opens to many processes.
 pub const OPEN_TURNS: u64 = 16;
 /// A caller's credit: the burst that it may use without being throttled, in quanta.
 const CREDIT_QUANTA: u64 = 128;
@@ -32,10 +33,10 @@ const MAX_DEBT_QUANTA: u64 = 2_000;
 /// Maximum ticks that a caller's debt adds to its retry delay. After that time, the other callers
 /// may have become idle.
 const MAX_RETRY_TICKS: u64 = 125;
-/// The retries of many deferred requests are spread over up to this many additional ticks, because
-/// refusing a request also costs work.
+/// If a caller has many deferred requests, their retries are spread over up to this many additional
+/// ticks. Early retries would be refused again, and refusals also cost work.
 const SPREAD_TICKS: u64 = 1_000;
-/// Every caller may use this multiple of the lightest caller's usage.
+/// In each tick, every caller may use this many times as much as the lightest waiting caller.
 const USAGE_FACTOR: u64 = 4;
 
 /// One caller's usage, in bytes.
@@ -149,8 +150,10 @@ impl<K: Copy + Ord> Budget<K> {
         let waiting = || self.accounts.values().filter(|account| account.waiting_ticks > 0);
         let within_credit = waiting().filter(|account| account.debt <= CREDIT_QUANTA * quantum);
 
-        // The first ticks after a request allow only one quantum each, because the request may
-        // still be in progress.
+        // Each waiting caller that is within its credit limits how much debt this tick pays off.
+        // Its limit is a multiple of its own usage per tick, but at least a minimum that grows with
+        // the time since its last request. The minimum stays at one quantum for the first ticks,
+        // because that request may still be in progress.
         let allowance = |account: &Account| {
             (account.recent_usage / 8 * USAGE_FACTOR)
                 .max((WAITING_TICKS - account.waiting_ticks).saturating_sub(1).max(1) * quantum)

@@ -1,18 +1,21 @@
 //! The policy that determines which cluster a process uses when several clusters may answer at its
-//! addresses. It upholds S13: a request is answered by the cluster that its client intends, or not
-//! at all.
+//! addresses. It upholds safety rule S13: a request is answered by the cluster that its client
+//! intends, or not at all.
 //!
 //! The inputs are what the process knows (`Caller`) and the answers that it has collected
 //! (`Sightings`). The result is a `Verdict`: stay, move, wait or refuse. The policy does no I/O,
 //! and has no clock. The manual describes it in `guarantees.md`, under "Which cluster answers".
 //!
 //! - A process that has data stays with the cluster of that data.
-//! - A new process without data prefers a successor, then a cluster with the configured name, then
-//!   a cluster that can still form a quorum, and then the cluster with more of the configured
+//! - A new process without data prefers, in this order: a successor, a cluster with the configured
+//!   name, a cluster that can still form a quorum, and the cluster with more of the configured
 //!   addresses.
-//! - A client that has a cluster moves only to a cluster that has taken that cluster's place.
-//! - A server that forms a cluster automatically refuses to run a twin, which is an empty cluster
-//!   with the name of a cluster that still lists this server.
+//! - A client leaves its cluster only for a cluster that has replaced it.
+//! - A server that forms a cluster automatically refuses to run a twin. A twin is an empty cluster
+//!   that has the name of an existing cluster, and runs on a server that the existing cluster still
+//!   lists as a member.
+//!
+//! A proposer or learner *adopts* a cluster when it commits to working for that cluster.
 
 mod choice;
 mod client;
@@ -30,12 +33,13 @@ pub use verdict::{Found, Ground, Reason, Verdict};
 pub enum Caller<'a> {
     /// A client, a standalone gateway or a command asks which cluster to use.
     Client(&'a ClientKnowledge),
-    /// A proposer or learner that hasn't adopted a cluster yet asks which cluster to look for.
+    /// A proposer or learner that hasn't adopted a cluster yet asks which cluster to contact.
     Daemon(Daemon<'a>),
     /// A proposer or learner asks whether it may adopt this cluster, after a quorum of the
     /// cluster's acceptors has answered.
     Adopter(Daemon<'a>, ClusterId),
-    /// A server whose data directories belong to these clusters asks which cluster is its own.
+    /// A server asks which cluster it belongs to. The list has the cluster of each of its data
+    /// directories.
     Server(&'a [Profile]),
     /// A server that is about to form a cluster automatically has been contacted by an existing
     /// cluster, and asks whether it may go ahead.
@@ -47,11 +51,13 @@ pub enum Caller<'a> {
         /// Whether the existing cluster lists this server as a member.
         is_listed: bool,
     },
-    /// A server of this cluster has been contacted by another cluster with this introduction, and
-    /// asks whether it may keep running.
+    /// A running server has been contacted by another cluster, and asks whether it may keep
+    /// running. The fields are the server's own cluster, and the other cluster's description of
+    /// itself.
     Member(&'a Profile, &'a Introduction),
-    /// `synod status` asks how to regard a process of the second cluster. The first cluster is the
-    /// command's own, if it has one.
+    /// `synod status` asks whether a process that has answered belongs to the right cluster. The
+    /// fields are the cluster that the command is meant for, if known, and the cluster of that
+    /// process.
     Observer(Option<&'a Profile>, &'a Profile),
 }
 
@@ -127,8 +133,9 @@ impl Daemon<'_> {
 
         match self.tie {
             Tie::Server(own) | Tie::OwnData(own) if own == id => Verdict::Move(id, Ground::Data),
-            // The process was configured as a member of that cluster, so it has the wrong data
-            // directory. Adopting the cluster lets the role detect and report that.
+            // The daemon's data belongs to another cluster, but both its file and the roster make
+            // it a member of this one. So it was started with the wrong data directory. Adopt the
+            // cluster anyway, so that the role detects and reports the mistake.
             Tie::OwnData(_) if fits_file && is_listed_here => Verdict::Move(id, Ground::MostAddresses),
             Tie::Server(_) | Tie::OwnData(_) => Verdict::Stay,
             Tie::OnlyFile if fits_file => Verdict::Move(id, Ground::MostAddresses),
@@ -136,8 +143,8 @@ impl Daemon<'_> {
         }
     }
 
-    /// Handles a cluster that doesn't match the cluster file. The file is either outdated, or
-    /// belongs to another cluster.
+    /// Determines whether a daemon without data may adopt a cluster that doesn't match its cluster
+    /// file. The file is either outdated, or belongs to another cluster.
     fn adopt_despite_file(self, cluster: &Profile, seen: &Sightings) -> Verdict {
         let acceptors = &self.file.acceptors;
         let has_heard_enough = acceptors.iter().all(|(id, address)| seen.has_tried((*id).into(), address))
@@ -145,14 +152,15 @@ impl Daemon<'_> {
 
         let is_chosen = match self.choose_cluster_to_join(seen) {
             Verdict::Move(chosen, _) => chosen == cluster.id && has_heard_enough,
-            // The process that reported this cluster's members no longer answers at any address in
-            // the file.
+            // No cluster answers at the file's addresses any more, not even the process that
+            // reported this cluster's members. Accept this cluster if no other was seen, and its
+            // name matches.
             Verdict::Wait(_) | Verdict::Stay => !seen.are_mixed() && cluster.may_be_called(Some(self.name)),
             refusal @ Verdict::Refuse(_) => return refusal,
         };
 
-        // A learner must catch up before it becomes a member, so it needs the cluster earlier. A
-        // proposer can wait until it is a member.
+        // A learner adopts the cluster even if it isn't a member yet, because it must catch up
+        // before it can become one. A proposer waits until it is a member.
         let is_needed = cluster.rosters.now.contains(self.node) || matches!(self.node, NodeId::Learner(_));
         if is_chosen && is_needed {
             Verdict::Move(cluster.id, Ground::FewAddresses)
@@ -170,17 +178,21 @@ fn compare_directories(stored: &[Profile]) -> Verdict {
     }
 }
 
-/// Determines whether a server must stop because its cluster is a twin of the cluster that
-/// contacted it. It stops only if both clusters have a quorum, and at least half of its cluster's
-/// acceptors are at the other cluster's addresses. Otherwise the other cluster may be a test
-/// restore that has borrowed this host.
+/// Determines whether a server must stop because its own cluster is a twin of the cluster that
+/// contacted it. Two further conditions must hold:
+///
+/// - Both clusters have a quorum.
+/// - At least half of the twin's acceptors are at addresses of the other cluster.
+///
+/// Without them, the other cluster might only be a test restore that has borrowed this host.
 fn stop_if_twin(own: &Profile, introduction: &Introduction, seen: &Sightings) -> Verdict {
     let Some(caller) = introduction.profile() else { return Verdict::Stay };
     let is_twin =
         introduction.has_quorum && relation(&caller, own, introduction.lists_receiver) == Relation::Twin;
 
     let acceptors = || own.rosters.now.nodes().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)));
-    // This host counts even if the two rosters spell its address differently.
+    // Count at least this host, which is in both rosters even if they spell its address
+    // differently.
     let shared = acceptors().filter(|(_, address)| introduction.layout.has(address)).count().max(1);
 
     if !is_twin || shared * 2 < acceptors().count() {
@@ -192,7 +204,8 @@ fn stop_if_twin(own: &Profile, introduction: &Introduction, seen: &Sightings) ->
     }
 }
 
-/// Judges a process of the cluster `other` for `synod status`, whose own cluster is `own`.
+/// Checks for `synod status` whether a process of the cluster `other` belongs to the right cluster.
+/// `own` is the cluster that the command is meant for.
 fn observe(own: Option<&Profile>, other: &Profile, seen: &Sightings) -> Verdict {
     let acceptors = |cluster: &Profile| {
         seen.nodes_of(cluster.id).filter(|node| matches!(node, NodeId::Acceptor(_))).count()
@@ -205,8 +218,8 @@ fn observe(own: Option<&Profile>, other: &Profile, seen: &Sightings) -> Verdict 
         return Verdict::Refuse(Reason::ForeignCluster(own.clone().into(), other.clone().into()));
     }
 
-    // A proposer or learner may be left over from before a restore. The acceptors show which
-    // cluster is current.
+    // The current cluster is the one with the most acceptors that answered. A process of any other
+    // cluster is left over from before a restore.
     let formed = seen.clusters().filter(|it| acceptors(it) > 0 && own.is_none_or(|own| own.id == it.id));
     match formed.max_by_key(|cluster| acceptors(cluster)) {
         Some(theirs) if theirs.id != other.id => Verdict::Wait(Reason::LeftOver(other.id)),

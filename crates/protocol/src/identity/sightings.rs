@@ -1,5 +1,5 @@
-//! Records which cluster has answered at which address. The policy uses these observations to
-//! choose the cluster that a process should use (S13).
+//! Records which cluster has answered at which address. The `policy` module uses these observations
+//! to choose the cluster that a process should use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use super::Profile;
 use crate::ids::{ClusterId, NodeId};
 
 /// Above this many known clusters, the clusters that no longer answer at any address are forgotten.
-/// This keeps memory bounded (I14).
+/// This keeps memory bounded.
 const MAX_PROFILES: usize = 16;
 
 /// The latest answer from each address, and what is known about the clusters that have answered.
@@ -26,8 +26,9 @@ pub struct Sightings {
 }
 
 impl Sightings {
-    /// Records which cluster has answered for `node` at `address`, or `None` if the request ended
-    /// without identifying a cluster. Don't call this for an address that has stayed silent.
+    /// Records which cluster has answered for `node` at `address`. `answer` is `None` if the
+    /// request failed, or if the process belongs to no cluster. Don't call this while the request
+    /// is still unanswered.
     pub fn record(&mut self, node: NodeId, address: &str, answer: Option<Profile>) {
         self.answers.insert((node, address.into()), answer.as_ref().map(|profile| profile.id));
         if let Some(profile) = answer {
@@ -74,8 +75,8 @@ impl Sightings {
         self.profile((*self.answers.get(&(node, address.into()))?)?)
     }
 
-    /// Whether a Phase-1 quorum of the cluster's acceptors has answered. At least one of these
-    /// acceptors knows the newest roster.
+    /// Whether a Phase-1 quorum of the cluster's acceptors has answered. If so, at least one of the
+    /// answers came from an acceptor that knows the newest roster.
     pub fn has_reached_quorum(&self, cluster: &Profile) -> bool {
         let quorums = &cluster.rosters.now.quorums;
         let answers = |acceptor: &NodeId| self.nodes_of(cluster.id).any(|node| node == *acceptor);
@@ -94,7 +95,7 @@ impl Sightings {
             && self.nodes_of(cluster.id).any(|node| matches!(node, NodeId::Learner(_)))
     }
 
-    /// The nodes for which this cluster answers.
+    /// The nodes that have answered as processes of this cluster.
     pub(super) fn nodes_of(&self, id: ClusterId) -> impl Iterator<Item = NodeId> {
         self.answers.iter().filter(move |(_, answer)| **answer == Some(id)).map(|((node, _), _)| *node)
     }
@@ -123,7 +124,7 @@ impl Sightings {
             .map(|(_, answer)| *answer)
     }
 
-    /// Whether no request to `address` has either been answered or failed.
+    /// Whether `address` has no result yet: neither an answer, nor a failed request.
     pub(super) fn is_silent(&self, address: &str) -> bool {
         self.answers_at(address).next().is_none()
     }

@@ -1,4 +1,4 @@
-//! Rollback detection for the acceptors' disks (S12).
+//! Rollback detection for the acceptors' disks (safety rule S12).
 //!
 //! A disk that is restored from an old copy has forgotten votes. So each acceptor reports its disk
 //! position, which is the number of records that it has synced, and other processes remember the
@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::DiskId;
 use crate::membership::roster::Rosters;
 
-/// Below cluster version 3, positions are rounded down to a multiple of this many records, and a
-/// smaller rollback may go unnoticed. From version 3 on, a reported position includes the last
-/// vote.
+/// Below cluster version 3, positions are rounded down to a multiple of this many records, so a
+/// smaller rollback may go unnoticed. From version 3 on, a reported position is never lower than
+/// the position of the last vote.
 pub const POSITION_STEP: u64 = 100;
 
 /// A disk, and a position that it has certainly reached.
@@ -104,8 +104,8 @@ impl DiskPositions {
     }
 
     /// If `disk` was rolled back, returns the higher position that it had reached before. Only call
-    /// this if `disk` was reported *after* these positions, because an earlier report may merely
-    /// have been delayed.
+    /// this if `disk` was reported *after* the positions in `self` were. An older report that was
+    /// merely delayed would look like a rollback.
     pub fn rolled_back_from(&self, disk: DiskPosition) -> Option<u64> {
         let known = self.position_of(disk.id);
         (disk.position < known).then_some(known)

@@ -2,9 +2,9 @@
 //! preferred as leader.
 //!
 //! The cluster file gives the initial [`Placement`]. Operators override it with [`PlacementEdits`],
-//! a map of last-writer-wins registers (Shapiro et al., 2011) that processes gossip and keep in
-//! their data directories. No safety rule depends on the placement. So it is neither voted on nor
-//! part of a roster, and can be changed while there is no leader.
+//! a map of last-writer-wins registers (Shapiro et al., 2011). Processes gossip these edits, and
+//! keep them in their data directories. Safety doesn't depend on the placement, so it needs no
+//! consensus and isn't part of a roster. It can therefore be changed even while there is no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,9 +100,9 @@ impl Placement {
         self.0.clone().into_iter().chain(edited).collect()
     }
 
-    /// Checks whether the cluster would survive the loss of each site of `members`. A site maps to
-    /// `None` if the cluster could still elect a leader and serve, and otherwise to the reason why
-    /// not.
+    /// Checks, for each site of `members`, whether the cluster would survive the loss of that site.
+    /// The result for a site is `None` if the cluster could still elect a leader and serve.
+    /// Otherwise it is the reason why the cluster couldn't.
     ///
     /// Only `usable` members count as survivors. Members without a site don't count, because they
     /// may be at the lost site.
@@ -139,14 +139,15 @@ impl Placement {
     }
 }
 
-/// The changes that operators have made to the placement of a running cluster. Each entry has a
-/// revision counter, and the entry with the higher revision wins a merge.
+/// The changes that operators have made to the placement of a running cluster. Each entry has its
+/// own *revision*, which counts its edits and is unrelated to the store's revision. In a merge, the
+/// entry with the higher revision wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PlacementEdits {
     /// The revision and the location of each edited member.
     members: BTreeMap<NodeId, (u64, Location)>,
-    /// The revision of this entry, and the member ID of the gateway that etcd's `MoveLeader` named
-    /// last.
+    /// The gateway that the latest `MoveLeader` request of the etcd API named: the revision of this
+    /// entry, and the gateway's member ID.
     gateway: (u64, Option<u64>),
 }
 

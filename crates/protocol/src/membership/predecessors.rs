@@ -1,6 +1,6 @@
 //! A cluster's predecessors: the clusters that it has replaced through a chain of disaster
 //! recoveries. A member of any predecessor must stop when it contacts the new cluster, however many
-//! recoveries it has missed, so that clients aren't answered by the wrong cluster (S13).
+//! recoveries it has missed. Otherwise the old cluster could keep answering clients.
 
 use std::fmt;
 
@@ -11,9 +11,10 @@ use crate::ids::{ClusterId, DiskId};
 /// How many recoveries are remembered.
 const MAX_PREDECESSORS: usize = 32;
 
-/// For each recovery, a disk id that [succeeds](DiskId::succeeds) the replaced cluster, with the
-/// latest recovery last. These are disk ids rather than cluster IDs, because earlier releases
-/// recorded nothing else.
+/// One disk id for each recovery, with the latest recovery last. Each id
+/// [succeeds](DiskId::succeeds) the cluster that the recovery replaced, which means that it
+/// contains a checksum of that cluster's ID. The list can't have the cluster IDs themselves,
+/// because earlier releases recorded only these disk ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessors(Vec<DiskId>);
 
@@ -25,7 +26,7 @@ impl Predecessors {
         all
     }
 
-    /// Adds the cluster that this disk succeeds.
+    /// Adds the predecessor whose ID is hashed into this disk id.
     pub fn push(&mut self, disk: DiskId) {
         if !self.0.contains(&disk) {
             self.0.push(disk);

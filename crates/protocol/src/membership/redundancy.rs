@@ -1,10 +1,11 @@
-//! Redundancy: how many disks of each kind a cluster may lose without losing an acknowledged write
-//! (S8). The leader and the operator's commands share this calculation.
+//! Redundancy: how many disks of each kind a cluster may lose without losing an acknowledged write.
+//! The leader and the operator's commands share this calculation.
 
 use crate::quorum::QuorumSystem;
 
-/// An acceptor that lacks at most this many slots counts as caught up. Some slots always appear to
-/// be missing, because the status replies arrive at different moments.
+/// An acceptor that lacks at most this many slots counts as caught up. The tolerance is needed
+/// because processes report their status at different moments, so some slots always appear to be
+/// missing.
 pub const CAUGHT_UP_SLOTS: u64 = 1_024;
 
 /// How many arbitrary disks of each kind the cluster can lose at the same time, and keep working.
@@ -17,9 +18,11 @@ pub struct SpareDisks {
 }
 
 impl SpareDisks {
-    /// Calculates the spare disks. `caught_up` is the number of acceptors that have nearly all
-    /// slots, and `writable` is how many of those also have free space. `holders` is the number of
-    /// learners that have synced all slots that the acceptors have dropped.
+    /// Calculates the spare disks from three counts:
+    ///
+    /// - `caught_up`: the acceptors that have nearly all slots.
+    /// - `writable`: the caught-up acceptors that also have free space.
+    /// - `holders`: the learners whose checkpoints cover all slots that the acceptors have dropped.
     pub fn new(quorums: &QuorumSystem, caught_up: usize, writable: usize, holders: usize) -> SpareDisks {
         SpareDisks {
             acceptors: caught_up

@@ -1,5 +1,5 @@
 //! The message with which learners detect divergence. All learners must have the same state at a
-//! given slot (S7), so they compare hashes of their states.
+//! given slot, so they compare hashes of their states.
 
 use serde::{Deserialize, Serialize};
 

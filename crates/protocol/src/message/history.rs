@@ -13,10 +13,11 @@ use crate::ids::{Revision, Slot};
 pub enum HistoryRequest {
     /// Asks for a page of all changes from a slot on.
     Page {
-        /// The slot, and how many of its entries the client already has.
+        /// The first slot, and the number of that slot's history entries that the client already
+        /// has.
         from: (Slot, u64),
     },
-    /// Asks the learner to retain its history for an archive.
+    /// Asks the learner to retain the history that an archive hasn't copied yet.
     Hold {
         /// The archive's random id.
         archive: u64,
@@ -33,9 +34,9 @@ pub enum HistoryRequest {
 }
 
 impl HistoryRequest {
-    /// Asks for the page that follows the last page that the learner sent to this client. This lets
-    /// a client pipeline its requests. Below protocol version 15, the reply is always
-    /// [`HistoryReply::Later`].
+    /// Asks for the page after the one that the learner last sent to this client. A client can send
+    /// several of these requests without waiting for the replies. Below version 15 of the wire
+    /// protocol, the reply is always [`HistoryReply::Later`].
     pub const NEXT_PAGE: HistoryRequest = HistoryRequest::Page { from: (Slot(u64::MAX), 0) };
 }
 

@@ -5,8 +5,8 @@
 //! returns the key at which the next page starts. So a long list neither stalls the learner nor
 //! fills its memory or the client's.
 //!
-//! The released message enums can't gain variants, so some requests that aren't about keys are
-//! encoded as range queries too. Each of them has its own constructor on [`RangeQuery`].
+//! New variants in the message enums would break the public API, so some requests that aren't about
+//! keys are encoded as range queries too. Each of them has its own constructor on [`RangeQuery`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -83,9 +83,9 @@ impl RangeQuery {
         *self == RangeQuery::read_barrier(self.id)
     }
 
-    /// Asks for the raised limit on the size of a value. The reply has the limit as the count of a
-    /// [`RangePage`], or 0 if the limit was never raised. The query needs no permissions. Releases
-    /// before 0.1.4 treat it as a count of an empty range, and so reply 0.
+    /// Asks for the limit on the size of a value, if an operator has raised it. The reply has the
+    /// limit as the count of a [`RangePage`], or 0 if the limit was never raised. The query needs
+    /// no permissions. Releases before 0.1.4 treat it as a count of an empty range, and so reply 0.
     #[doc(hidden)]
     pub fn raised_value_limit() -> RangeQuery {
         RangeQuery { limit: RangeQuery::LIMIT_FOR_SIZES, ..RangeQuery::read_barrier(0) }
@@ -146,29 +146,34 @@ impl RangeQuery {
         self.want == QueryKind::Keys && self.limit == RangeQuery::LIMIT_FOR_SIZES
     }
 
-    /// A sentinel `limit` that marks a query for sizes. It is far from any limit that a real list
-    /// starts with.
+    /// A sentinel `limit` that marks the queries of `with_sizes` and `raised_value_limit`. It is
+    /// far from any limit that a real query uses.
     const LIMIT_FOR_SIZES: u64 = 0xd51e_5000_0000_0000;
 
-    /// Gateway discovery: announces the sender's `card`, which is its description of itself, and
-    /// asks for the cards of all connected gateways. The reply has the cards as the keys of a
-    /// [`RangePage`]. The card of the gateway that disconnected last is prefixed with a zero byte,
-    /// which no valid card begins with.
+    /// Registers a gateway with a learner, and lists all gateways that are connected to that
+    /// learner. A `card` is a gateway's encoded description of itself.
+    ///
+    /// The reply has the cards as the keys of a [`RangePage`]. It also includes the card of the
+    /// gateway that disconnected last. That card is marked by a leading zero byte, which no valid
+    /// card has.
     pub fn gateways(card: Bytes) -> RangeQuery {
         let query = RangeQuery::without_keys(QueryKind::Gateways, Consistency::Stale);
         RangeQuery { keys: KeyRange { first: card, end: None }, ..query }
     }
 
     /// Asks for the number of the roster that is in effect. The reply has the number as the count
-    /// of a [`RangePage`]. The query's quorum read restarts when it learns of a newer roster (M8),
-    /// so it finds every roster that a quorum has recorded. It needs cluster version 4.
+    /// of a [`RangePage`]. The result includes every roster that a quorum has recorded, because a
+    /// quorum read restarts when it learns of a newer roster. The query needs cluster version 4 or
+    /// later.
     #[doc(hidden)]
     pub fn roster_number(id: u64) -> RangeQuery {
         RangeQuery { id, ..RangeQuery::without_keys(QueryKind::Gateways, Consistency::Linearizable) }
     }
 
-    /// Asks for the step results of the client's own large range delete at `revision`. The reply is
-    /// [`ToClient::Done`](super::ToClient::Done), or Busy while the keys are being counted.
+    /// Asks for the results of the client's own transaction at `revision`. A client needs this
+    /// after deleting a large range, because learners count the deleted keys only afterwards. The
+    /// reply is [`ToClient::Done`](super::ToClient::Done), or `Busy` while the keys are being
+    /// counted.
     pub fn txn_results(revision: Option<Revision>) -> RangeQuery {
         RangeQuery { revision, ..RangeQuery::without_keys(QueryKind::Steps, Consistency::Linearizable) }
     }
@@ -229,8 +234,9 @@ pub enum QueryResult {
 }
 
 impl QueryResult {
-    /// The watch's revision belongs to another history, because the cluster has since been restored
-    /// from an older backup. No other learner can continue the watch either.
+    /// The watch can't continue, because the cluster was restored from an older backup, and the
+    /// watch's revision belongs to the history before the restore. No other learner can continue
+    /// the watch either.
     pub const OTHER_HISTORY: QueryResult = QueryResult::Elsewhere { oldest: Revision::ZERO };
 
     /// A `Busy` that doesn't mean overload. The learner has done one step of the request, and the

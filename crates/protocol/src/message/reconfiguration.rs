@@ -17,8 +17,8 @@ use crate::membership::roster::{Roster, Rosters};
 pub struct ReconfigRequest {
     /// The next roster, which directly follows the roster that is in effect.
     pub heir: Roster,
-    /// Acceptors of the next roster that may lack slots or be unreachable. All other acceptors must
-    /// catch up first, and so must every new disk.
+    /// The acceptors of the next roster that the leader need not wait for: they may lack slots or
+    /// be unreachable. All other acceptors must catch up first. A new disk must always catch up.
     pub without: BTreeSet<AcceptorId>,
 }
 
@@ -50,9 +50,9 @@ pub enum ReconfigReply {
 /// The members that a reconfiguration is waiting for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReconfigProgress {
-    /// Acceptors that don't respond with the disk that the roster names.
+    /// Acceptors that don't respond, or that respond from a different disk than the roster names.
     pub silent: Vec<AcceptorId>,
-    /// The largest number of slots that any of the other acceptors lacks.
+    /// The largest number of slots that an acceptor lacks, among those that aren't in `silent`.
     pub slots: u64,
     /// Learners that must still write a checkpoint.
     pub learners: Vec<LearnerId>,

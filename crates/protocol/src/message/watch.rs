@@ -9,12 +9,13 @@ use crate::keys::{KeyRange, Record};
 
 /// A request for the next changes in a key range. The learner replies as soon as there are any.
 ///
-/// To keep watching, a client sends another request with the cursor from the reply. So a slow
-/// watcher costs a learner nothing, and any other learner can continue the watch.
+/// To keep watching, a client sends another request with the cursor from the reply. The learner
+/// keeps nothing for the watch between two requests. So a slow watcher costs it nothing, and any
+/// other learner can continue the watch.
 ///
-/// A learner answers a client's requests in order. If the client receives the
-/// [`RangePage`](super::RangePage) of a later query while a watch is still unanswered, none of the
-/// watched keys has changed up to that page's revision.
+/// A learner answers a client's requests in order, which lets the client track an idle watch.
+/// Suppose that a watch is still unanswered when the [`RangePage`](super::RangePage) of a later
+/// query arrives. Then none of the watched keys has changed up to that page's revision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WatchRequest {
     /// The client's id for the request. It must be higher than the ids of the client's earlier
@@ -46,7 +47,8 @@ pub struct WatchEvent {
     pub revision: Revision,
     /// The key.
     pub key: Bytes,
-    /// The key's previous record, if it had one. `None` at the revision of a compaction.
+    /// The key's previous record, if it had one. Also `None` if the history is compacted up to this
+    /// revision, because compaction discards the previous record.
     pub before: Option<Record>,
     /// The key's new record, or `None` if the key was deleted.
     pub after: Option<Record>,

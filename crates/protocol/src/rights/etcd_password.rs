@@ -8,12 +8,12 @@ use crate::codec::hash_of;
 
 /// The bcrypt hash that accompanies one of Synod's stored password hashes.
 ///
-/// It is tied to that salted hash and not to a user. So it becomes obsolete when the password
-/// changes, and can never bring back an old password. Synod doesn't use it for authentication or
-/// tokens.
+/// The bcrypt hash refers to Synod's own salted hash by its id, and doesn't name a user. So it
+/// becomes obsolete when the password changes, and can never bring back an old password. Synod
+/// doesn't use it for authentication or tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EtcdPassword {
-    /// The [id](EtcdPassword::id_of) of the stored hash.
+    /// The [id](EtcdPassword::id_of) of Synod's own hash of the same password.
     pub id: u64,
     /// The bcrypt hash.
     pub hash: Secret,

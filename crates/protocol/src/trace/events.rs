@@ -1,9 +1,9 @@
 //! Trace events, and the request with which a monitor fetches them.
 //!
-//! Each daemon keeps two bounded buffers, without keys or values. One has its latest messages about
-//! slots, and the other has rarer events, such as elections. Any client may fetch them. The
-//! daemon's event loop replies without involving the role. Consensus doesn't depend on the trace,
-//! so losing it is harmless.
+//! Each daemon keeps its events in two bounded buffers. One has the latest messages about slots,
+//! and the other has rarer events, such as elections. Events contain no keys or values, and any
+//! client may fetch them. The daemon's event loop replies without involving the role. Consensus
+//! doesn't depend on the trace, so losing it is harmless.
 
 use serde::{Deserialize, Serialize};
 
@@ -116,7 +116,8 @@ pub struct Health {
     pub is_in_memory: bool,
 }
 
-/// Cumulative counters since the process started. Subtract two replies to get an interval.
+/// Cumulative counters since the process started. To measure an interval, subtract an earlier
+/// reply's counters from a later reply's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Counters {
     /// Puts, deletes and other writes that a learner has replied to.

@@ -2,7 +2,8 @@
 //! it is sent.
 //!
 //! The simulator's narration of a run, `synod top` and the interactive lessons all print these
-//! sentences. The match has no default arm, so a new message without a sentence doesn't compile.
+//! sentences. The `match` in `explain` has no default arm, so adding a message without a sentence
+//! is a compile error.
 //!
 //! The sentences use the words of Lamport's "Paxos Made Simple" (2001): a ballot is a proposal
 //! number, and a vote is an accepted proposal.
@@ -27,8 +28,8 @@ impl Explanation {
     }
 }
 
-/// Explains a message from `from` to `to`. `values` names what the message carries, such as `tea`;
-/// if it is empty, the sentence names the slots instead.
+/// Explains a message from `from` to `to`. `values` describes the data in the message. With `tea`,
+/// for example, a sentence says "tea in slot 5". If `values` is empty, it says only "slot 5".
 pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) -> Explanation {
     let named = |slots: SlotRange| match values {
         "" => slots_in_words(slots),

@@ -1,15 +1,16 @@
-//! A log-linear latency histogram, in the manner of HdrHistogram, whose snapshots can be
-//! subtracted.
+//! A log-linear latency histogram, in the manner of HdrHistogram. Two readings of it can be
+//! subtracted to measure an interval.
 
 use serde::{Deserialize, Serialize};
 
-/// Buckets per power of two. The true duration is therefore at most a fifth below the reported one.
+/// Buckets per power of two. A quantile is reported as the upper end of its bucket, so with four
+/// buckets the true duration is at most a fifth lower.
 const SUB_BUCKETS: u64 = 4;
 /// Number of buckets. The last bucket starts at about an hour, and also counts all longer
 /// durations.
 const BUCKETS: usize = 124;
 
-/// A cumulative histogram of durations. Subtracting two snapshots from one process gives the
+/// A cumulative histogram of durations. Subtracting two readings from one process gives the
 /// histogram of the interval between them, so any number of monitors can compute their own
 /// percentiles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -35,7 +36,7 @@ impl DurationHistogram {
         self.buckets().fold(0, |sum, (_, count)| sum.saturating_add(count))
     }
 
-    /// The durations recorded since the snapshot `earlier`.
+    /// The durations recorded since the reading `earlier`.
     #[must_use]
     pub fn since(&self, earlier: &DurationHistogram) -> DurationHistogram {
         let before = earlier.buckets.iter().copied().chain(std::iter::repeat(0));
@@ -68,7 +69,8 @@ impl DurationHistogram {
         })
     }
 
-    /// Each bucket with its count. Ignores surplus buckets, which a decoded histogram may have.
+    /// Each bucket with its count. A histogram from the network may have more than `BUCKETS`
+    /// buckets, and the surplus is ignored.
     fn buckets(&self) -> impl Iterator<Item = (usize, u64)> {
         self.buckets.iter().copied().enumerate().take(BUCKETS)
     }

@@ -59,7 +59,7 @@ pub enum MessageSummary {
     Refused { reason: ProposeRefusal },
     /// A client asks a learner for the replies of its session.
     Attach { is_new: bool },
-    /// The learner has attached the client.
+    /// The learner confirms an `Attach`, and will send the session's replies to the client.
     Attached,
     /// A session was opened.
     Opened,

@@ -1,18 +1,19 @@
-//! The handshake that opens a connection. The first frame in each direction is a greeting. Usually
-//! it is a hello, which names both nodes, the sender's cluster, and the hash of its limits. In this
-//! file, the *caller* is the process that dials.
+//! The handshake that opens a connection. In this file, the *caller* is the process that dials. The
+//! first frame in each direction is a *greeting*. Usually it is a *hello*, which names both nodes
+//! and the sender's cluster. A hello also has a hash of the cluster file's `[limits]`, on which all
+//! processes must agree.
 //!
 //! A process of another cluster, or with other limits, is refused before any of its messages is
-//! read (S12: each process knows which cluster it belongs to). A refusal reveals only information
-//! that any peer could request anyway.
+//! read. A refusal reveals only information that any peer could request anyway.
 //!
 //! A hello also carries the version of its sender's roster. A peer with an older version fetches
 //! the newer roster ([`Greeting::AskRosters`]). So a process that has missed any number of
 //! reconfigurations can catch up if it knows one live address.
 //!
 //! Without TLS, any process that can reach a port can claim any node id. So each dial attempt has a
-//! random number. If the caller claims to be a member, the listener calls that member back at its
-//! known address, and asks whether it made this attempt ([`CallbackRequest`]).
+//! random number. If the caller claims to be a member, the listener makes a *callback*: it dials
+//! that member's known address, and asks whether the member made this attempt
+//! ([`CallbackRequest`]).
 
 pub use std::net::SocketAddr;
 
@@ -27,9 +28,9 @@ use crate::membership::roster::{RosterVersion, Rosters};
 /// that are allowed during the handshake.
 pub const MAX_CALLBACK_DIALS: usize = 64;
 
-/// A placeholder for the hash of the limits, in the hello of a client that connects in order to
-/// learn the limits. Only clients may use it. That is safe because clients apply no commands, and
-/// the cluster enforces its own limits on their commands.
+/// A client that connects in order to learn the limits sends this placeholder instead of their
+/// hash. Only clients may use it. That is safe because clients apply no commands, and the cluster
+/// enforces its own limits on their commands.
 pub const UNKNOWN_LIMITS: u64 = u64::from_le_bytes(*b"limits ?");
 
 /// The greeting with which a process identifies itself.
@@ -48,8 +49,8 @@ pub struct Hello {
     /// The number of this dial attempt: random if the caller is a member, otherwise 0. Also 0 in
     /// the reply.
     pub call: u64,
-    /// Only in the reply: the address of another process that has recently claimed the replier's
-    /// node id, if there is such a duplicate.
+    /// Only in the reply: if another process has recently claimed the replying process's node id,
+    /// the address of that other process.
     pub namesake: Option<SocketAddr>,
 }
 
@@ -176,8 +177,8 @@ pub enum HandshakeRefusal {
         /// The node that the caller wanted to reach.
         expected: NodeId,
     },
-    /// This process doesn't serve the caller, which isn't a member. If both fields are equal, it
-    /// means instead that the dialed role isn't running in its server.
+    /// The caller isn't a member, so the process doesn't serve it. If both fields are equal, the
+    /// meaning is different: the dialed role has stopped, although its server is running.
     #[error("{}", not_served_message(*refused_by, *from))]
     NotServed {
         /// The process that refused.
@@ -197,7 +198,7 @@ pub enum HandshakeRefusal {
         /// The process that refused.
         refused_by: NodeId,
     },
-    /// Another process that isn't a member is already connected with this id.
+    /// The caller isn't a member, and another process is already connected with the caller's id.
     #[error(
         "{refused_by} is already connected to another {from}, which isn't a member; give each observer its own number"
     )]
@@ -207,8 +208,8 @@ pub enum HandshakeRefusal {
         /// The caller.
         from: NodeId,
     },
-    /// Two processes use the same id: the member that the caller claims to be denies that it made
-    /// this dial attempt.
+    /// Two processes use the same id. In the callback, the member with the caller's id denied that
+    /// it had made this dial attempt.
     #[error(
         "{refused_by} asked {from}, at its known address, and that process didn't make this connection: another one runs as \
          {from}. Each id runs once: stop one of the two, or give it an id of its own"
@@ -219,7 +220,8 @@ pub enum HandshakeRefusal {
         /// The caller.
         from: NodeId,
     },
-    /// The member that the caller claims to be can't be reached for the callback.
+    /// The callback failed, because the member with the caller's id can't be reached at its known
+    /// address.
     #[error("{}", unreachable_message(*refused_by, *from))]
     Unreachable {
         /// The process that refused.
@@ -227,7 +229,8 @@ pub enum HandshakeRefusal {
         /// The caller.
         from: NodeId,
     },
-    /// The caller's certificate was issued for another name, or the caller lacks a member key.
+    /// The caller's certificate was issued for another name. Without a certificate authority, this
+    /// means that the caller didn't present a member's secret key.
     #[error("{}", credential_message(*refused_by, *from))]
     Certificate {
         /// The process that refused.

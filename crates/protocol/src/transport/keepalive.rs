@@ -2,12 +2,12 @@
 //!
 //! A broken network may lose every message while TCP reports no error for many seconds. So a
 //! process that depends on a peer pings it regularly ([`crate::wire::PING`]). The peer's event loop
-//! replies immediately, without involving its role. The pongs measure the round trip, from which
-//! all timeouts are derived ([`super::timeouts`]).
+//! replies immediately with a *pong*, without involving its role. The pongs measure the round trip,
+//! from which all timeouts are derived ([`super::timeouts`]).
 //!
 //! A peer that doesn't reply in time is *silent*, and its connection is closed and dialed again. A
-//! [transfer](crate::transport#transfers) delays pongs, so the progress of a transfer also counts
-//! as a sign of life.
+//! [transfer](crate::transport#transfers), which is a large message that is still arriving, delays
+//! the pongs behind it. So the progress of a transfer also counts as a sign of life.
 //!
 //! This module reads no clock. Its methods take the current time, measured from any fixed moment.
 
@@ -19,19 +19,21 @@ use crate::ids::NodeId;
 
 /// Time between a pong and the next ping.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
-/// The longer time between pings that servers use while their latest round trips differ by less
-/// than `STEADY_SPREAD`. It saves CPU, because servers have many connections, and each ping wakes
+/// A longer time between pings, which daemons use while their latest round trips differ by less
+/// than `STEADY_SPREAD`. It saves CPU, because daemons have many connections, and each ping wakes
 /// two processes.
 #[doc(hidden)]
 pub const STEADY_PING_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_SPREAD: Duration = Duration::from_millis(10);
-/// A client's timeout for a server, in addition to twice the usual round trip.
+/// How long a client waits for a daemon's pong, in addition to twice the usual round trip.
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(400);
-/// The timeout between servers.
+/// Like `CLIENT_TIMEOUT`, for a ping between two daemons.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for an acceptor, which can't reply while its disk syncs.
+/// Like `SERVER_TIMEOUT`, for a ping to an acceptor. It is longer, because an acceptor can't reply
+/// while its disk syncs.
 const ACCEPTOR_TIMEOUT: Duration = Duration::from_secs(10);
-/// Doubling never raises any of these timeouts above this limit.
+/// A timeout doubles when a silent peer turns out to have been only busy, but it never doubles
+/// beyond this limit.
 const MAX_TIMEOUT: Duration = Duration::from_secs(20);
 /// The assumed round trip before the first pong.
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(500);
@@ -65,7 +67,8 @@ pub struct Keepalive {
     samples: [Option<Duration>; 4],
     /// The usual round trip.
     round_trip: Option<Duration>,
-    /// When the outstanding ping was sent, or when the transfer that delays it ends.
+    /// When the outstanding ping was sent. If a transfer delays the ping, this is instead the time
+    /// at which the transfer counts as ended.
     ping_sent_at: Option<Duration>,
     /// Whether a transfer delays the outstanding ping. Its pong then measures no round trip.
     is_ping_delayed: bool,
@@ -95,7 +98,7 @@ impl Keepalive {
     }
 
     /// Raises the timeout to at least `timeout`. Closing the connection to the leader starts an
-    /// election, which must not happen before the election timeout.
+    /// election, so the timeout for that connection must not be shorter than the election timeout.
     #[doc(hidden)]
     #[must_use]
     pub fn at_least(self, timeout: Duration) -> Keepalive {
@@ -108,8 +111,8 @@ impl Keepalive {
         (self.ping_sent_at, self.next_ping_at) = (None, Duration::ZERO);
     }
 
-    /// Returns the action that is due at `now`. If a silent peer reconnects immediately, it was
-    /// only busy, so its timeout doubles.
+    /// Returns the action that is due at `now`. If a peer was declared silent but reconnects
+    /// immediately, it was only busy. This method then doubles its timeout.
     pub fn poll(&mut self, now: Duration) -> KeepaliveAction {
         match self.ping_sent_at {
             Some(ping_sent_at) if now < ping_sent_at + self.pong_timeout() => KeepaliveAction::Wait,

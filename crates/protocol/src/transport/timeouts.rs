@@ -5,16 +5,19 @@
 //! acceptors' reports of slow syncs, and passes the resulting [`Timeouts`] to its role
 //! ([`crate::role::Role::on_times`]). Safety doesn't depend on any timeout.
 //!
-//! - The election timeout and the leader's quorum check follow the `election_timeout_ms` setting,
-//!   because they determine when a silent leader counts as dead.
-//! - Heartbeats, retries and ticks are fractions of the *pace*, so that they fit into an election
-//!   timeout. The pace is `election_timeout_ms`, capped at one second. For example, heartbeats are
-//!   41 ms apart at the default of 250 ms, and 166 ms apart at any setting from one second on.
+//! - Two timeouts determine when a silent leader counts as dead: the election timeout, and the time
+//!   after which a leader without a quorum steps down. Both follow the `election_timeout_ms`
+//!   setting.
+//! - The intervals of heartbeats, retries and periodic timers are fractions of the *pace*, so that
+//!   several of them fit into an election timeout. The pace is `election_timeout_ms`, capped at one
+//!   second. For example, heartbeats are 41 ms apart at the default of 250 ms, and 166 ms apart at
+//!   any setting from one second on.
 //! - Timeouts for a reply also grow with the round trips, so that one default works even across
 //!   continents.
 //! - Timeouts for a vote or a promise also grow with slow syncs, because an acceptor is silent
 //!   while it syncs.
-//! - The constants don't adapt, because other processes and operators rely on their values.
+//! - The constants in this file don't adapt to measurements, because other processes and operators
+//!   rely on their values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,28 +34,30 @@ const MAX_PACE_MS: u64 = 1_000;
 /// The longest time between two of a leader's periodic checks. These checks also drive the timeouts
 /// of a reconfiguration.
 const MAX_CHECK_MS: u64 = 500;
-/// The shortest time for which a leader keeps a membership change that is no longer being
-/// requested. The requester needs this time to reconnect.
+/// A requester keeps repeating its request for a membership change. If the requests stop, the
+/// leader waits at least this long before it aborts the change, so that the requester can
+/// reconnect.
 const MIN_UNREQUESTED_MS: u64 = 1_250;
 
 /// The maximum time that slow disks add to a timeout.
 #[doc(hidden)]
 pub const MAX_DISK_DELAY: Duration = Duration::from_millis(2 * MAX_ROUND_TRIP_MS);
-/// The longest time for which a leader keeps a membership change that is no longer being requested
-/// and can still be aborted.
+/// The longest time for which a leader continues a membership change after the requests for it have
+/// stopped. This doesn't apply to a change that can no longer be aborted.
 #[doc(hidden)]
 pub const UNREQUESTED_CHANGE: Duration = Duration::from_secs(3);
 /// How long a joining member waits after it has failed to be admitted. Other membership changes can
 /// proceed during this pause.
 #[doc(hidden)]
 pub const JOIN_RETRY: Duration = Duration::from_secs(6);
-/// How long a role may be stuck, or an acceptor's vote may not count, before its member is reported
-/// as unhealthy. An election or a slow sync must not count as a health problem.
+/// A member is reported as unhealthy only after a role has been stuck for this long, or its
+/// acceptor's vote hasn't counted for this long. The grace period keeps an election or a slow sync
+/// from being reported as a health problem.
 #[doc(hidden)]
 pub const HEALTH_GRACE: Duration = Duration::from_secs(3);
 
-/// Round-trip times to a process's peers, in whole milliseconds. They are 0 if all peers are on one
-/// host.
+/// Round-trip times to a process's peers, rounded down to whole milliseconds. So they are normally
+/// 0 if all peers are on one host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundTrips {
     /// The time until a quorum of acceptors has answered.
@@ -64,9 +69,12 @@ pub struct RoundTrips {
 
 impl RoundTrips {
     /// Calculates the round trips of the node `own` from its round-trip time to each peer. The
-    /// result is the maximum over `rosters`, because a quorum is needed in each roster. For
-    /// `farthest_ms`, an acceptor counts the proposers, a proposer counts the acceptors, and a
-    /// learner counts all members.
+    /// result is the maximum over `rosters`, because a membership change needs a quorum in each
+    /// roster.
+    ///
+    /// The peers that count for `farthest_ms` depend on the role of `own`. An acceptor considers
+    /// the proposers, a proposer considers the acceptors, and a learner or client considers all
+    /// members.
     pub fn of<'a>(
         own: NodeId,
         rosters: impl Iterator<Item = &'a Arc<Roster>>,
@@ -117,9 +125,9 @@ pub struct Timeouts {
     /// The time without a message after which an acceptor considers its leader silent. A new leader
     /// has the same time to hear from a quorum.
     pub election_timeout_ms: u64,
-    /// The quorum check: the time after which a leader that doesn't hear from a quorum steps down.
-    /// A single slow acceptor doesn't lengthen it, because clients would then wait longer for a
-    /// partitioned leader.
+    /// The time after which a leader that doesn't hear from a quorum steps down. This is called the
+    /// quorum check. The time depends on the fastest quorum and not on the slowest acceptor,
+    /// because a longer time keeps clients waiting for a partitioned leader.
     pub step_down_ms: u64,
     /// The longest random delay between finding the leader silent and running Phase 1.
     pub election_jitter_ms: u64,
@@ -136,7 +144,8 @@ pub struct Timeouts {
     /// The time after which a learner asks for a missing slot, or asks another source if a `Fetch`
     /// isn't answered.
     pub catch_up_ms: u64,
-    /// The time after which a learner whose reads are waiting for a slot sends `Settle`.
+    /// The time after which a learner whose reads are waiting for a slot sends `Settle`, which asks
+    /// the leader to get that slot chosen.
     pub settle_ms: u64,
     /// The time after which a client that was refused as `Busy` may try again.
     pub busy_retry_ms: u64,
@@ -151,25 +160,28 @@ impl Timeouts {
         Timeouts::on_disks(election_timeout_ms, trips, RoundTrips::default())
     }
 
-    /// Like `new`, but also allows for slow disks. `syncs` has the duration of a sync at a quorum
-    /// of acceptors, and at the slowest acceptor.
+    /// Like `new`, but also allows for slow disks. `syncs` reuses the type `RoundTrips` for the
+    /// duration of a sync: `quorum_ms` at a quorum of acceptors, and `farthest_ms` at the slowest
+    /// acceptor.
     #[doc(hidden)]
     pub fn on_disks(election_timeout_ms: u64, trips: RoundTrips, syncs: RoundTrips) -> Timeouts {
         let RoundTrips { quorum_ms, farthest_ms } = trips;
         let pace = |of: u64| (election_timeout_ms.min(MAX_PACE_MS) / of).max(1);
 
-        // The time for which a healthy peer may seem silent. After its promise, an acceptor needs a
-        // second round trip to hear from the new leader. On a slow disk, a request waits for two
-        // syncs: the sync that is in progress, and then its own.
+        // How long a healthy peer may seem silent: the configured timeout, a round trip, and the
+        // longer of two further delays. One is a second round trip, which an acceptor needs after
+        // its promise to hear from the new leader. The other is two syncs, because on a slow disk a
+        // request waits for the sync that is in progress, and then for its own.
         let silence = |trip_ms: u64, sync_ms: u64| election_timeout_ms + trip_ms + trip_ms.max(2 * sync_ms);
 
         Timeouts {
             heartbeat_ms: pace(6),
             election_timeout_ms: silence(farthest_ms, syncs.farthest_ms),
             step_down_ms: silence(quorum_ms, syncs.quorum_ms),
-            // A proposer that draws a longer delay must notice in time that another proposer has
-            // begun Phase 1. The sync time is subtracted because syncs inflate the measured round
-            // trips, but stop when the leader fails.
+            // The jitter grows with the round trip, so that a proposer that draws a longer delay
+            // can notice in time that another proposer has begun Phase 1. The sync time is
+            // subtracted from the round trip: syncs inflate the measurement, but they stop when the
+            // leader fails.
             election_jitter_ms: 2 * pace(5) + 2 * quorum_ms.saturating_sub(syncs.quorum_ms),
             probe_ms: pace(5),
             resend_ms: 2 * pace(5) + quorum_ms + 2 * syncs.quorum_ms,
@@ -182,20 +194,21 @@ impl Timeouts {
         }
     }
 
-    /// The factor by which the pipeline window must grow for this round trip, compared with one
-    /// host.
+    /// How many times more work must be in flight at this round trip than on one host. Windows of
+    /// pipelined requests, such as a learner's quorum reads, grow by this factor.
     pub fn window_factor(&self) -> u64 {
         1 + self.round_trip_ms / 4
     }
 }
 
-/// Additional timeouts. `Timeouts` is a released struct that can't gain fields, so these methods
-/// recover the measurements from the existing fields.
+/// Additional timeouts. New fields in `Timeouts` would break the public API, so these methods
+/// reconstruct the measurements that they need from the existing fields.
 #[doc(hidden)]
 impl Timeouts {
-    /// The time after which an unanswered quorum read is repeated, and relayed through another
-    /// learner. It leaves out the disk delay: a relayed read that bypasses a partition has to wait
-    /// for slow disks too, so it should begin before a whole sync has passed.
+    /// The time after which a learner repeats an unanswered quorum read, and also asks another
+    /// learner to perform it, in case of a partition. This is `resend_ms` without the time for slow
+    /// syncs. The other learner's read has to wait for slow disks too, so it should begin before a
+    /// whole sync has passed.
     #[inline]
     pub fn read_retry_ms(&self) -> u64 {
         let delay_ms = self.disk_delay_ms();
@@ -218,27 +231,28 @@ impl Timeouts {
         self.election_timeout_ms.min(MAX_PACE_MS + 2 * farthest_ms + self.disk_delay_ms())
     }
 
-    /// The number of periodic checks into which a leader divides one period of its quorum check.
+    /// How many times a leader runs its periodic checks during `period_ms`, so that they are at
+    /// most `MAX_CHECK_MS` apart.
     pub fn checks_in(period_ms: u64) -> u64 {
         period_ms.div_ceil(MAX_CHECK_MS).max(1)
     }
 
-    /// A leader aborts a membership change at its first check after this much time without a
-    /// request, unless the change is already irrevocable. The time grows with the round trip,
-    /// because if the members are far apart, the requester may be far away too.
+    /// If the requests for a membership change stop for this long, the leader aborts the change at
+    /// its next periodic check, unless the change is already irrevocable. The time grows with the
+    /// round trip, because if the members are far apart, the requester may be far away too.
     pub fn unrequested_ms(&self) -> u64 {
         let most_ms = UNREQUESTED_CHANGE.as_millis() as u64 - MAX_CHECK_MS;
         (MIN_UNREQUESTED_MS + 10 * self.round_trip_ms + self.disk_delay_ms()).min(most_ms)
     }
 
-    /// The mean interval between the ticks at which proposers compare their fitness to lead. Each
-    /// tick needs a new probe.
+    /// The mean interval at which proposers compare their fitness to lead. It is twice the interval
+    /// of the pre-vote probes, because each comparison needs a new probe.
     pub fn succession_tick_ms(&self) -> u64 {
         2 * self.probe_ms
     }
 
-    /// The duration from which a sync counts as slow, because it would affect the shortest timeouts
-    /// of leaders or clients.
+    /// A sync counts as slow if it takes at least this long. Such a sync would affect the shortest
+    /// timeouts of leaders or clients.
     pub fn slow_sync_ms(&self) -> u64 {
         self.subscribe_ms.min(100)
     }

@@ -1,9 +1,11 @@
 //! Encodes and decodes a large page of a range query without copying its values.
 //!
-//! Released peers expect the page's keys and values inside the frame's head, which is the encoded
-//! message. So the receiver decodes the head into borrowed types that have the same encoding, and
-//! turns the keys and values into slices of the frame. The sender leaves gaps in the head, and
-//! fills them with the values in a vectored write.
+//! A frame's *head* is its encoded message. Earlier releases expect the page's keys and values
+//! inside the head, so the layout can't change. Instead, each side avoids the copy as follows:
+//!
+//! - The sender leaves gaps in the head, and fills them with the values in a vectored write.
+//! - The receiver decodes the head into borrowed types that have the same encoding, and turns the
+//!   keys and values into slices of the frame.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -13,8 +15,8 @@ use crate::command::{KeyMetadata, Record};
 use crate::message::{KeyValue, QueryReply, QueryResult, RangePage, ToClient};
 use crate::{LeaseId, Revision, Slot};
 
-/// The minimum size of a page that is decoded without copying. The slices of a smaller frame would
-/// keep alive a read buffer that is many times its size.
+/// Smaller pages are copied when they are decoded. Otherwise their slices would keep alive a read
+/// buffer that is many times the size of the page.
 pub(super) const MIN_SHARED_BYTES: usize = 32 << 10;
 /// The minimum size of a value that gets a gap. Copying a smaller value is faster than passing one
 /// more slice to the kernel.

@@ -1,8 +1,9 @@
-//! Encodes and decodes the optional [`Trailer`] at the end of a greeting's frame, which carries
-//! member keys and related requests.
+//! Encodes and decodes the optional [`Trailer`] at the end of a greeting, which is the first frame
+//! of a connection. A trailer carries the secret key with which a member authenticates, or a
+//! related request or reply.
 //!
-//! The layout is `[trailer][its length: u16][mark]`. It is read from the end of the frame, so it
-//! doesn't depend on what else follows the greeting.
+//! The layout is `[trailer][its length: u16][MARK]`. It is read from the end of the frame, so it
+//! doesn't matter what else the frame contains.
 
 use crate::codec;
 use crate::member_key::Trailer;

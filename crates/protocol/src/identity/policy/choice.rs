@@ -14,10 +14,11 @@ use crate::ids::NodeId;
 struct Fit {
     has_no_successor: bool,
     has_name: bool,
-    /// Whether the cluster has a quorum, or could still form one from the acceptor addresses at
-    /// which no other cluster answers.
+    /// Whether the cluster has a quorum, or could still get one. An acceptor counts as lost only if
+    /// another cluster answers at its address.
     may_have_quorum: bool,
-    /// How many of the configured addresses the cluster has.
+    /// The number of configured addresses at which the cluster answers. An address in its roster
+    /// counts too, unless another cluster answers there.
     addresses: usize,
 }
 

@@ -2,8 +2,9 @@
 //! replaced it. A client has no data, so it can outlive its cluster.
 //!
 //! A client's *seeds* are the addresses that it was configured with: the members in its cluster
-//! file, or its endpoints. The manual gives examples of these rules in `guarantees.md`, under
-//! "Which cluster answers".
+//! file, or its endpoints. A cluster *has* an address if it answers there, or if its roster lists
+//! the address and no other cluster answers there. The manual gives examples of these rules in
+//! `guarantees.md`, under "Which cluster answers".
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::identity::{ClusterName, Introduction, Layout, Profile, Sightings};
 use crate::ids::{ClientId, ClusterId, NodeId};
 
-/// How many of its former clusters a client remembers. The limit keeps memory bounded (I14).
+/// How many of its former clusters a client remembers. The limit keeps memory bounded.
 const MAX_FORMER: usize = 16;
 
 /// Nodes with their addresses.
@@ -25,7 +26,8 @@ impl NodeAddresses {
         self.0.iter().map(|(_, address)| address.as_str()).collect()
     }
 
-    /// The addresses that clients must be able to reach. A firewall may block the acceptors.
+    /// The addresses of proposers and learners, which clients must be able to reach. Acceptors are
+    /// left out, because a firewall may hide them from clients.
     fn client_facing_addresses(&self) -> BTreeSet<&str> {
         let open = self.0.iter().filter(|(node, _)| !matches!(node, NodeId::Acceptor(_)));
         open.map(|(_, address)| address.as_str()).collect()
@@ -54,12 +56,15 @@ pub struct ClientKnowledge {
     first_name: Option<ClusterName>,
     /// Whether the client chose a cluster that had only a minority of the seeds.
     has_few_seeds: bool,
-    /// Whether the chosen cluster's roster listed none of the seeds, as happens behind a tunnel.
-    /// Answers from the roster's addresses then say nothing about the cluster.
+    /// Whether the chosen cluster's roster listed none of the seeds, as happens if the seeds are
+    /// tunnels. From the client's network, the roster's addresses may then lead to unrelated hosts.
     is_tunneled: bool,
-    /// The socket addresses to which the seeds have resolved, for the seeds that don't appear
-    /// literally in the roster. They link a seed's host name to an IP address in the roster. If the
-    /// name is later given to a new host, that host counts as answering at the roster's address.
+    /// The socket addresses to which the seeds have resolved. They are kept only for seeds that
+    /// don't appear literally in the roster.
+    ///
+    /// For example, the seed `db1:7000` once resolved to `10.0.0.1:7000`, which the roster lists.
+    /// If the name `db1` is later given to a new host, that host counts as answering at
+    /// `10.0.0.1:7000`.
     seed_sockets: Sightings,
 }
 
@@ -111,14 +116,15 @@ impl ClientKnowledge {
         self.seeds.0.iter().filter(|(_, address)| covered.insert(address.as_str())).cloned().collect()
     }
 
-    /// The initial sightings for a new survey of the addresses. They contain no answers, only the
-    /// remembered socket addresses of the seeds.
+    /// The `Sightings` with which the client begins to ask the addresses again. They contain no
+    /// answers, only the remembered socket addresses of the seeds.
     pub fn new_sightings(&self) -> Sightings {
         self.seed_sockets.clone()
     }
 
-    /// Whether `introduction` reports a quorum, and exactly the name and members in the client's
-    /// cluster file. A new client then doesn't need to ask any other process.
+    /// Whether a daemon's `introduction` reports a quorum, and has exactly the name and members in
+    /// the client's cluster file. A new client can then use that cluster without asking any other
+    /// process.
     pub fn is_described_by(&self, introduction: &Introduction) -> bool {
         let layout = || Layout::of(self.seeds.0.iter().map(|(node, address)| (*node, address.as_str())));
         introduction.has_quorum
@@ -172,9 +178,9 @@ impl ClientKnowledge {
         let Some(mut own) = self.own.clone() else { return self.choose_first(seen) };
         seen.profile(own.id).inspect(|reported| _ = own.merge(reported));
 
-        // Find the addresses at which this client reaches its cluster. Behind a tunnel, a client
-        // with a cluster file dials the file's addresses. A client with endpoints uses them only to
-        // learn the roster, and dials the roster's addresses.
+        // Find the addresses that this client dials, which are normally those in the roster. It
+        // dials the seeds instead if the roster is unknown, or if its cluster file lists tunnels. A
+        // client with endpoints needs them only to learn the roster, even if they are tunnels.
         let members = if self.is_tunneled && self.file_name.is_some() || !own.rosters.now.is_known() {
             self.seeds.clone()
         } else {
@@ -203,9 +209,12 @@ impl ClientKnowledge {
                 let found = Found::at(&addresses, intruders(), seen);
                 let reason = Reason::TakenAddresses(own.clone().into(), found);
 
-                // An unrelated cluster on a dead member's host doesn't explain the outage, so the
-                // client's cluster may still return. A cluster with the same name, or a restored
-                // copy, may have replaced it.
+                // Other clusters answer at some addresses, but none is an acceptable replacement.
+                // An unrelated cluster on a dead member's host doesn't explain the outage, so
+                // normally the client waits for its own cluster to return. It refuses in two cases:
+                // - Its own cluster doesn't answer at all, and one of the others has the same name
+                //   or is a restored copy.
+                // - The others have taken most of the addresses.
                 let is_replaced = seen.profile(own.id).is_none()
                     && intruders()
                         .any(|it| it.may_be_called(own.name.as_ref()) || self.is_restored(&own, it));
@@ -226,15 +235,16 @@ impl ClientKnowledge {
             Err(verdict) => return verdict,
         };
 
-        // A membership change or a recovery would explain why the best cluster has only a minority
-        // of the seeds.
+        // The best cluster has only a minority of the seeds. That is plausible after a membership
+        // change or a recovery, but suspicious otherwise.
         let is_unexplained = best.rosters.now.number == 1 && !best.is_recovered();
         let mut silent = self.seeds.client_facing_addresses();
         silent.retain(|seed| seen.is_silent(seed));
 
-        // A cluster file lists exactly one cluster, so any silent seed may hide the intended
-        // cluster. Endpoints may be tunnels or include a stray entry, so they need stronger
-        // evidence.
+        // Check whether the intended cluster may be at the seeds that haven't answered. A cluster
+        // file lists only members of that cluster, so one silent seed is enough. Endpoints may be
+        // tunnels, or include a stray entry. So they need more evidence: the best cluster's roster
+        // lists a seed, and the silent seeds outnumber those at which that cluster answers.
         let may_hide_another = match self.file_name {
             Some(_) => !silent.is_empty(),
             None => {
@@ -249,10 +259,13 @@ impl ClientKnowledge {
         Verdict::Move(best.id, Ground::FewAddresses)
     }
 
-    /// Whether `other` may consist of the old hosts that a restore left behind. Their roster still
-    /// lists the hosts that were restored, so only the addresses at which `other` really answers
-    /// count. A cluster doesn't record all of its ancestors, so this check applies to every cluster
-    /// whose relation to `own` is unknown.
+    /// Whether `other` may be an old cluster that was abandoned after a restore. For example, a
+    /// cluster on the hosts A, B and C is restored onto A alone, and later B and C boot again.
+    /// Their roster still lists A, but that must not attract the clients of A. So `other` is
+    /// suspect unless it really answers at a majority of the addresses in `members`.
+    ///
+    /// A cluster doesn't record all of its ancestors, so this check applies to every cluster whose
+    /// relation to `own` is unknown.
     fn may_be_abandoned(
         &self,
         own: &Profile,
@@ -260,7 +273,8 @@ impl ClientKnowledge {
         other: &Profile,
         seen: &Sightings,
     ) -> bool {
-        // `may_replace` has its own rule for the predecessors of a recovery.
+        // A cluster that a recovery has replaced is exempt, because `may_replace` has its own rule
+        // for it.
         let is_explained = other.is_loaded_from(own) || self.is_predecessor(own, other);
         !is_explained && !members.are_mostly(|address| seen.is_at(other, address))
     }
@@ -273,33 +287,40 @@ impl ClientKnowledge {
             .any(|it| it.succeeds(other) || it.is_recovered() && it.is_loaded_from(other))
     }
 
-    /// Whether `other` was restored from the history of `own`, or of a former cluster.
+    /// Whether `other` was restored from `own`, from one of the client's former clusters, or from
+    /// an ancestor of those.
     fn is_restored(&self, own: &Profile, other: &Profile) -> bool {
         self.former.iter().chain([own]).any(|it| other.is_restore_of(it))
     }
 
     /// Whether `other` may have taken the place of `own`, whose addresses are those of `members`.
     fn may_replace(&self, own: &Profile, members: &NodeAddresses, other: &Profile, seen: &Sightings) -> bool {
-        // The client's cluster still answers at an endpoint that its roster doesn't list. From the
-        // client's network, the roster's addresses may always have led to another cluster.
+        // The client's cluster still answers at an endpoint, through a tunnel, so it hasn't been
+        // replaced. Another cluster at the roster's addresses proves nothing: from the client's
+        // network, those addresses may always have led to that cluster.
         if self.is_tunneled && self.file_name.is_none() && seen.count_at(own, &self.seeds.addresses()) > 0 {
             return false;
         }
 
         let answers_at_majority = members.are_mostly(|address| seen.is_at(other, address));
         if self.is_predecessor(own, other) {
-            // The client doesn't go back just because members that the recovery dropped have
-            // returned. It goes back at the end of a rehearsed recovery, when an operator has
-            // started the predecessor where the successor was running.
+            // A recovery has replaced `other`, so it isn't enough that some of its members have
+            // returned. The client goes back only if the recovery was a rehearsal, and an operator
+            // has restarted `other` where `own` was running. There are two signs of that:
+            // - `other` answers at a majority of the addresses of `own`.
+            // - The rehearsal had a different name. `other` has most of the seeds, and answers at
+            //   some address of `own`.
             let was_renamed = !own.may_be_called(self.original_name())
                 && self.has_most_seeds(other, seen)
                 && seen.count_at(other, &members.addresses()) > 0;
             return other.may_be_called(self.original_name()) && (answers_at_majority || was_renamed);
         }
 
-        // Any other cluster qualifies in three cases. It has the current name and most of the
-        // member addresses. Or it has the original name, which `own` lacks, and most of the seeds.
-        // Or it was restored from the client's history, and answers at most of the addresses.
+        // Any other cluster qualifies in three cases:
+        // - It has the name of `own`, and most of the member addresses.
+        // - It has the client's original name, which `own` lacks, and most of the seeds.
+        // - It is a restored copy (see `is_restored`), and answers at a majority of the member
+        //   addresses.
         let has_name = other.may_be_called(own.name.as_ref());
         let has_original_name =
             !own.may_be_called(self.original_name()) && other.may_be_called(self.original_name());

@@ -21,8 +21,9 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The clusters that a client has passed over, but might accept if it knew the sources from
-    /// which they were loaded.
+    /// The clusters that this verdict passes over, and whose origin is unknown. The client should
+    /// fetch their lineage, because it might accept a cluster that turns out to be restored or
+    /// recovered.
     pub fn lacking_sources(&self) -> Vec<Profile> {
         let (Verdict::Wait(reason) | Verdict::Refuse(reason)) = self else { return Vec::new() };
         let passed_over = match reason {
@@ -61,8 +62,9 @@ pub enum Reason {
     /// The answers so far aren't enough for a verdict.
     #[error("too few members have answered")]
     TooFewAnswers,
-    /// This cluster has never been at these silent addresses, so the intended cluster may be there,
-    /// and only slow to answer.
+    /// The best cluster that answered has only a minority of the configured addresses, and these
+    /// other addresses are silent. The intended cluster may be at the silent addresses, and only be
+    /// slow to answer.
     #[error(
         "few of the addresses lead to {}, and no answer has come from {}; if that cluster is meant, use its own \
          cluster file, or only its members as endpoints",
